@@ -253,11 +253,23 @@ async fn a_peer_that_does_not_read_costs_no_more_than_its_bound() {
 async fn a_client_is_read_no_further_than_its_requests_are_answered() {
     let mut settings = settings("n1", &[]);
     settings.bounds.client_requests = 100;
-    let (transport, mut inbound) = start(&settings).await;
+    a_hundred_are_read_until_some_are_answered(&settings, &Request::Campaign).await;
+}
+
+#[tokio::test]
+async fn a_client_is_read_no_further_than_its_answers_would_have_room() {
+    let mut settings = settings("n1", &[]);
+    settings.bounds.client_bytes = 100 * settings.bounds.read;
+    a_hundred_are_read_until_some_are_answered(&settings, &Request::Info).await;
+}
+
+/// A client asks this a thousand times, of a node whose bounds have room for a hundred.
+async fn a_hundred_are_read_until_some_are_answered(settings: &TransportSettings, asked: &Request) {
+    let (transport, mut inbound) = start(settings).await;
     let mut client = Client::connect(&address_of(&transport), &access()).await.expect("it listens");
     let mut taken = Vec::new();
     for id in 0..1000 {
-        client.submit(id, "S", &Request::Info).expect("the queue has room");
+        client.submit(id, "S", asked).expect("the queue has room");
         // Small frames, so that the bound lies between two of them.
         tokio::task::yield_now().await;
         while let Ok(Inbound::Requests { client, requests }) = inbound.try_recv() {
