@@ -34,9 +34,9 @@ fn taken<T>(
     measure(|| drop(decode(bytes, limits))).bytes_max
 }
 
-/// A document of this beginning, many of one element, and this end.
+/// A document of this beginning, many of one element, and this end. Their list has just grown.
 fn many(before: &str, element: &str, after: &str) -> Bytes {
-    let elements = vec![element; 20_000].join(",");
+    let elements = vec![element; (1 << 15) + 1].join(",");
     format!("{before}{elements}{after}").into()
 }
 
@@ -48,6 +48,7 @@ fn long_lists_take_a_stated_multiple() {
         config("subjects", r#""""#),
         config("sources", r#"{"name":""}"#),
         config("sources", r#"{}"#),
+        config("sources", r#"[""]"#),
         config("unknown", "0"),
         config("unknown", "[]"),
     ] {
@@ -127,6 +128,36 @@ fn assignments_take_a_stated_multiple() {
         ];
         assert!(found.iter().all(|found| *found <= allowed), "{found:?} of {allowed}");
     }
+}
+
+/// Go refuses them too; they are shorter than any object, and would take as much.
+#[test]
+fn a_list_is_not_taken_for_an_object() {
+    let document = Bytes::from_static(br#"{"sources":[["S"]]}"#);
+    let error = StreamConfig::decode(&document, &Limits::default()).expect_err("no source");
+    assert!(
+        error.to_string().ends_with("sources[0]: invalid type: sequence, expected an object"),
+        "{error}"
+    );
+}
+
+#[test]
+fn an_error_is_short_however_long_its_cause() {
+    let document = format!(r#"{{"max_msgs":"{}"}}"#, "\u{7f}é".repeat(100_000)).into();
+    let error = StreamConfig::decode(&document, &Limits::default()).expect_err("no number");
+    let text = error.to_string();
+    assert!(text.len() < 500, "{} bytes", text.len());
+    assert!(text.contains("max_msgs: invalid type") && text.ends_with("expected i64"), "{text}");
+}
+
+#[test]
+fn an_answer_of_an_unknown_type_takes_little() {
+    let (document, limits) = (Bytes::from_static(br#"{"type":""}"#), Limits::default());
+    let found = [
+        taken(&document, &limits, StreamInfoResponse::decode),
+        taken(&document, &limits, ConsumerInfoResponse::decode),
+    ];
+    assert!(found.iter().all(|found| *found <= BASE), "{found:?}");
 }
 
 #[test]

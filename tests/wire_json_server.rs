@@ -1,4 +1,4 @@
-//! Every JSON format with every field set, as the real server's types write it.
+//! Every JSON format with every field set, or some of them, as the real server's types write it.
 //!
 //! The vectors are made by `tests/interop/vectors`: each field has a value of its own, so that a
 //! document that is written as it came was read whole.
@@ -92,7 +92,8 @@ fn contents(bytes: &Bytes) -> Bytes {
 #[test]
 fn every_field_goes_both_ways() {
     let mut cases = 0;
-    for vector in vectors("json").iter().filter(|vector| vector.kind != "unsupported_consumer") {
+    let all = vectors("json").into_iter().chain(vectors("mixed"));
+    for vector in all.filter(|vector| vector.kind != "unsupported_consumer") {
         let rewritten = rewrite(&vector.kind, &vector.bytes, &Limits::default())
             .unwrap_or_else(|error| panic!("{} {}: {error}", vector.kind, vector.name));
         let (ours, theirs) = (contents(&rewritten), contents(&vector.bytes));
@@ -104,7 +105,7 @@ fn every_field_goes_both_ways() {
         assert_eq!(ours, theirs, "{} {}", vector.kind, vector.name);
         cases += 1;
     }
-    assert!(cases > 40, "{cases} cases");
+    assert!(cases > 120, "{cases} cases");
 }
 
 fn without_window(bytes: &Bytes) -> Bytes {
@@ -112,7 +113,7 @@ fn without_window(bytes: &Bytes) -> Bytes {
     let Some((before, after)) = text.split_once("\"duplicate_window\":") else {
         return bytes.clone();
     };
-    let rest = after.trim_start_matches(|digit: char| digit.is_ascii_digit());
+    let rest = after.trim_start_matches(|digit: char| digit == '-' || digit.is_ascii_digit());
     format!("{before}{}", rest.trim_start_matches(',')).into()
 }
 

@@ -16,9 +16,9 @@ use jetwake::subject::{Kind, Subject};
 use jetwake::wire::{
     AppendEntry, AppendEntryBuilder, AppendResponse, BatchMessage, CatchupNote, CatchupState,
     Comparison, ComparisonSays, ConsumerOp, DeleteBlocksBuilder, EntryKind, GoTime, MetaSnapshot,
-    NamedPeer, RaftSnapshot, RangeDigest, SequenceSet, SnapshotId, SnapshotRequest,
+    MetaStream, NamedPeer, RaftSnapshot, RangeDigest, SequenceSet, SnapshotId, SnapshotRequest,
     SnapshotTransfer, StreamMessage, StreamMessageView, StreamState, TermAndVote, TransferSays,
-    VoteRequest, VoteResponse, WireError, s2,
+    VoteRequest, VoteResponse, WireError, s2, s2_stream,
 };
 use proptest::prelude::*;
 
@@ -289,6 +289,9 @@ fn a_long_list_of_small_things_takes_little_more_than_it_has() {
     }
     unaligned[6..10].copy_from_slice(&400_u32.to_le_bytes());
     within_bounds(&unaligned);
+    let (unaligned, limits) = (Bytes::from(unaligned), tight());
+    let taken = measure(|| drop(SequenceSet::decode(&unaligned, &limits).expect("a set")));
+    assert_eq!(taken.bytes_max, 400 * 280, "{taken:?}");
     within_bounds(&part(&[7; 9000]).to_bytes());
     let (last_term, last_index, data) = (Term::new(1), Index::new(1), Bytes::from(vec![7; 9000]));
     let snapshot = RaftSnapshot { last_term, last_index, peer_state: Bytes::new(), data };
@@ -302,6 +305,7 @@ fn a_snapshot_of_streams_that_say_nothing_takes_little_more_than_it_has() {
         ("[", r#"{"stream":{}}"#, "]"),
         (r#"[{"stream":{},"Consumers":["#, r#"{"consumer":{}}"#, "]}]"),
         (r#"[{"stream":{"sources":["#, r#"{"name":""}"#, "]}}]"),
+        (r#"[{"stream":{"sources":["#, r#"[""]"#, "]}}]"),
         (r#"[{"stream":{"subjects":["#, r#""""#, "]}}]"),
         ("[", r#"{ "stream" : { } }"#, "]"),
     ] {
@@ -309,6 +313,58 @@ fn a_snapshot_of_streams_that_say_nothing_takes_little_more_than_it_has() {
         let elements = vec![element; room / (element.len() + 1)].join(",");
         let document = format!("{before}{elements}{after}");
         within_bounds(&s2::encode_block(document.as_bytes()).expect("it fits"));
+    }
+}
+
+/// That a snapshot takes what is stated, under the least limit that lets its document in.
+fn snapshot_within_bounds(document: &str) {
+    let length = document.len() as u64;
+    let limits = Limits { decompressed: ByteCount::new(length), ..Limits::default() };
+    let block = s2::encode_block(document.as_bytes()).expect("it fits").into();
+    let taken = measure(|| drop(MetaSnapshot::decode(&block, &limits))).bytes_max;
+    assert!(taken <= (1 + 32) * length, "{} times {length} bytes", taken / length);
+}
+
+/// Consumers that name no stream get the name of theirs, each a copy.
+#[test]
+fn a_long_name_in_a_snapshot_is_not_copied_for_each_consumer() {
+    let (name, consumers) = ("S".repeat(200_000), [r#"{"consumer":{}}"#; 1000].join(","));
+    snapshot_within_bounds(&format!(
+        r#"[{{"stream":{{"name":"{name}"}},"Consumers":[{consumers}]}}]"#
+    ));
+}
+
+#[test]
+fn lists_of_several_kinds_in_a_snapshot_share_its_bound() {
+    for (before, element, after) in
+        [(r#"{"stream":{"subjects":["#, r#""""#, "]}}"), (r#"{"stream":{},"#, r#""":0"#, "}")]
+    {
+        let elements = vec![element; (1 << 16) + 1].join(",");
+        for count in [1, 129, 257, 513, 750, 1025] {
+            let streams = r#"{"stream":{"metadata":{"":""}}},"#.repeat(count);
+            let consumers = vec![r#"{"consumer":{"metadata":{"":""}}}"#; count].join(",");
+            for others in [streams, format!(r#"{{"stream":{{}},"Consumers":[{consumers}]}},"#)] {
+                snapshot_within_bounds(&format!("[{others}{before}{elements}{after}]"));
+            }
+        }
+    }
+}
+
+/// An error quotes what it found, six characters for each of these.
+#[test]
+fn refusing_a_snapshot_takes_no_more_than_reading_one() {
+    snapshot_within_bounds(&format!(r#"[{{"group":"{}"}}]"#, "\u{7f}".repeat(100_000)));
+}
+
+#[test]
+fn a_stream_of_chunks_takes_what_it_unpacks_to() {
+    let mut chunks = BytesMut::new();
+    s2_stream::encode_stream(&[0; 9999], &mut chunks);
+    s2_stream::encode_stream(&[0], &mut chunks);
+    let (chunks, _other_owner) = shared(&chunks);
+    for (limit, unpacked) in [(10_000, 10_000), (9999, 0)] {
+        let taken = measure(|| drop(s2_stream::decode_stream(&chunks, limit)));
+        assert_eq!(taken.bytes_max, unpacked, "at a limit of {limit}");
     }
 }
 
@@ -324,6 +380,20 @@ fn a_snapshot_of_as_many_streams_as_there_may_be_is_read() {
         let length = ByteCount::new(snapshot.document().len() as u64);
         let limits = Limits { decompressed: length, ..Limits::default() };
         assert!(MetaSnapshot::decode(&bytes, &limits) == Ok(snapshot), "{}", vector.name);
+    }
+}
+
+/// Red when a group could write a snapshot that it refuses to read.
+#[test]
+fn a_snapshot_of_the_shortest_that_is_written_is_read() {
+    let mut listing = MetaStream::default();
+    listing.stream.config.subjects = vec![String::new(); 1000];
+    let consumed = MetaStream { consumers: vec![Default::default(); 100], ..Default::default() };
+    for stream in [MetaStream::default(), consumed, listing] {
+        let snapshot = MetaSnapshot { streams: vec![stream; 20] };
+        let length = ByteCount::new(snapshot.document().len() as u64);
+        let limits = Limits { decompressed: length, ..Limits::default() };
+        MetaSnapshot::decode(&snapshot.encode().expect("it fits"), &limits).expect("our own");
     }
 }
 

@@ -8,11 +8,11 @@ use alloc::string::String;
 
 use serde::{Deserialize, Serialize};
 
-use super::stream_check::{LONGEST_NAME, is_valid_name};
+use super::stream_check::is_valid_name;
 use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
 use crate::wire::{
-    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, PriorityPolicy, RetentionPolicy,
-    StreamConfig,
+    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, LONGEST_NAME, PriorityPolicy,
+    RetentionPolicy, StreamConfig,
 };
 
 const SECOND: i64 = 1_000_000_000;

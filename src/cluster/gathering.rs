@@ -123,7 +123,7 @@ impl Gathering {
                     let (account, name) = (client.service_account().into(), &info.config.name);
                     let assigned = assignments.stream(&StreamKey { account, name: name.clone() });
                     let consumers = assigned.map_or(0, |stream| stream.consumers().len());
-                    info.state.consumer_count = consumers as u64;
+                    info.state.consumer_count = consumers as i64;
                 }
                 if kind == ResponseType::StreamList {
                     return StreamList { response_type: kind, page, streams, untold }.to_bytes();

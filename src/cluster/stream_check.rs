@@ -11,7 +11,8 @@ use crate::stream::check_config;
 use crate::subject::{collide, is_subset, is_valid_filter};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{
-    ApiError, DiscardPolicy, PersistMode, Placement, RetentionPolicy, StorageType, StreamConfig,
+    ApiError, DiscardPolicy, LONGEST_NAME, PersistMode, Placement, RetentionPolicy, StorageType,
+    StreamConfig,
 };
 
 const SECOND: i64 = 1_000_000_000;
@@ -19,8 +20,6 @@ const SECOND: i64 = 1_000_000_000;
 const SHORTEST: i64 = SECOND / 10;
 /// How long message ids are remembered unless the stream says otherwise.
 const DUPLICATES: i64 = 120 * SECOND;
-/// The longest name of a stream or consumer. Upstream: `JSMaxNameLen`.
-pub(super) const LONGEST_NAME: usize = 255;
 const LONGEST_DESCRIPTION: usize = 4 * 1024;
 const LONGEST_METADATA: usize = 128 * 1024;
 const MOST_REPLICAS: i64 = 5;

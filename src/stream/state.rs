@@ -230,8 +230,8 @@ impl Stream {
             first_ts: time(index.get(index.first()).map_or(0, |first| first.timestamp)),
             last_seq: index.last().get(),
             last_ts: time(self.contents.last_time),
-            num_subjects: index.subjects() as u64,
-            num_deleted: index.deleted(),
+            num_subjects: index.subjects() as i64,
+            num_deleted: i64::try_from(index.deleted()).unwrap_or(i64::MAX),
             ..StreamInfoState::default()
         }
     }

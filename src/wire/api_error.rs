@@ -202,6 +202,14 @@ fn known_type<'de, D: Deserializer<'de>>(
     Ok(ResponseType::deserialize(name).ok())
 }
 
+/// The type of an answer, which has to be one of ours. The error does not name them all, as the derived one does.
+pub(super) fn required_type<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<ResponseType, D::Error> {
+    let unknown = || serde::de::Error::custom("expected the type of an answer of JetStream's API");
+    known_type(deserializer)?.ok_or_else(unknown)
+}
+
 impl ApiResponse {
     /// The answer that it is done.
     pub fn success(response_type: ResponseType) -> Self {

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::api_error::{ApiError, ResponseType};
+use super::api_error::{ApiError, ResponseType, required_type};
 use super::cluster_info::ClusterInfo;
 use super::consumer_config::ConsumerConfig;
 use super::error::WireError;
 use super::go_json::{self, Framing, answer_encoders, is_zero, json_encoders};
 use super::go_time::GoTime;
+use super::object_list;
 use crate::limits::Limits;
 
 /// A consumer: how it is meant to be and how it is.
@@ -66,7 +67,11 @@ pub struct ConsumerInfo {
     #[serde(default, rename = "ts")]
     pub gathered: GoTime,
     /// The groups that its clients belong to.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(
+        default,
+        skip_serializing_if = "is_zero",
+        deserialize_with = "object_list::deserialize"
+    )]
     pub priority_groups: Vec<PriorityGroupState>,
     /// Why it is offline; only between servers.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -139,7 +144,7 @@ pub struct ConsumerInfoResponse {
 /// What stands beside a consumer in an answer.
 #[derive(Deserialize)]
 struct Head {
-    #[serde(rename = "type")]
+    #[serde(rename = "type", deserialize_with = "required_type")]
     response_type: ResponseType,
     error: Option<ApiError>,
     name: Option<IgnoredAny>,

@@ -97,7 +97,8 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(
     document: &'a [u8],
 ) -> Result<T, WireError> {
     serde_json::from_slice(document)
-        .map_err(|error| in_field::<T>(document, error_of(format, framing, document, &error)))
+        .map_err(|error| error_of(format, framing, document, &error))
+        .map_err(|error| in_field::<T>(document, error))
 }
 
 /// As [`parse`] for a document that stands alone, and the first field of it that the value has no place for, but for
@@ -108,7 +109,8 @@ pub(crate) fn parse_all<'a, T: Deserialize<'a>>(
     besides: &[&str],
 ) -> Result<(T, Option<String>), WireError> {
     parse_strictly(document, besides)
-        .map_err(|error| in_field::<T>(document, error_of(format, Framing::Bare, document, &error)))
+        .map_err(|error| error_of(format, Framing::Bare, document, &error))
+        .map_err(|error| in_field::<T>(document, error))
 }
 
 /// As [`parse_all`], with the error as it comes.
@@ -147,7 +149,7 @@ fn in_field<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> Wir
     let Err(found) = serde_path_to_error::deserialize::<_, T>(&mut again) else { return error };
     let path = found.path().to_string();
     // A question mark stands for what has no name, such as what should be one.
-    let path = path.trim_end_matches('?').trim_end_matches('.');
+    let path = shortened(path.trim_end_matches('?').trim_end_matches('.'));
     match error.fault {
         Fault::Json(text) if !path.is_empty() => {
             WireError { fault: Fault::Json(alloc::format!("{path}: {text}")), ..error }
@@ -223,11 +225,20 @@ pub(crate) fn structure(document: &[u8]) -> impl Iterator<Item = u8> {
 
 /// What was wrong, without the place, which the offset tells.
 pub(crate) fn describe(error: &serde_json::Error) -> String {
-    let mut text = error.to_string();
-    if let Some(end) = text.rfind(" at line ") {
-        text.truncate(end);
+    let text = error.to_string();
+    shortened(text.rsplit_once(" at line ").map_or(&text, |(what, _place)| what))
+}
+
+/// A text that quotes the input, without its middle if it is long: it ends in logs, and in answers to clients.
+fn shortened(text: &str) -> String {
+    /// Bytes that are kept at each end.
+    const KEPT: usize = 160;
+    if text.len() <= 2 * KEPT {
+        return text.into();
     }
-    text
+    let beginning = &text[..text.floor_char_boundary(KEPT)];
+    let end = &text[text.ceil_char_boundary(text.len() - KEPT)..];
+    alloc::format!("{beginning} ... {end}")
 }
 
 /// Where in the document an error lies.

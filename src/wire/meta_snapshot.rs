@@ -24,14 +24,15 @@ use super::go_time::GoTime;
 use super::newer_fields::{NewerFields, keeps_newer_fields};
 use super::raft_group::{RaftGroup, group_or_null};
 use super::s2;
-use super::stream_config::StreamSource;
+use super::stream_config::{LONGEST_NAME, StreamSource};
 use crate::limits::Limits;
 
 const FORMAT: &str = "meta_snapshot";
 
 /// Bytes of memory that the lists of a snapshot may take, for each that it may unpack to. A stream or consumer
-/// takes up to four for each that upstream writes of it.
-const MEMORY: u64 = 8;
+/// is counted with less for each that is written of it, however little it says. A list that grows takes three
+/// times its size for a moment, which leaves room within the 32 that are stated.
+const MEMORY: u64 = 10;
 
 /// Every stream that is assigned, with its consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -101,9 +102,9 @@ impl MetaSnapshot {
     ///
     /// # Errors
     /// A block that is corrupt or unpacks to more than is allowed; JSON that is too deep, not this format, or of
-    /// so many streams and consumers that they would take more than eight times what a block may unpack to, which
-    /// those of a nats-server never do. Configurations that we cannot act on are no error: see
-    /// [`StreamAssignment::unsupported`].
+    /// so many streams and consumers that they would take more than ten times what a block may unpack to, which
+    /// those of a nats-server never do; a consumer that names no stream, of one whose name is longer than any may be.
+    /// Configurations that we cannot act on are no error: see [`StreamAssignment::unsupported`].
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -186,23 +187,26 @@ fn check_lists(document: &[u8], limits: &Limits) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Bytes of memory that the objects in a document's lists take, at most. One pass, which takes none.
+/// Bytes of memory that a document's fields, and the objects and texts in its lists, are counted with.
+/// One pass, which takes none.
 fn memory_of_lists(document: &[u8]) -> u64 {
     let (mut open, mut before, mut bytes) = (0_usize, b'[', 0_u64);
     for byte in go_json::structure(document).filter(|byte| !byte.is_ascii_whitespace()) {
+        let size = match (before, byte) {
+            (b'[' | b',', b'{') => match open {
+                1 => size_of::<MetaStream>(),
+                3 => size_of::<ConsumerAssignment>(),
+                _ => size_of::<StreamSource>(),
+            },
+            // Of a text the structure shows nothing.
+            (b'[' | b',', b',' | b']') => size_of::<String>(),
+            // It may be a newer one, which is kept in a list.
+            (_, b':') => size_of::<(String, Box<RawValue>)>(),
+            _ => 0,
+        };
+        bytes = bytes.saturating_add(size as u64);
         match byte {
-            b'{' | b'[' => {
-                // An object that is no field's value stands in a list.
-                if byte == b'{' && before != b':' {
-                    let size = match open {
-                        1 => size_of::<MetaStream>(),
-                        3 => size_of::<ConsumerAssignment>(),
-                        _ => size_of::<StreamSource>(),
-                    };
-                    bytes = bytes.saturating_add(size as u64);
-                }
-                open += 1;
-            }
+            b'{' | b'[' => open += 1,
             b'}' | b']' => open = open.saturating_sub(1),
             _ => {}
         }
@@ -221,7 +225,7 @@ fn read_stream(
     for consumer in written.consumers {
         let mut consumer = read_consumer(document, consumer)?;
         if consumer.stream.is_empty() {
-            consumer.stream.clone_from(&config.name);
+            consumer.stream = inherited(&config.name)?;
         }
         consumers.push(consumer);
     }
@@ -236,6 +240,15 @@ fn read_stream(
         ..StreamAssignment::default()
     };
     Ok(MetaStream { stream, consumers })
+}
+
+/// A stream's name for a consumer that names none. Each has a copy, which the document pays nothing for.
+fn inherited(name: &str) -> Result<String, WireError> {
+    if name.len() > LONGEST_NAME {
+        let fault = Fault::TooLarge { limit: LONGEST_NAME as u64, found: name.len() as u64 };
+        return Err(WireError { format: FORMAT, field: "stream name", offset: 0, fault });
+    }
+    Ok(name.into())
 }
 
 fn read_consumer(

@@ -18,7 +18,8 @@
 //! * what clients are told: `api_error`, `api_list`, `publish_ack`, `stream_config`, `stream_info`, `consumer_config`,
 //!   `consumer_info`, `cluster_info`
 //! * what only nodes of this kind say: `catchup_state`, `comparison`, `configure_stream`, `snapshot_transfer`, in an `envelope`
-//! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_time`, `newer_fields`, `peer_text`, `s2`, `s2_stream`, `error`
+//! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_time`, `newer_fields`, `object_list`, `peer_text`, `s2`,
+//!   `s2_stream`, `error`
 
 mod account_usage;
 mod api_error;
@@ -54,6 +55,7 @@ mod meta_op;
 mod meta_snapshot;
 mod named_peer;
 mod newer_fields;
+mod object_list;
 mod op;
 mod peer_state;
 pub(crate) mod peer_text;
@@ -125,6 +127,7 @@ pub use sequence_set::{Iter as SequenceSetIter, Runs as SequenceSetRuns, Sequenc
 pub use snapshot_request::SnapshotRequest;
 pub use snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferSays};
 pub use source_states::{SourceState, SourceStates};
+pub(crate) use stream_config::LONGEST_NAME;
 pub use stream_config::{
     DiscardPolicy, ExternalStream, PersistMode, Placement, Republish, RetentionPolicy, StorageType,
     StoreCompression, StreamConfig, StreamConsumerLimits, StreamSource, SubjectTransform,

@@ -32,28 +32,47 @@ const CHECKSUM: usize = 4;
 /// A chunk's kind and length.
 const HEAD: usize = 4;
 
-/// Unpacks a stream to at most `limit` bytes. Takes as much memory as it unpacks to.
+/// Unpacks a stream to at most `limit` bytes. Takes as much memory as its chunks claim to unpack to, at once.
 ///
 /// # Errors
 /// [`WireError`] if it does not begin with an identifier, would unpack to more than `limit` or
 /// one chunk of it to more than 4 MiB, has a chunk that is cut off, corrupt or of a kind that
 /// must be understood, or a checksum that does not match.
 pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
+    // No vector is longer.
+    let limit = limit.min(isize::MAX as u64);
+    let mut found = 0;
+    for_each_chunk(stream, |reader, chunk| {
+        found += chunk.length as u64;
+        if found > limit {
+            return Err(reader.error("contents", Fault::TooLarge { limit, found }));
+        }
+        Ok(())
+    })?;
+    let mut unpacked = Vec::with_capacity(found as usize);
+    for_each_chunk(stream, |reader, chunk| chunk.unpack(reader, &mut unpacked))?;
+    Ok(unpacked)
+}
+
+/// Hands over the chunks that have contents, in order, each with the reader behind it. Takes no memory.
+fn for_each_chunk(
+    stream: &Bytes,
+    mut take: impl FnMut(&Reader<'_>, Chunk<'_>) -> Result<(), WireError>,
+) -> Result<(), WireError> {
     let mut reader = Reader::new(FORMAT, stream);
-    let mut unpacked = Vec::new();
     let mut identified = false;
     while reader.left() > 0 {
         let kind = reader.u8("chunk kind")?;
         let [a, b, c] = reader.array("chunk length")?;
-        let chunk = reader.slice("chunk", u64::from(u32::from_le_bytes([a, b, c, 0])))?;
+        let body = reader.borrow("chunk", u64::from(u32::from_le_bytes([a, b, c, 0])))?;
         match kind {
-            IDENTIFIER if IDENTIFIERS.contains(&&chunk[..]) => identified = true,
+            IDENTIFIER if IDENTIFIERS.contains(&body) => identified = true,
             _ if !identified => {
                 let expected = "the identifier of an S2 stream";
                 let fault = Fault::Value { expected, found: u64::from(kind) };
                 return Err(reader.error("chunk kind", fault));
             }
-            COMPRESSED | UNCOMPRESSED => unpack(&reader, kind, &chunk, limit, &mut unpacked)?,
+            COMPRESSED | UNCOMPRESSED => take(&reader, Chunk::new(&reader, kind, body)?)?,
             SKIPPABLE.. if kind != IDENTIFIER => {}
             _ => {
                 let expected = "a kind of chunk that is known or may be passed over";
@@ -62,46 +81,52 @@ pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
             }
         }
     }
-    Ok(unpacked)
+    Ok(())
 }
 
-/// Appends what a chunk holds.
-fn unpack(
-    reader: &Reader<'_>,
+/// A chunk with contents, not yet unpacked.
+struct Chunk<'a> {
     kind: u8,
-    chunk: &Bytes,
-    limit: u64,
-    unpacked: &mut Vec<u8>,
-) -> Result<(), WireError> {
-    let short = Fault::Short { expected: CHECKSUM as u64, found: chunk.len() };
-    let (checksum, packed) =
-        chunk.split_first_chunk::<CHECKSUM>().ok_or_else(|| reader.error("checksum", short))?;
-    let corrupt = |_| reader.error("chunk", Fault::Compression);
-    let length = match kind {
-        COMPRESSED => minlz::decode_len(packed).map_err(corrupt)?.0 as u64,
-        _ => packed.len() as u64,
-    };
-    if length > CHUNK_MAX {
-        let fault = Fault::TooLarge { limit: CHUNK_MAX, found: length };
-        return Err(reader.error("chunk", fault));
+    checksum: u32,
+    packed: &'a [u8],
+    /// Bytes that it claims to unpack to, [`CHUNK_MAX`] at most.
+    length: usize,
+}
+
+impl<'a> Chunk<'a> {
+    /// Of the body that the reader has just passed.
+    fn new(reader: &Reader<'_>, kind: u8, body: &'a [u8]) -> Result<Self, WireError> {
+        let short = Fault::Short { expected: CHECKSUM as u64, found: body.len() };
+        let (checksum, packed) =
+            body.split_first_chunk::<CHECKSUM>().ok_or_else(|| reader.error("checksum", short))?;
+        let corrupt = |_| reader.error("chunk", Fault::Compression);
+        let length = match kind {
+            COMPRESSED => minlz::decode_len(packed).map_err(corrupt)?.0,
+            _ => packed.len(),
+        };
+        if length as u64 > CHUNK_MAX {
+            let fault = Fault::TooLarge { limit: CHUNK_MAX, found: length as u64 };
+            return Err(reader.error("chunk", fault));
+        }
+        Ok(Self { kind, checksum: u32::from_le_bytes(*checksum), packed, length })
     }
-    let start = unpacked.len();
-    let found = start as u64 + length;
-    if found > limit {
-        return Err(reader.error("contents", Fault::TooLarge { limit, found }));
+
+    /// Appends what it holds.
+    fn unpack(&self, reader: &Reader<'_>, unpacked: &mut Vec<u8>) -> Result<(), WireError> {
+        let start = unpacked.len();
+        if self.kind == COMPRESSED {
+            unpacked.resize(start + self.length, 0);
+            let written = minlz::decode_into(&mut unpacked[start..], self.packed)
+                .map_err(|_| reader.error("chunk", Fault::Compression))?;
+            unpacked.truncate(start + written);
+        } else {
+            unpacked.extend_from_slice(self.packed);
+        }
+        if minlz::crc::crc(&unpacked[start..]) != self.checksum {
+            return Err(reader.error("checksum", Fault::Checksum));
+        }
+        Ok(())
     }
-    if kind == COMPRESSED {
-        // At most 4 MiB, as just checked.
-        unpacked.resize(start + length as usize, 0);
-        let written = minlz::decode_into(&mut unpacked[start..], packed).map_err(corrupt)?;
-        unpacked.truncate(start + written);
-    } else {
-        unpacked.extend_from_slice(packed);
-    }
-    if minlz::crc::crc(&unpacked[start..]) != u32::from_le_bytes(*checksum) {
-        return Err(reader.error("checksum", Fault::Checksum));
-    }
-    Ok(())
 }
 
 /// How many bytes [`encode_stream`] appends for so many at most.

@@ -13,12 +13,13 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::api_error::{ApiError, ResponseType};
+use super::api_error::{ApiError, ResponseType, required_type};
 use super::cluster_info::{ClusterInfo, StreamAlternate};
 use super::error::WireError;
 use super::go_json::{self, Framing, answer_encoders, empty_as_null, is_zero, null_as_default};
 use super::go_time::GoTime;
 use super::newer_fields::{NewerFields, keeps_newer_fields};
+use super::object_list;
 use super::stream_config::{ExternalStream, StreamConfig, SubjectTransform};
 use crate::limits::Limits;
 
@@ -42,7 +43,11 @@ pub struct StreamInfo {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub mirror: Option<StreamSourceInfo>,
     /// How far it is behind the streams that it gathers from.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(
+        default,
+        skip_serializing_if = "is_zero",
+        deserialize_with = "object_list::deserialize"
+    )]
     pub sources: Vec<StreamSourceInfo>,
     /// Streams that may be read instead.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -59,6 +64,8 @@ pub struct StreamInfo {
 }
 
 /// What a stream holds, as clients are told. Also a part of the assignment of a restored stream.
+///
+/// Counts are signed where upstream's are: it puts into that assignment what a client said, unchecked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct StreamInfoState {
@@ -76,13 +83,13 @@ pub struct StreamInfoState {
     pub last_ts: GoTime,
     /// How many subjects.
     #[serde(skip_serializing_if = "is_zero")]
-    pub num_subjects: u64,
+    pub num_subjects: i64,
     /// How many messages of each subject, where asked for.
     #[serde(skip_serializing_if = "is_zero")]
     pub subjects: BTreeMap<String, u64>,
     /// How many deleted sequences lie between the first and the last.
     #[serde(skip_serializing_if = "is_zero")]
-    pub num_deleted: u64,
+    pub num_deleted: i64,
     /// Which ones, where asked for.
     #[serde(skip_serializing_if = "is_zero")]
     pub deleted: Vec<u64>,
@@ -90,7 +97,7 @@ pub struct StreamInfoState {
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: Option<LostMessages>,
     /// How many consumers.
-    pub consumer_count: u64,
+    pub consumer_count: i64,
     /// What only newer servers know of it.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
@@ -132,7 +139,11 @@ pub struct StreamSourceInfo {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub filter_subject: String,
     /// What is done to subjects.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    #[serde(
+        default,
+        skip_serializing_if = "is_zero",
+        deserialize_with = "object_list::deserialize"
+    )]
     pub subject_transforms: Vec<SubjectTransform>,
 }
 
@@ -181,7 +192,7 @@ pub struct StreamInfoResponse {
 /// have to keep what it does not know yet.
 #[derive(Deserialize)]
 struct Head {
-    #[serde(rename = "type")]
+    #[serde(rename = "type", deserialize_with = "required_type")]
     response_type: ResponseType,
     error: Option<ApiError>,
     total: Option<i64>,

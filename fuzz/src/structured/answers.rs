@@ -133,12 +133,12 @@ pub(super) fn stream_state(u: &mut Unstructured<'_>) -> Result<StreamInfoState> 
         first_ts: time(u)?,
         last_seq: number(u)?,
         last_ts: time(u)?,
-        num_subjects: number(u)?,
+        num_subjects: signed(u)?,
         subjects: list(u, |u| Ok((text(u)?, number(u)?)))?,
-        num_deleted: number(u)?,
+        num_deleted: signed(u)?,
         deleted: list(u, number)?,
         lost: maybe(u, lost)?,
-        consumer_count: number(u)?,
+        consumer_count: signed(u)?,
         ..StreamInfoState::default()
     })
 }

@@ -7,7 +7,7 @@ use bytes::{Bytes, BytesMut};
 use super::super::buffer::Buffer;
 use super::SequenceSet;
 use super::order::{Link, RootFirstOrder};
-use super::tree::{HEIGHT_MAX, NONE, Node, Tree, WORDS};
+use super::tree::{HEIGHT_MAX, NONE, Node, SPAN, Tree, WORDS};
 use crate::limits::Limits;
 use crate::wire::error::{Fault, WireError};
 
@@ -196,8 +196,11 @@ fn heights_are_right(nodes: &[Node]) -> Option<bool> {
 fn insert_all(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     let node = if encoded.old { OLD_NODE } else { NODE };
     let mut set = SequenceSet::new();
-    set.tree.reserve(encoded.nodes.len() / NODE);
-    for (position, bytes) in encoded.nodes.chunks_exact(node).enumerate() {
+    // A bitmap that begins within a node ends in one more.
+    let bitmaps = encoded.nodes.chunks_exact(node);
+    let shifted = bitmaps.clone().filter(|bytes| !base(bytes).is_multiple_of(SPAN)).count();
+    set.tree.reserve(bitmaps.len() * if encoded.old { 2 } else { 1 } + shifted);
+    for (position, bytes) in bitmaps.enumerate() {
         let mut start = Some(base(bytes));
         for bits in words(bytes) {
             let word = Word { start, bits };
@@ -234,8 +237,8 @@ impl Word {
 }
 
 impl SequenceSet {
-    /// Reads a set of version 1 or 2. Takes 280 bytes for each node in one allocation; up to
-    /// twice the input's bytes for a set of the old version or of an unusual shape.
+    /// Reads a set of version 1 or 2. Takes 280 bytes for each node in one allocation. One of the
+    /// old version counts as two, and one whose base is no multiple of 2,048 as one more.
     ///
     /// Bases that are no multiples of 2,048 and wrong heights, which upstream accepts, are
     /// put right.

@@ -81,7 +81,7 @@ func setMap(v reflect.Value, name string) {
 func text(name string) string {
 	switch name {
 	case "Peer", "Peers", "Preferred":
-		return fmt.Sprintf("peer%04d", counter)
+		return fmt.Sprintf("peer%04d", counter%10_000)
 	case "Type":
 		return server.JSApiStreamInfoResponseType
 	}

@@ -2,6 +2,7 @@
 //
 //	cd tests/interop/vectors
 //	go run . json > ../../golden/json.jsonl
+//	go run . mixed > ../../golden/mixed.jsonl
 //	go run . binary > ../../golden/binary.jsonl
 //	go run . live > ../../golden/live.jsonl
 //	go run . pulls >> ../../golden/live.jsonl
@@ -23,6 +24,7 @@ package main
 import (
 	"encoding/hex"
 	"encoding/json"
+	"flag"
 	"fmt"
 	"os"
 	"time"
@@ -84,12 +86,13 @@ func emit(kind, name string, value any) {
 }
 
 func main() {
-	if len(os.Args) != 2 {
-		must(fmt.Errorf("expected one of: json, binary, live, pulls, reset, meta, requests, answers, sources"))
-	}
-	switch os.Args[1] {
+	rounds := flag.Int("rounds", 12, "how many cases of each format are mixed")
+	flag.Parse()
+	switch flag.Arg(0) {
 	case "json":
 		documents()
+	case "mixed":
+		mixed(*rounds)
 	case "binary":
 		binaries()
 	case "live":
@@ -107,7 +110,7 @@ func main() {
 	case "sources":
 		sources()
 	default:
-		must(fmt.Errorf("expected one of: json, binary, live, pulls, reset, meta, requests, answers, sources"))
+		must(fmt.Errorf("expected one of: json, mixed, binary, live, pulls, reset, meta, requests, answers, sources"))
 	}
 }
 
