@@ -9,6 +9,7 @@ use jetwake::event::Event;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 use jetwake::trace::{Drained, Record, write_head, write_record};
+use jetwake::wire::Comparison;
 
 #[path = "../fuzz/src/checks/mod.rs"]
 pub mod checks;
@@ -52,6 +53,16 @@ fn the_trace_that_the_fuzzer_begins_with_is_of_this_version() {
         fs::write(&file, &trace).expect("the corpus can be written");
     }
     assert_eq!(fs::read(file).expect("a file"), trace);
+}
+
+/// Red when envelopes change, and the fuzzer gets no further than their checksums.
+#[test]
+fn the_fuzzer_seals_envelopes_as_nodes_do() {
+    let sound = include_bytes!("../fuzz/corpus/comparison/asks");
+    let mut damaged = *sound;
+    damaged[5..13].fill(0);
+    assert!(Comparison::decode(&damaged.to_vec().into()).is_err());
+    assert!(Comparison::decode(&checks::formats::sealed_anew(&damaged).into()).is_ok());
 }
 
 #[test]

@@ -1,11 +1,15 @@
 //! See `checks::formats::stream_op` and `structured::configure_stream` in the library beside this.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
+use jetwake_fuzz::{checks::formats, documents, structured};
+use libfuzzer_sys::{fuzz_mutator, fuzz_target};
 
 fuzz_target!(|input: &[u8]| {
     formats::stream_op(input);
     // Too short an input makes no value, and shows nothing.
     let _ = structured::configure_stream(input);
+});
+
+fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
+    documents::mutate(room, length, longest, seed)
 });

@@ -1,9 +1,10 @@
 //! What the fuzz targets check.
 //!
 //! [`checks`] and [`frames`] take bytes as somebody else wrote them; [`structured`] makes values of
-//! them first.
+//! them first. [`documents`] helps the fuzzer to inputs that are JSON.
 
 pub mod checks;
+pub mod documents;
 pub mod frames;
 pub mod structured;
 mod transport;

@@ -1,4 +1,5 @@
-//! Checks of the formats of NATS: what decodes must encode, and decode to the same again.
+//! Checks of the formats of NATS: what decodes must encode, and decode to the same again, in the memory
+//! that is stated for it.
 
 use std::fmt::Debug;
 
@@ -10,12 +11,14 @@ use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
     CatchupNote, CatchupState, ClusterInfo, Comparison, ConsumerAssignment, ConsumerConfig,
     ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteBlock, DeleteRange,
-    GoTime, LegacyStreamState, MessageDelete, MetaSnapshot, NamedPeer, PeerState,
-    PublishAckResponse, RaftSnapshot, SequenceSet, SnapshotHead, SnapshotReader, SnapshotRequest,
-    SnapshotTransfer, StreamAlternate, StreamAssignment, StreamConfig, StreamInfo,
+    GoTime, LegacyStreamState, MessageDelete, MetaSnapshot, NamedPeer, Op, PeerState,
+    PublishAckResponse, RaftSnapshot, SequenceSet, SnapshotHash, SnapshotHead, SnapshotReader,
+    SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment, StreamConfig, StreamInfo,
     StreamInfoResponse, StreamMessage, StreamOp, StreamPurge, StreamState, SyncRequest,
     TermAndVote, VoteRequest, VoteResponse, WireError, s2, s2_stream,
 };
+
+use super::memory::Memory;
 
 /// Bounds so small that an input of a few bytes which takes more memory is noticed.
 pub fn limits() -> Limits {
@@ -27,6 +30,11 @@ pub fn limits() -> Limits {
         deleted: 65_536,
         ..Limits::default()
     }
+}
+
+/// What compressed input may unpack to.
+fn unpacked() -> Memory {
+    Memory::NONE.and(limits().decompressed.get())
 }
 
 /// The group whose name keys the hash of a snapshot; the corpus is made for it.
@@ -70,7 +78,7 @@ fn json<T: Debug + PartialEq>(
     encoded_len: impl Fn(&T) -> usize,
 ) {
     let limits = limits();
-    if decode(&Bytes::copy_from_slice(input), &limits).is_ok() {
+    if Memory::JSON.bounds(|bytes| decode(bytes, &limits))(&Bytes::copy_from_slice(input)).is_ok() {
         // The text may be longer than the input was allowed to be.
         let unlimited = |bytes: &Bytes| decode(bytes, &Limits::default());
         let once = round_trip(input, unlimited, &encode, &encoded_len);
@@ -79,22 +87,30 @@ fn json<T: Debug + PartialEq>(
     }
 }
 
-/// As [`json`], for what is not passed on whole: encoded once, it stays the same.
+/// As [`json`], for assignments, which are not passed on whole: encoded once, they stay the same.
 fn settles<T>(
     input: &[u8],
     decode: impl Fn(&Bytes, &Limits) -> Result<T, WireError>,
-    encode: impl Fn(&T) -> Bytes,
-) {
-    if let Ok(value) = decode(&Bytes::copy_from_slice(input), &limits()) {
+    encoders: &[fn(&T) -> Bytes],
+) -> Option<T> {
+    let limits = limits();
+    let memory = match input.first() == Some(&Op::AssignCompressedConsumer.as_u8()) {
+        true => Memory::JSON.and(64 * limits.json.get()),
+        false => Memory::JSON,
+    };
+    let value =
+        memory.bounds(|bytes| decode(bytes, &limits))(&Bytes::copy_from_slice(input)).ok()?;
+    for encode in encoders {
         let encoded = encode(&value);
         let again = decode(&encoded, &Limits::default()).map(|again| encode(&again));
         assert_eq!(again, Ok(encoded));
     }
+    Some(value)
 }
 
 /// What an account uses of a server.
 pub fn account_usage(input: &[u8]) {
-    let decode = |bytes: &Bytes| AccountUsage::decode(bytes, &limits());
+    let decode = Memory::times(8).bounds(|bytes| AccountUsage::decode(bytes, &limits()));
     exact(input, decode, AccountUsage::encode, AccountUsage::encoded_len);
 }
 
@@ -105,7 +121,8 @@ pub fn api_response(input: &[u8]) {
 
 /// An append entry; its entries must be as many as it says, and build the same message.
 pub fn append_entry(input: &[u8]) {
-    round_trip(input, AppendEntry::decode, AppendEntry::encode, AppendEntry::encoded_len);
+    let decode = Memory::NONE.bounds(AppendEntry::decode);
+    round_trip(input, decode, AppendEntry::encode, AppendEntry::encoded_len);
     if let Ok(message) = AppendEntry::decode(&Bytes::copy_from_slice(input)) {
         let entries: Vec<_> = message.entries.iter().collect();
         assert_eq!(entries.len(), message.entries.len());
@@ -116,8 +133,10 @@ pub fn append_entry(input: &[u8]) {
 
 /// The answer to an append entry, or a wish for a snapshot, which come to the same inbox.
 pub fn append_response(input: &[u8]) {
-    exact(input, AppendResponse::decode, AppendResponse::encode, AppendResponse::encoded_len);
-    exact(input, SnapshotRequest::decode, SnapshotRequest::encode, SnapshotRequest::encoded_len);
+    let decode = Memory::NONE.bounds(AppendResponse::decode);
+    exact(input, decode, AppendResponse::encode, AppendResponse::encoded_len);
+    let decode = Memory::NONE.bounds(SnapshotRequest::decode);
+    exact(input, decode, SnapshotRequest::encode, SnapshotRequest::encoded_len);
 }
 
 /// What a server tells the leader of the meta group of a stream or consumer.
@@ -130,7 +149,7 @@ pub fn batch_message(input: &[u8]) {
     let limits = limits();
     round_trip(
         input,
-        |bytes| BatchMessage::decode(bytes, &limits),
+        unpacked().and(64).bounds(|bytes| BatchMessage::decode(bytes, &limits)),
         |message, buffer| message.view().encode(buffer).expect("it was decoded, so it fits"),
         |message| message.view().encoded_len(),
     );
@@ -139,8 +158,8 @@ pub fn batch_message(input: &[u8]) {
 /// The state that ends a catchup; no stream ends before it begins.
 pub fn catchup_state(input: &[u8]) {
     let limits = limits();
-    let decode = |bytes: &Bytes| CatchupState::decode(bytes, &limits);
-    round_trip(input, decode, CatchupState::encode, CatchupState::encoded_len);
+    let decode = Memory::SET.bounds(|bytes| CatchupState::decode(bytes, &limits));
+    round_trip(input, &decode, CatchupState::encode, CatchupState::encoded_len);
     if let Ok(end) = decode(&Bytes::copy_from_slice(input)) {
         assert!(CatchupState::is_one(input));
         assert!(end.state.first <= end.state.last.next());
@@ -164,10 +183,8 @@ pub fn cluster_info(input: &[u8]) {
 
 /// A consumer's assignment or removal, compressed or not.
 pub fn consumer_assignment(input: &[u8]) {
-    settles(input, ConsumerAssignment::decode, ConsumerAssignment::encode_assign);
-    settles(input, ConsumerAssignment::decode, ConsumerAssignment::encode_remove);
-    let limits = limits();
-    if let Ok(value) = ConsumerAssignment::decode(&Bytes::copy_from_slice(input), &limits) {
+    let encoders = [ConsumerAssignment::encode_assign, ConsumerAssignment::encode_remove];
+    if let Some(value) = settles(input, ConsumerAssignment::decode, &encoders) {
         let compressed = value.encode_assign_compressed();
         let again = ConsumerAssignment::decode(&compressed, &Limits::default());
         assert_eq!(again.map(|again| again.encode_assign()), Ok(value.encode_assign()));
@@ -176,14 +193,15 @@ pub fn consumer_assignment(input: &[u8]) {
 
 /// A step of a consumer.
 pub fn consumer_op(input: &[u8]) {
-    round_trip(input, ConsumerOp::decode, ConsumerOp::encode, ConsumerOp::encoded_len);
+    let decode = Memory::NONE.bounds(ConsumerOp::decode);
+    round_trip(input, decode, ConsumerOp::encode, ConsumerOp::encoded_len);
 }
 
 /// How far a consumer is, and the second that its times count from.
 pub fn consumer_state(input: &[u8]) {
     round_trip(
         input,
-        ConsumerState::decode,
+        Memory::times(32).bounds(ConsumerState::decode),
         |(state, base), buffer| state.encode(*base, buffer),
         |(state, base)| state.encoded_len(*base),
     );
@@ -201,9 +219,18 @@ pub fn consumer_info(input: &[u8]) {
     json(input, ConsumerConfig::decode, ConsumerConfig::encode, ConsumerConfig::encoded_len);
 }
 
-/// All that the meta group assigned.
+/// All that the meta group assigned, as a block and as the document in one.
 pub fn meta_snapshot(input: &[u8]) {
-    if let Ok(snapshot) = MetaSnapshot::decode(&Bytes::copy_from_slice(input), &limits()) {
+    meta_block(&Bytes::copy_from_slice(input), &limits());
+    // Its memory is a multiple of the limit, so the least limit that lets it in says most.
+    let least = Limits { decompressed: ByteCount::new(input.len() as u64), ..limits() };
+    let block = s2::encode_block(input).expect("far below 4 GiB").into();
+    meta_block(&block, &least);
+}
+
+fn meta_block(block: &Bytes, limits: &Limits) {
+    let memory = Memory::times(0).and((1 + 32) * limits.decompressed.get());
+    if let Ok(snapshot) = memory.bounds(|block| MetaSnapshot::decode(block, limits))(block) {
         let encoded = snapshot.encode().expect("far below 4 GiB");
         let again = MetaSnapshot::decode(&encoded, &Limits::default()).expect("just encoded");
         assert_eq!(again.document(), snapshot.document(), "decoded from {encoded:?}");
@@ -244,7 +271,7 @@ pub fn peer_state(input: &[u8]) {
     let limits = limits();
     round_trip(
         input,
-        |bytes| PeerState::decode(bytes, &limits),
+        Memory::times(1).bounds(|bytes| PeerState::decode(bytes, &limits)),
         PeerState::encode,
         PeerState::encoded_len,
     );
@@ -265,12 +292,19 @@ pub fn purge(input: &[u8]) {
     json(input, StreamPurge::decode, StreamPurge::encode, StreamPurge::encoded_len);
 }
 
-/// A snapshot file.
+/// A snapshot file, as it is and with the hash behind it that nobody guesses.
 pub fn raft_snapshot(input: &[u8]) {
+    snapshot_file(input);
+    let mut hash = SnapshotHash::new(&group());
+    hash.append(input);
+    snapshot_file(&[input, &hash.seal()].concat());
+}
+
+fn snapshot_file(input: &[u8]) {
     let group = group();
     exact(
         input,
-        |file| RaftSnapshot::decode(file, &group),
+        Memory::NONE.bounds(|file| RaftSnapshot::decode(file, &group)),
         |snapshot, buffer| snapshot.encode(&group, buffer),
         RaftSnapshot::encoded_len,
     );
@@ -295,28 +329,39 @@ fn snapshot_in_parts(input: &[u8], part: usize, group: &GroupName) -> Option<Raf
 
 /// A message about a snapshot in parts.
 pub fn snapshot_transfer(input: &[u8]) {
-    let message = Bytes::copy_from_slice(input);
-    if let Ok(message) = SnapshotTransfer::decode(&message) {
-        assert!(SnapshotTransfer::is_one(input));
-        assert_eq!(SnapshotTransfer::decode(&message.to_bytes()), Ok(message));
+    let decode = Memory::NONE.bounds(SnapshotTransfer::decode);
+    for message in [input, &sealed_anew(input)] {
+        let read =
+            round_trip(message, &decode, SnapshotTransfer::encode, SnapshotTransfer::encoded_len);
+        assert!(read.is_none() || SnapshotTransfer::is_one(message));
     }
 }
 
 /// What members of a stream say to each other of their messages.
 pub fn comparison(input: &[u8]) {
-    if let Ok(message) = Comparison::decode(&Bytes::copy_from_slice(input)) {
-        assert!(Comparison::is_one(input));
-        assert_eq!(Comparison::decode(&message.to_bytes()), Ok(message));
+    let decode = Memory::NONE.bounds(Comparison::decode);
+    for message in [input, &sealed_anew(input)] {
+        let read = round_trip(message, &decode, Comparison::encode, Comparison::encoded_len);
+        assert!(read.is_none() || Comparison::is_one(message));
     }
+}
+
+/// A message in an envelope, with the length and the checksum that fit what has become of its body.
+pub fn sealed_anew(input: &[u8]) -> Vec<u8> {
+    let Some((head, body)) = input.split_first_chunk::<13>() else { return Vec::new() };
+    let (magic, version) = (&head[..4], &head[4..5]);
+    let length = (body.len() as u32).to_le_bytes();
+    let checksum = crc32fast::hash(&[version, &length, body].concat()).to_le_bytes();
+    [magic, version, &length, &checksum, body].concat()
 }
 
 /// A set of sequences; its runs must be its sequences.
 pub fn sequence_set(input: &[u8]) {
     let limits = limits();
-    let decode = |bytes: &Bytes| SequenceSet::decode(bytes, &limits);
+    let decode = Memory::SET.bounds(|bytes| SequenceSet::decode(bytes, &limits));
     round_trip(
         input,
-        decode,
+        &decode,
         |set, buffer| set.encode(buffer).expect("a decoded set is small enough"),
         SequenceSet::encoded_len,
     );
@@ -330,7 +375,8 @@ pub fn sequence_set(input: &[u8]) {
 /// A stream of S2 chunks, as one and as contents.
 pub fn s2_stream(input: &[u8]) {
     let limit = limits().decompressed.get();
-    if let Ok(contents) = s2_stream::decode_stream(&Bytes::copy_from_slice(input), limit) {
+    let decode = unpacked().bounds(|stream| s2_stream::decode_stream(stream, limit));
+    if let Ok(contents) = decode(&Bytes::copy_from_slice(input)) {
         assert!(contents.len() as u64 <= limit, "{} bytes", contents.len());
     }
     let mut stream = BytesMut::new();
@@ -342,7 +388,8 @@ pub fn s2_stream(input: &[u8]) {
 /// An S2 block, as one and as contents.
 pub fn s2_block(input: &[u8]) {
     let limit = limits().decompressed.get();
-    if let Ok(contents) = s2::decode_block(input, limit) {
+    let decode = unpacked().bounds(|block| s2::decode_block(block, limit));
+    if let Ok(contents) = decode(&Bytes::copy_from_slice(input)) {
         assert!(contents.len() as u64 <= limit, "{} bytes", contents.len());
     }
     if let Ok(block) = s2::encode_block(input) {
@@ -352,9 +399,12 @@ pub fn s2_block(input: &[u8]) {
 
 /// A stream's assignment, update or removal.
 pub fn stream_assignment(input: &[u8]) {
-    settles(input, StreamAssignment::decode, StreamAssignment::encode_assign);
-    settles(input, StreamAssignment::decode, StreamAssignment::encode_update);
-    settles(input, StreamAssignment::decode, StreamAssignment::encode_remove);
+    let encoders = [
+        StreamAssignment::encode_assign,
+        StreamAssignment::encode_update,
+        StreamAssignment::encode_remove,
+    ];
+    settles(input, StreamAssignment::decode, &encoders);
 }
 
 /// What a stream is like, alone, as an answer, or only how it is meant to be.
@@ -372,8 +422,8 @@ pub fn stream_info(input: &[u8]) {
 /// The state of a stream; its blocks must hold as many sequences as they say.
 pub fn stream_state(input: &[u8]) {
     let limits = limits();
-    let decode = |bytes: &Bytes| StreamState::decode(bytes, &limits);
-    round_trip(input, decode, StreamState::encode, StreamState::encoded_len);
+    let decode = Memory::SET.bounds(|bytes| StreamState::decode(bytes, &limits));
+    round_trip(input, &decode, StreamState::encode, StreamState::encoded_len);
     if let Ok(state) = decode(&Bytes::copy_from_slice(input)) {
         let sequences: u64 = state.deleted.iter().map(sequences_of).fold(0, u64::saturating_add);
         assert_eq!(sequences, state.deleted.sequences());
@@ -395,7 +445,9 @@ fn sequences_of(block: DeleteBlock) -> u64 {
 /// What a stream's entry asks for, whatever its op.
 pub fn stream_op(input: &[u8]) {
     let limits = limits();
-    if let Ok(op) = StreamOp::decode(&Bytes::copy_from_slice(input), &limits) {
+    let decode =
+        Memory::JSON.and(limits.decompressed.get()).bounds(|data| StreamOp::decode(data, &limits));
+    if let Ok(op) = decode(&Bytes::copy_from_slice(input)) {
         let encoded = op.to_bytes().expect("what was decoded fits its lengths");
         assert_eq!(StreamOp::decode(&encoded, &Limits::default()), Ok(op));
     }
@@ -404,11 +456,11 @@ pub fn stream_op(input: &[u8]) {
 /// A message of a stream, compressed or not, with its op byte.
 pub fn stream_message(input: &[u8]) {
     let limits = limits();
-    let decode = |bytes: &Bytes| StreamMessage::decode(bytes, &limits);
+    let decode = unpacked().bounds(|bytes| StreamMessage::decode(bytes, &limits));
     let encode = |message: &StreamMessage, buffer: &mut BytesMut| {
         message.encode(buffer);
     };
-    round_trip(input, decode, encode, StreamMessage::encoded_len);
+    round_trip(input, &decode, encode, StreamMessage::encoded_len);
     if let Ok(message) = decode(&Bytes::copy_from_slice(input)) {
         let mut buffer = BytesMut::new();
         message.encode_allow_compress(&mut buffer);
@@ -425,11 +477,14 @@ pub fn sync_request(input: &[u8]) {
 
 /// A file of a term and a vote.
 pub fn term_and_vote(input: &[u8]) {
-    round_trip(input, TermAndVote::decode, TermAndVote::encode, TermAndVote::encoded_len);
+    let decode = Memory::NONE.bounds(TermAndVote::decode);
+    round_trip(input, decode, TermAndVote::encode, TermAndVote::encoded_len);
 }
 
 /// A vote request or its answer; their lengths tell them apart.
 pub fn vote(input: &[u8]) {
-    exact(input, VoteRequest::decode, VoteRequest::encode, VoteRequest::encoded_len);
-    exact(input, VoteResponse::decode, VoteResponse::encode, VoteResponse::encoded_len);
+    let decode = Memory::NONE.bounds(VoteRequest::decode);
+    exact(input, decode, VoteRequest::encode, VoteRequest::encoded_len);
+    let decode = Memory::NONE.bounds(VoteResponse::decode);
+    exact(input, decode, VoteResponse::encode, VoteResponse::encoded_len);
 }

@@ -6,6 +6,7 @@ pub mod catchups;
 mod draws;
 pub mod formats;
 pub mod lives;
+mod memory;
 pub mod publishes;
 pub mod subjects;
 pub mod traces;
