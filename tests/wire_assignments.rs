@@ -92,7 +92,7 @@ fn consumer_assignment(state: Option<ConsumerState>) -> ConsumerAssignment {
         group: group(),
         subject: "$JS.API.CONSUMER.CREATE.ORDERS.D1".to_owned(),
         reply: "_R_".to_owned(),
-        state,
+        state: state.map(Into::into),
         unsupported: None,
         newer: NewerFields::default(),
     }
@@ -338,6 +338,20 @@ fn a_small_message_that_unpacks_to_much_is_refused() {
     let limits = Limits { decompressed: ByteCount::new(65_536), ..Limits::default() };
     let error = ConsumerAssignment::decode(&out.freeze(), &limits).map_err(|error| error.fault);
     assert!(matches!(error, Err(Fault::TooLarge { limit: 65_536, .. })), "{error:?}");
+}
+
+#[test]
+fn an_error_within_a_part_of_an_assignment_tells_its_byte() {
+    let text = "\u{1}{\"consumer\":{},\"state\":{\"ack_floor\":{\"stream_seq\":-7}}}\n";
+    let error = ConsumerAssignment::decode(&text.into(), &Limits::default()).expect_err("negative");
+    assert_eq!((error.field, Some(error.offset)), ("state", text.find('7')));
+    assert!(error.to_string().contains("ack_floor.stream_seq"), "{error}");
+
+    let name = "S".repeat(1000);
+    let text = format!(r#"[{{"stream":{{"name":"{name}"}},"Consumers":[{{"consumer":{{}}}}]}}]"#);
+    let block = jetwake::wire::s2::encode_block(text.as_bytes()).expect("it fits");
+    let error = MetaSnapshot::decode(&block.into(), &Limits::default()).expect_err("too long");
+    assert_eq!((error.field, Some(error.offset)), ("stream name", text.find(r#"{"name""#)));
 }
 
 #[test]

@@ -27,18 +27,32 @@ fn every() -> impl Iterator<Item = &'static Format> {
     FORMATS.iter().chain(&ANSWERS)
 }
 
-/// Decodes as every format; whatever is taken comes out the same the second time.
 fn try_all(bytes: &Bytes, what: impl Fn() -> String) {
     for format in every() {
-        if let Ok(once) = (format.again)(bytes, &limits()) {
-            let twice = (format.again)(&once, &limits());
-            assert_eq!(twice, Ok(once), "{} as {}", what(), format.name);
-        }
+        try_as(format, bytes, &what);
+    }
+}
+
+/// Whatever is taken comes out the same the second time.
+fn try_as(format: &Format, bytes: &Bytes, what: impl Fn() -> String) {
+    if let Ok(once) = (format.again)(bytes, &limits()) {
+        let twice = (format.again)(&once, &limits());
+        assert_eq!(twice, Ok(once), "{} as {}", what(), format.name);
     }
 }
 
 #[test]
 fn every_prefix_of_every_vector_is_an_error_or_a_message() {
+    for vector in golden::FILES.iter().chain(&["json", "mixed"]).flat_map(|file| vectors(file)) {
+        let format = formats::of(&vector);
+        for cut in 0..=vector.bytes.len() {
+            try_as(format, &vector.bytes.slice(..cut), || format!("{} cut to {cut}", vector.name));
+        }
+    }
+}
+
+#[test]
+fn prefixes_are_errors_or_messages_of_every_other_format_too() {
     for file in golden::FILES {
         for vector in vectors(file) {
             let length = vector.bytes.len();
@@ -55,49 +69,12 @@ fn every_prefix_of_every_vector_is_an_error_or_a_message() {
 #[test]
 fn every_prefix_of_what_no_vector_has_is_an_error_or_a_message() {
     for (name, bytes) in others() {
-        let format = every().find(|format| format.name == name).expect(name);
+        let format = formats::named(name);
         assert_eq!((format.again)(&bytes, &limits()).as_ref(), Ok(&bytes), "{name}");
         for cut in 0..bytes.len() {
             try_all(&bytes.slice(..cut), || format!("{name} cut to {cut}"));
         }
     }
-}
-
-/// Red where what an older reader has no place for is lost on its way through it.
-#[test]
-fn fields_of_newer_servers_are_passed_on() {
-    const NEW: &str = r#""new":{"a":[1, "<"]},"newer":null"#;
-    // A run of messages has no more to say, a configuration with more is kept as unsupported, and no new server
-    // writes the old form of a state.
-    const NOT: [&str; 4] =
-        ["delete_range", "stream_config", "consumer_config", "stream_snapshot_legacy"];
-    let mut passed = std::collections::BTreeSet::new();
-    for format in every().filter(|format| !NOT.contains(&format.name)) {
-        for (file, vector) in golden::FILES
-            .iter()
-            .chain(&["json"])
-            .flat_map(|file| vectors(file).into_iter().map(move |vector| (*file, vector)))
-        {
-            let Ok(once) = (format.again)(&vector.bytes, &limits()) else { continue };
-            if NOT.contains(&vector.kind.as_str()) || once == "{}" {
-                continue;
-            }
-            let Some(end) = once.iter().rposition(|byte| *byte == b'}') else { continue };
-            // Of JSON alone, with or without an op and a newline around it.
-            let text = str::from_utf8(&once[..end]).unwrap_or_default();
-            if !text.trim_start_matches(|first: char| first < ' ').starts_with('{') {
-                continue;
-            }
-            let end_of_object = &once[end..];
-            let with_new = [text, ",", NEW].concat().replace('<', "\\u003c");
-            let with_new = Bytes::from([with_new.as_bytes(), end_of_object].concat());
-            let again = (format.again)(&with_new, &limits());
-            assert_eq!(again.as_ref(), Ok(&with_new), "{} of {file} {}", format.name, vector.name);
-            passed.insert(format.name);
-        }
-    }
-    let least = ["assign_stream", "cluster_info", "msg_delete", "stream_info", "sync_request"];
-    assert!(least.iter().all(|name| passed.contains(name)), "{passed:?}");
 }
 
 /// A catchup's end is a record and a state: it is good as far as its state is, wherever it is cut.
@@ -129,16 +106,8 @@ fn every_vector_decodes_as_its_kind_alone_says() {
     let mut seen = std::collections::BTreeSet::new();
     for file in golden::FILES {
         for vector in vectors(file) {
-            let kind = match vector.kind.as_str() {
-                "stream_msg" if vector.bytes[0] > 14 => "batch_msg",
-                "stream_msg_bad" => "stream_msg_body",
-                "batch_msg_bad" => "batch_msg_body",
-                "raft_file" if vector.name == "tav.idx" => "term_and_vote",
-                "raft_file" => "peer_state",
-                "s2_block_better" | "s2_block_best" => "s2_block",
-                kind => kind.strip_suffix("_bad").unwrap_or(kind),
-            };
-            let format = every().find(|format| format.name == kind).expect(kind);
+            let format = formats::of(&vector);
+            let kind = format.name;
             let result = (format.again)(&vector.bytes, &Limits::default());
             // A snapshot that is sealed for another group is refused.
             let refused = vector.error.is_some() || kind == "raft_snapshot" && file == "meta";

@@ -59,7 +59,7 @@ fn delete_ranges() {
     for vector in vectors("delete_range") {
         let first = Sequence::new(number(&vector.fields["first"]));
         let count = number(&vector.fields["num"]);
-        let range = DeleteRange { first, count };
+        let range = DeleteRange::new(first, count);
         assert_eq!(range.to_bytes(), vector.bytes, "{}", vector.name);
         let decoded = DeleteRange::decode(&vector.bytes, &Limits::default());
         assert_eq!(decoded, Ok(range), "{}", vector.name);
@@ -140,6 +140,7 @@ fn cluster_infos() {
                     last: Sequence::new(12),
                     failed: 3,
                     deleted: vec![Sequence::new(4), Sequence::new(5)],
+                    ..LegacyStreamState::default()
                 };
                 assert_eq!(state.to_bytes(), vector.bytes);
                 assert_eq!(LegacyStreamState::decode(&vector.bytes, &limits), Ok(state));

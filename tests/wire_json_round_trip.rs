@@ -27,7 +27,7 @@ proptest! {
 
     #[test]
     fn delete_ranges(first in number(), count in number()) {
-        let value = DeleteRange { first: Sequence::new(first), count };
+        let value = DeleteRange::new(Sequence::new(first), count);
         let bytes = value.to_bytes();
         let decoded = DeleteRange::decode(&bytes, &Limits::default());
         if (first, count) == (0, 0) {

@@ -350,6 +350,19 @@ fn lists_of_several_kinds_in_a_snapshot_share_its_bound() {
     }
 }
 
+/// Each has a node of both its maps, and is kept as it came besides.
+#[test]
+fn states_of_consumers_in_a_snapshot_keep_to_its_bound() {
+    let consumer = r#"{"consumer":{"metadata":{"":""}},"state":{"pending":{"1":{}},"redelivered":{"1":1},"":0}}"#;
+    let consumers = [consumer; 257].join(",");
+    for spaces in (0..40_000).step_by(1000) {
+        let spaces = " ".repeat(spaces);
+        snapshot_within_bounds(&format!(
+            r#"[{{"stream":{{}},"Consumers":[{consumers}]}}{spaces}]"#
+        ));
+    }
+}
+
 /// An error quotes what it found, six characters for each of these.
 #[test]
 fn refusing_a_snapshot_takes_no_more_than_reading_one() {

@@ -196,7 +196,7 @@ impl Stream {
             }
             Op::DeleteRange => {
                 let range = DeleteRange::decode(&record.slice_ref(data), context.limits)?;
-                self.apply_delete_range(range)
+                self.apply_delete_range(&range)
             }
             Op::ConfigureStream => {
                 let entry = ConfigureStream::decode(&record.slice_ref(data), context.limits)?;
@@ -421,7 +421,7 @@ impl Stream {
 
     /// What a mirror's origin has no more, in one piece: the end moves past it. What lies before the end was
     /// applied before.
-    fn apply_delete_range(&mut self, range: DeleteRange) -> Result<(), ApplyError> {
+    fn apply_delete_range(&mut self, range: &DeleteRange) -> Result<(), ApplyError> {
         let Some(last) = range.last() else { return Ok(()) };
         let end = self.contents.index.last();
         if range.first > end.next() {

@@ -215,6 +215,7 @@ impl Stream {
             last: index.last(),
             failed: self.contents.failed,
             deleted,
+            ..LegacyStreamState::default()
         };
         Some(state.to_bytes())
     }

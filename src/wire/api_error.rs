@@ -11,6 +11,7 @@ use bytes::Bytes;
 use serde::de::value::{self, StringDeserializer};
 use serde::de::{Deserializer, IntoDeserializer};
 use serde::{Deserialize, Serialize};
+use serde_json::value::RawValue;
 use thiserror::Error;
 
 use super::error::WireError;
@@ -208,6 +209,17 @@ pub(super) fn required_type<'de, D: Deserializer<'de>>(
 ) -> Result<ResponseType, D::Error> {
     let unknown = || serde::de::Error::custom("expected the type of an answer of JetStream's API");
     known_type(deserializer)?.ok_or_else(unknown)
+}
+
+/// The first field of an answer's error that [`ApiError`] has no place for.
+pub(super) fn unknown_in_error(document: &[u8]) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Answer<'a> {
+        #[serde(borrow)]
+        error: &'a RawValue,
+    }
+    let Answer { error } = serde_json::from_slice(document).ok()?;
+    go_json::parse_strictly::<ApiError>(error.get().as_bytes(), &[]).ok()?.1
 }
 
 impl ApiResponse {

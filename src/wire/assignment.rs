@@ -20,10 +20,10 @@ use serde_json::value::RawValue;
 use super::api_level::{self, Unsupported};
 use super::client_info::ClientInfo;
 use super::consumer_config::ConsumerConfig;
-use super::consumer_state::ConsumerState;
 use super::error::{Fault, WireError};
 use super::go_json::{self, Framing, is_zero};
 use super::go_time::GoTime;
+use super::initial_state::InitialState;
 use super::newer_fields::{NewerFields, keeps_newer_fields};
 use super::op::Op;
 use super::raft_group::{RaftGroup, group_or_null};
@@ -80,7 +80,7 @@ pub struct ConsumerAssignment {
     /// Where the answer goes.
     pub reply: String,
     /// How far it is to begin with, if it is restored or moved.
-    pub state: Option<ConsumerState>,
+    pub state: Option<InitialState>,
     /// Why it must not run here, if so.
     pub unsupported: Option<Unsupported>,
     /// What only newer servers know of the assignment.
@@ -159,7 +159,7 @@ struct StreamEnvelope<C> {
     newer: NewerFields,
 }
 
-/// What lies around a consumer's configuration, which is borrowed when read and owned when written.
+/// What lies around a consumer's configuration and state, which are borrowed when read and owned when written.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
 struct ConsumerEnvelope<C> {
@@ -179,8 +179,8 @@ struct ConsumerEnvelope<C> {
     subject: String,
     #[serde(default, skip_serializing_if = "is_zero")]
     reply: String,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    state: Option<ConsumerState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<C>,
     #[serde(flatten, skip_deserializing)]
     newer: NewerFields,
 }
@@ -287,7 +287,7 @@ impl ConsumerAssignment {
             group: envelope.group,
             subject: envelope.subject,
             reply: envelope.reply,
-            state: envelope.state,
+            state: envelope.state.map(|state| document.state(state)).transpose()?,
             unsupported,
             newer: envelope.newer,
         })
@@ -361,7 +361,7 @@ impl ConsumerAssignment {
             group: self.group.clone(),
             subject: self.subject.clone(),
             reply: self.reply.clone(),
-            state: self.state.clone(),
+            state: self.state.as_ref().map(InitialState::to_raw),
             newer: self.newer.clone(),
         }
     }
@@ -438,6 +438,11 @@ impl Document {
         let within = |error| config_error(self.format, self.framing, self.json(), config, &error);
         read(config).map_err(within)
     }
+
+    /// Reads the consumer's state that stands in it.
+    fn state(&self, state: &RawValue) -> Result<InitialState, WireError> {
+        InitialState::read(self.format, self.framing, self.json(), state)
+    }
 }
 
 /// How a consumer's assignment is framed whose document is compressed.
@@ -466,10 +471,7 @@ pub(super) fn raw_config<C: Serialize>(
     let as_it_came = unsupported.and_then(|unsupported| {
         RawValue::from_string(core::str::from_utf8(&unsupported.config).ok()?.to_owned()).ok()
     });
-    as_it_came.unwrap_or_else(|| {
-        // It was just written by serde_json.
-        RawValue::from_string(go_json::to_string(config)).expect("an encoded document is JSON")
-    })
+    as_it_came.unwrap_or_else(|| go_json::to_raw(config))
 }
 
 /// A configuration, and why it cannot be acted on if so.
@@ -494,7 +496,7 @@ pub(super) fn config_error(
     config: &RawValue,
     error: &serde_json::Error,
 ) -> WireError {
-    let start = config.get().as_ptr().addr() - document.as_ptr().addr();
-    let found = go_json::error_of(format, framing, config.get().as_bytes(), error);
+    let start = go_json::offset_within(framing, document, config);
+    let found = go_json::error_of(format, Framing::Bare, config.get().as_bytes(), error);
     WireError { field: "config", offset: start + found.offset, ..found }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::api_error::{ApiError, ResponseType, required_type};
+use super::api_error::{ApiError, ResponseType, required_type, unknown_in_error};
 use super::cluster_info::ClusterInfo;
 use super::consumer_config::ConsumerConfig;
 use super::error::WireError;
@@ -180,6 +180,9 @@ impl ConsumerInfoResponse {
             // What is around the consumer is unknown to the consumer, and the other way round.
             let consumer;
             (consumer, unknown) = go_json::parse_all(FORMAT, document, &["type", "error"])?;
+            if head.error.is_some() {
+                unknown = unknown.or_else(|| unknown_in_error(document));
+            }
             info = Some(Box::new(consumer));
         }
         let whole = unknown.map(|_| bytes.clone());

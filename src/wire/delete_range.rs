@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{Fault, WireError};
 use super::go_json::{self, Framing, json_encoders};
+use super::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::ids::Sequence;
 use crate::limits::Limits;
 
@@ -16,7 +17,8 @@ const FORMAT: &str = "delete_range";
 const FRAMING: Framing = Framing::Operation(15);
 
 /// `count` deleted messages from `first` on.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct DeleteRange {
     /// The first of them.
     #[serde(rename = "First")]
@@ -24,14 +26,21 @@ pub struct DeleteRange {
     /// How many.
     #[serde(rename = "Num")]
     pub count: u64,
+    /// What only newer servers know of it.
+    #[serde(flatten, skip_deserializing)]
+    pub newer: NewerFields,
 }
 
+keeps_newer_fields!(DeleteRange);
+
 impl DeleteRange {
-    /// Upstream's range when nothing was set.
-    const NOTHING: Self = Self { first: Sequence::ZERO, count: 0 };
+    /// The range of `count` messages from `first` on.
+    pub fn new(first: Sequence, count: u64) -> Self {
+        Self { first, count, newer: NewerFields::default() }
+    }
 
     /// The last of them; nothing for a range that is empty or passes the largest sequence.
-    pub fn last(self) -> Option<Sequence> {
+    pub fn last(&self) -> Option<Sequence> {
         // Upstream counts up to the sequence behind the range, so that one has to exist too.
         let end = self.first.get().checked_add(self.count)?;
         (self.count > 0).then(|| Sequence::new(end - 1))
@@ -40,7 +49,8 @@ impl DeleteRange {
     /// Reads a range, its operation's byte included. A range of nothing, from 0 on, is read as
     /// upstream writes it; nobody sends it, and [`last`](Self::last) says that it has no end.
     ///
-    /// Costs one pass to check the document and one to read it, and no memory but for the text of an error.
+    /// Costs one pass to check the document and one to read it, and no memory but for the text of an error, and
+    /// for fields of newer servers: up to 64 times their length.
     ///
     /// # Errors
     /// A document that is too long, too deep or not this format; another range that is empty,
@@ -52,7 +62,7 @@ impl DeleteRange {
             let fault = Fault::Value { expected, found };
             Err(WireError { format: FORMAT, field, offset: 1, fault })
         };
-        if range == Self::NOTHING {
+        if (range.first, range.count) == (Sequence::ZERO, 0) {
             return Ok(range);
         }
         if range.first == Sequence::ZERO {

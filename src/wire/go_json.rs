@@ -241,6 +241,12 @@ fn shortened(text: &str) -> String {
     alloc::format!("{beginning} ... {end}")
 }
 
+/// Where in a message a part begins that was borrowed from its document.
+pub(super) fn offset_within(framing: Framing, document: &[u8], part: &RawValue) -> usize {
+    let before = framing.operation().map_or(0, |_| 1);
+    before + (part.get().as_ptr().addr() - document.as_ptr().addr())
+}
+
 /// Where in the document an error lies.
 fn offset_of(error: &serde_json::Error, document: &[u8]) -> usize {
     let earlier = error.line().saturating_sub(1);
@@ -273,6 +279,12 @@ pub(crate) fn to_string<T: Serialize>(value: &T) -> String {
     let bytes = to_bytes(Framing::Bare, value);
     // serde_json writes UTF-8 only, and escaping replaces whole characters by ASCII.
     String::from_utf8(bytes.into()).expect("JSON is UTF-8")
+}
+
+/// A value as a part of another document.
+pub(super) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
+    // It was just written by serde_json.
+    RawValue::from_string(to_string(value)).expect("an encoded document is JSON")
 }
 
 /// The same JSON with the characters escaped that Go escapes. Takes memory only where there are any.

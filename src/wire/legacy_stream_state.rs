@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{Fault, WireError};
 use super::go_json::{self, Framing, is_zero, json_encoders};
+use super::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::ids::{ByteCount, Sequence};
 use crate::limits::Limits;
 
@@ -17,6 +18,7 @@ const FORMAT: &str = "stream_snapshot_legacy";
 
 /// A stream's counts, and every deleted sequence of its range.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 pub struct LegacyStreamState {
     /// How many messages it holds.
     pub messages: u64,
@@ -34,10 +36,16 @@ pub struct LegacyStreamState {
     /// The deleted sequences, one by one.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: Vec<Sequence>,
+    /// What only newer servers know of it.
+    #[serde(flatten, skip_deserializing)]
+    pub newer: NewerFields,
 }
 
+keeps_newer_fields!(LegacyStreamState);
+
 impl LegacyStreamState {
-    /// Reads it. Takes 8 bytes of memory for each deleted sequence, and up to as many to spare.
+    /// Reads it. Takes 8 bytes of memory for each deleted sequence, and up to as many to spare; for
+    /// fields of newer servers up to 64 times their length.
     ///
     /// # Errors
     /// A document that is too long, too deep or not this format; more deleted sequences than

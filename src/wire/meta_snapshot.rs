@@ -17,10 +17,10 @@ use super::assignment::{
 };
 use super::buffer::Buffer;
 use super::client_info::ClientInfo;
-use super::consumer_state::ConsumerState;
 use super::error::{Fault, WireError};
-use super::go_json::{self, Framing, is_zero, null_as_default};
+use super::go_json::{self, Framing, null_as_default};
 use super::go_time::GoTime;
+use super::initial_state::InitialState;
 use super::newer_fields::{NewerFields, keeps_newer_fields};
 use super::raft_group::{RaftGroup, group_or_null};
 use super::s2;
@@ -87,8 +87,8 @@ struct WrittenConsumer<C> {
     config: C,
     #[serde(default, with = "group_or_null")]
     group: RaftGroup,
-    #[serde(default, skip_serializing_if = "is_zero")]
-    state: Option<ConsumerState>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    state: Option<C>,
     #[serde(flatten, skip_deserializing)]
     newer: NewerFields,
 }
@@ -225,7 +225,8 @@ fn read_stream(
     for consumer in written.consumers {
         let mut consumer = read_consumer(document, consumer)?;
         if consumer.stream.is_empty() {
-            consumer.stream = inherited(&config.name)?;
+            let offset = go_json::offset_within(Framing::Bare, document, written.config);
+            consumer.stream = inherited(&config.name, offset)?;
         }
         consumers.push(consumer);
     }
@@ -243,10 +244,11 @@ fn read_stream(
 }
 
 /// A stream's name for a consumer that names none. Each has a copy, which the document pays nothing for.
-fn inherited(name: &str) -> Result<String, WireError> {
+/// An error is told with the `offset` of the stream's configuration.
+fn inherited(name: &str, offset: usize) -> Result<String, WireError> {
     if name.len() > LONGEST_NAME {
         let fault = Fault::TooLarge { limit: LONGEST_NAME as u64, found: name.len() as u64 };
-        return Err(WireError { format: FORMAT, field: "stream name", offset: 0, fault });
+        return Err(WireError { format: FORMAT, field: "stream name", offset, fault });
     }
     Ok(name.into())
 }
@@ -257,6 +259,8 @@ fn read_consumer(
 ) -> Result<ConsumerAssignment, WireError> {
     let (config, unsupported) = api_level::read(written.config)
         .map_err(|error| config_error(FORMAT, Framing::Bare, document, written.config, &error))?;
+    let state =
+        written.state.map(|state| InitialState::read(FORMAT, Framing::Bare, document, state));
     Ok(ConsumerAssignment {
         client: Some(written.client),
         created: written.created,
@@ -264,7 +268,7 @@ fn read_consumer(
         stream: written.stream,
         config,
         group: written.group,
-        state: written.state,
+        state: state.transpose()?,
         unsupported,
         newer: written.newer,
         ..ConsumerAssignment::default()
@@ -295,7 +299,7 @@ fn write_consumer(consumer: &ConsumerAssignment) -> WrittenConsumer<Box<RawValue
         stream: consumer.stream.clone(),
         config: raw_config(&consumer.config, consumer.unsupported.as_ref()),
         group: consumer.group.clone(),
-        state: consumer.state.clone(),
+        state: consumer.state.as_ref().map(InitialState::to_raw),
         newer: consumer.newer.clone(),
     }
 }

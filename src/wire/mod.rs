@@ -12,7 +12,7 @@
 //! * streams: `op` says what an entry is and `entry` reads it; `stream_message`, `batch_message`, `purge`, `message_delete`,
 //!   `delete_range`; `stream_state` with `sequence_set` and `source_states`, before that `legacy_stream_state`;
 //!   `sync_request` and `catchup_note`
-//! * consumers: `consumer_ops`, `consumer_state`, `consumer_state_binary`
+//! * consumers: `consumer_ops`, `consumer_state`, `consumer_state_binary`, `initial_state`
 //! * the meta group: `assignment` with `raft_group` and `client_info`, `meta_op`, `meta_snapshot`, `assignment_report`,
 //!   `account_usage`; `api_level` says what we understand
 //! * what clients are told: `api_error`, `api_list`, `publish_ack`, `stream_config`, `stream_info`, `consumer_config`,
@@ -49,6 +49,7 @@ mod envelope;
 mod error;
 pub(crate) mod go_json;
 mod go_time;
+mod initial_state;
 mod legacy_stream_state;
 mod message_delete;
 mod meta_op;
@@ -109,6 +110,7 @@ pub use entry::StreamOp;
 pub use error::{Fault, WireError};
 pub(crate) use go_json::{null_as_default, read_json, read_json_beside};
 pub use go_time::{BadTime, GoTime};
+pub use initial_state::InitialState;
 pub use legacy_stream_state::LegacyStreamState;
 pub use message_delete::MessageDelete;
 pub use meta_op::MetaOp;

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
-use super::api_error::{ApiError, ResponseType, required_type};
+use super::api_error::{ApiError, ResponseType, required_type, unknown_in_error};
 use super::cluster_info::{ClusterInfo, StreamAlternate};
 use super::error::WireError;
 use super::go_json::{self, Framing, answer_encoders, empty_as_null, is_zero, null_as_default};
@@ -107,7 +107,7 @@ keeps_newer_fields!(StreamInfoState);
 
 /// Messages that damage took away.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct LostMessages {
     /// Their sequences.
     #[serde(
@@ -118,7 +118,12 @@ pub struct LostMessages {
     pub messages: Vec<u64>,
     /// Their bytes.
     pub bytes: u64,
+    /// What only newer servers know of it.
+    #[serde(flatten, skip_deserializing)]
+    pub newer: NewerFields,
 }
+
+keeps_newer_fields!(LostMessages);
 
 /// How far a stream is behind one that it mirrors or gathers from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -251,6 +256,9 @@ impl StreamInfoResponse {
             // What is around the stream is unknown to the stream, and the other way round.
             let stream;
             (stream, unknown) = go_json::parse_all(FORMAT, document, &HEAD)?;
+            if head.error.is_some() {
+                unknown = unknown.or_else(|| unknown_in_error(document));
+            }
             info = Some(Box::new(stream));
         }
         let page = match (head.total, head.offset, head.limit) {

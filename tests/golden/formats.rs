@@ -16,6 +16,8 @@ use jetwake::wire::{
     VoteResponse, WireError, s2, s2_stream,
 };
 
+use crate::golden::Vector;
+
 /// Decodes, and encodes what came out.
 pub(crate) type Again = fn(&Bytes, &Limits) -> Result<Bytes, WireError>;
 
@@ -27,6 +29,25 @@ pub(crate) struct Format {
 
 const fn format(name: &'static str, again: Again) -> Format {
     Format { name, again }
+}
+
+pub(crate) fn named(name: &str) -> &'static Format {
+    FORMATS.iter().chain(&ANSWERS).find(|format| format.name == name).expect(name)
+}
+
+/// The format that a vector has, or is a bad case of.
+pub(crate) fn of(vector: &Vector) -> &'static Format {
+    named(match vector.kind.as_str() {
+        "stream_msg" if vector.bytes[0] > 14 => "batch_msg",
+        "stream_msg_bad" => "stream_msg_body",
+        "batch_msg_bad" => "batch_msg_body",
+        "raft_file" if vector.name == "tav.idx" => "term_and_vote",
+        "raft_file" => "peer_state",
+        "s2_block_better" | "s2_block_best" => "s2_block",
+        "pub_ack" => "publish_ack",
+        "unsupported_consumer" => "assign_consumer",
+        kind => kind.strip_suffix("_bad").unwrap_or(kind),
+    })
 }
 
 pub(crate) fn group() -> GroupName {

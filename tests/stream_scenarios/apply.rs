@@ -190,7 +190,7 @@ fn a_run_of_deleted_messages_moves_the_end() {
     log.commit_to(&mut [&mut one, &mut two]);
     // Past the end, over the end, before the end, and none at all.
     for (first, count, last) in [(4, 97, 100), (91, 20, 110), (5, 7, 110), (0, 0, 110)] {
-        let range = DeleteRange { first: Sequence::new(first), count };
+        let range = DeleteRange::new(Sequence::new(first), count);
         log.push_raw(EntryKind::Normal, &range.to_bytes());
         log.commit_to(&mut [&mut one, &mut two]);
         let state = two.stream.state();
@@ -210,7 +210,7 @@ fn a_run_of_deleted_messages_moves_the_end() {
 fn a_run_of_deleted_messages_that_does_not_follow_stops_the_stream() {
     let (mut one, mut log) = leader();
     three(&mut log, &mut one);
-    let range = DeleteRange { first: Sequence::new(5), count: 2 };
+    let range = DeleteRange::new(Sequence::new(5), 2);
     log.push_raw(EntryKind::Normal, &range.to_bytes());
     log.commit_to(&mut [&mut one]);
     let why = one.stream.stopped().expect("stopped");

@@ -324,7 +324,7 @@ fn the_id_of_the_last_message_outlives_what_moves_the_end() {
     push_expecting_another(&mut log, 99);
     log.commit_to(&mut [&mut one, &mut two]);
     assert_eq!((one.kept(), one.stream.state().failed), (vec![], 1));
-    let range = DeleteRange { first: Sequence::new(100), count: 11 };
+    let range = DeleteRange::new(Sequence::new(100), 11);
     log.push_raw(EntryKind::Normal, &range.to_bytes());
     let skip = StreamMessageView::skip(Sequence::new(111));
     log.push_raw(EntryKind::Normal, &skip.to_bytes().expect("short"));

@@ -126,7 +126,7 @@ fn defect_36_nothing_past_the_range_is_sent_or_taken_or_deleted() {
     let (index, state) = snapshot(&mut one);
     install(&mut two, index, &state);
     let request = request_of(&mut two);
-    let past = DeleteRange { first: Sequence::new(21), count: 81 };
+    let past = DeleteRange::new(Sequence::new(21), 81);
     two.receive(&message(&request, past.to_bytes()));
     assert_eq!(two.stream.state().last.get(), 20, "none of it");
     assert!(two.reports.last().is_some_and(|why| why.contains("sequence 101 is beyond 100")));

@@ -166,7 +166,7 @@ impl Follower {
             6 => {
                 StreamMessageView::skip(Sequence::new(next)).to_bytes().expect("a skipped message")
             }
-            7 => DeleteRange { first: Sequence::new(next), count: any % 8 }.to_bytes(),
+            7 => DeleteRange::new(Sequence::new(next), any % 8).to_bytes(),
             8 => Bytes::copy_from_slice(draws.rest(any as usize)),
             9 => Bytes::new(),
             10 => {

@@ -124,7 +124,7 @@ pub fn cluster_info(input: &[u8]) -> Result<()> {
 /// What a stream holds, as clients are told.
 pub(super) fn stream_state(u: &mut Unstructured<'_>) -> Result<StreamInfoState> {
     fn lost(u: &mut Unstructured<'_>) -> Result<LostMessages> {
-        Ok(LostMessages { messages: list(u, number)?, bytes: number(u)? })
+        Ok(LostMessages { messages: list(u, number)?, bytes: number(u)?, ..Default::default() })
     }
     Ok(StreamInfoState {
         messages: number(u)?,

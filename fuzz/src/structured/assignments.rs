@@ -97,7 +97,7 @@ pub fn consumer_assignment(input: &[u8]) -> Result<()> {
         subject: text(u)?,
         reply: text(u)?,
         config: consumer_config(u)?,
-        state: maybe(u, consumers::state)?,
+        state: maybe(u, consumers::state)?.map(Into::into),
         ..ConsumerAssignment::default()
     };
     use ConsumerChange::{Assign, Remove, Resized};
@@ -161,7 +161,7 @@ fn meta_consumer(u: &mut Unstructured<'_>) -> Result<ConsumerAssignment> {
         stream: text(u)?,
         group: group(u)?,
         config: consumer_config(u)?,
-        state: maybe(u, consumers::state)?,
+        state: maybe(u, consumers::state)?.map(Into::into),
         ..ConsumerAssignment::default()
     })
 }

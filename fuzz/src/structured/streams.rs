@@ -176,6 +176,7 @@ pub fn legacy_stream_state(input: &[u8]) -> Result<()> {
         last: sequence(u)?,
         failed: number(u)?,
         deleted: list(u, sequence)?,
+        ..LegacyStreamState::default()
     };
     returns(&state, &state.to_bytes(), LegacyStreamState::decode);
     Ok(())
@@ -187,7 +188,7 @@ pub fn legacy_stream_state(input: &[u8]) -> Result<()> {
 /// If the input has too few bytes to make a value of.
 pub fn delete_range(input: &[u8]) -> Result<()> {
     let u = &mut Unstructured::new(input);
-    let range = DeleteRange { first: sequence(u)?, count: number(u)? };
+    let range = DeleteRange::new(sequence(u)?, number(u)?);
     let bytes = range.to_bytes();
     let nothing = (range.first.get(), range.count) == (0, 0);
     if nothing || range.first > Sequence::ZERO && range.last().is_some() {
