@@ -328,6 +328,7 @@ impl AppendEntry {
 }
 
 /// The bytes before the entries.
+#[inline]
 fn head(
     leader: Option<PeerId>,
     term: Term,
@@ -370,6 +371,7 @@ impl AppendEntryBuilder {
 
     /// An empty one, with room for so many bytes of entries before it must grow. They, the head,
     /// and the leader's term of zero that a live message has, fill one piece of memory exactly.
+    #[inline]
     pub fn with_capacity(entries: usize) -> Self {
         let room = HEAD.saturating_add(entries).saturating_add(varint::len(0));
         let mut message = Vec::with_capacity(room);
@@ -450,6 +452,7 @@ impl AppendEntryBuilder {
     }
 
     /// Writes the head in its place and the leader's term at the end.
+    #[inline]
     pub fn finish(
         mut self,
         leader: impl Into<Option<PeerId>>,

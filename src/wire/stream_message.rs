@@ -282,7 +282,7 @@ impl<'a> StreamMessageView<'a> {
     }
 
     /// Appends the subject and all behind it.
-    #[inline]
+    #[inline(always)]
     fn put_fields(&self, buffer: &mut impl Buffer) {
         buffer.extend_from_slice(self.subject);
         let [a, b, c, d] = (self.payload.len() as u32).to_le_bytes();
@@ -343,13 +343,14 @@ impl StreamMessage {
     ///
     /// # Errors
     /// As [`StreamMessageView::decode`].
-    #[inline]
+    #[inline(always)]
     pub fn decode(message: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         Self::decode_at(message, 0, limits)
     }
 
     /// Reads a message whose op byte is at `offset`.
-    #[inline]
+    // With two callers it would be a call, and its result be copied through memory: a third of the time.
+    #[inline(always)]
     pub(super) fn decode_at(
         message: &Bytes,
         offset: usize,
@@ -380,7 +381,7 @@ impl StreamMessage {
         Ok(Self { body, shape })
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(bytes: &Bytes, offset: usize) -> Result<(Bytes, Shape), WireError> {
         let shape = match bytes.get(offset..).and_then(StreamMessageView::try_read) {
             Some(view) => Shape::of(&view),

@@ -9,12 +9,13 @@ pub(crate) const fn len(value: u64) -> usize {
 }
 
 /// Appends the number, seven bits a byte, the lowest first.
+#[inline]
 pub(crate) fn put(buffer: &mut impl Buffer, mut value: u64) {
     while value >= 0x80 {
-        buffer.put_u8((value & 0x7f) as u8 | 0x80);
+        buffer.extend_from_slice(&[(value & 0x7f) as u8 | 0x80]);
         value >>= 7;
     }
-    buffer.put_u8(value as u8);
+    buffer.extend_from_slice(&[value as u8]);
 }
 
 /// The unsigned form of a signed number: small ones of either sign stay small.
