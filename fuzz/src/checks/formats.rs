@@ -37,6 +37,11 @@ fn unpacked() -> Memory {
     Memory::NONE.and(limits().decompressed.get())
 }
 
+/// What a compressed document may take, which is as long as the limits allow.
+fn unpacked_json() -> Memory {
+    Memory::JSON.and(64 * limits().json.get())
+}
+
 /// The group whose name keys the hash of a snapshot; the corpus is made for it.
 pub fn group() -> GroupName {
     GroupName::new("TESTGROUP").expect("visible characters without a dot")
@@ -95,7 +100,7 @@ fn settles<T>(
 ) -> Option<T> {
     let limits = limits();
     let memory = match input.first() == Some(&Op::AssignCompressedConsumer.as_u8()) {
-        true => Memory::JSON.and(64 * limits.json.get()),
+        true => unpacked_json(),
         false => Memory::JSON,
     };
     let value =
@@ -141,7 +146,22 @@ pub fn append_response(input: &[u8]) {
 
 /// What a server tells the leader of the meta group of a stream or consumer.
 pub fn assignment_report(input: &[u8]) {
-    json(input, AssignmentReport::decode, AssignmentReport::encode, AssignmentReport::encoded_len);
+    let plain = |input: &[u8]| {
+        json(
+            input,
+            AssignmentReport::decode,
+            AssignmentReport::encode,
+            AssignmentReport::encoded_len,
+        );
+    };
+    // This byte stands before a compressed one.
+    if input.first() != Some(&1) {
+        return plain(input);
+    }
+    let decode = unpacked_json().bounds(|bytes| AssignmentReport::decode(bytes, &limits()));
+    if let Ok(report) = decode(&Bytes::copy_from_slice(input)) {
+        plain(&report.to_bytes());
+    }
 }
 
 /// A message of a batch, with its op byte.
