@@ -93,6 +93,8 @@ pub struct SnapshotReader {
     head: Option<SnapshotHead>,
     hash: Option<SnapshotHash>,
     seal: Vec<u8>,
+    /// What is wrong with the file, once that is known.
+    refused: Option<Box<WireError>>,
 }
 
 impl SnapshotReader {
@@ -114,6 +116,7 @@ impl SnapshotReader {
             head: None,
             hash: Some(SnapshotHash::new(group)),
             seal: Vec::new(),
+            refused: None,
         })
     }
 
@@ -138,7 +141,11 @@ impl SnapshotReader {
     /// # Errors
     /// [`WireError`] if the part is empty before the end or goes beyond it, or if the head cannot be
     /// read; and of the last part, if the hash does not fit: a damaged file, or one of another group.
+    /// An error of the head or the hash is final: every later call gives it again.
     pub fn push(&mut self, part: &Bytes) -> Result<Bytes, WireError> {
+        if let Some(error) = self.refused.as_deref() {
+            return Err(error.clone());
+        }
         let (at, left) = (self.offset(), self.length - self.read);
         if part.is_empty() && left > 0 {
             return Err(error("data", at, Fault::Short { expected: left, found: 0 }));
@@ -148,6 +155,12 @@ impl SnapshotReader {
             let more = usize::try_from(bytes - left).unwrap_or(usize::MAX);
             return Err(error("data", at, Fault::Trailing(more)));
         }
+        self.take_part(part).inspect_err(|error| self.refused = Some(Box::new(error.clone())))
+    }
+
+    /// The data in a part that lies within the file.
+    fn take_part(&mut self, part: &Bytes) -> Result<Bytes, WireError> {
+        let bytes = part.len() as u64;
         let sealed = self.length - HASH as u64;
         let sealed = sealed.saturating_sub(self.read).min(bytes);
         // No more than the part has.
@@ -209,8 +222,11 @@ impl SnapshotReader {
     /// What the file begins and ends with.
     ///
     /// # Errors
-    /// [`WireError`] if parts are missing.
+    /// [`WireError`] if parts are missing, or the head or the hash was refused.
     pub fn finish(self) -> Result<(SnapshotHead, SnapshotSeal), WireError> {
+        if let Some(error) = self.refused {
+            return Err(*error);
+        }
         let at = self.offset();
         match (self.head, SnapshotSeal::try_from(&self.seal[..])) {
             (Some(head), Ok(seal)) => Ok((head, seal)),
@@ -250,10 +266,14 @@ mod tests {
         (snapshot, file)
     }
 
+    fn start(file: &[u8]) -> SnapshotReader {
+        SnapshotReader::new(&group(), file.len() as u64, &Limits::default()).unwrap()
+    }
+
     type Read = (Vec<u8>, SnapshotHead, SnapshotSeal);
 
     fn read(file: &Bytes, part: usize) -> Result<Read, WireError> {
-        let mut reader = SnapshotReader::new(&group(), file.len() as u64, &Limits::default())?;
+        let mut reader = start(file);
         let mut data = Vec::new();
         for part in file.chunks(part) {
             data.extend_from_slice(&reader.push(&Bytes::copy_from_slice(part))?);
@@ -289,16 +309,14 @@ mod tests {
     #[test]
     fn parts_that_are_missing_or_too_many_are_found() {
         let (_, file) = file(26, 60);
-        let limits = Limits::default();
-        let start = || SnapshotReader::new(&group(), file.len() as u64, &limits).unwrap();
-        let mut reader = start();
+        let mut reader = start(&file);
         reader.push(&file.slice(..40)).unwrap();
         assert!(matches!(reader.push(&Bytes::new()).unwrap_err().fault, Fault::Short { .. }));
         let beyond = reader.push(&file).unwrap_err();
         assert_eq!(beyond.fault, Fault::Trailing(40));
         assert!(reader.finish().is_err());
-        assert!(start().finish().is_err());
-        assert!(SnapshotReader::new(&group(), 27, &limits).is_err());
+        assert!(start(&file).finish().is_err());
+        assert!(SnapshotReader::new(&group(), 27, &Limits::default()).is_err());
     }
 
     #[test]
@@ -308,5 +326,24 @@ mod tests {
         spoilt[16..20].copy_from_slice(&u32::MAX.to_le_bytes());
         let error = read(&spoilt.into(), 16).unwrap_err();
         assert_eq!(error.fault, Fault::TooLarge { limit: 86, found: u64::from(u32::MAX) });
+    }
+
+    #[test]
+    fn a_file_whose_hash_was_refused_stays_refused() {
+        let mut spoilt = file(26, 60).1.to_vec();
+        spoilt[50] ^= 1;
+        let mut reader = start(&spoilt);
+        let error = reader.push(&spoilt.into()).unwrap_err();
+        assert_eq!(error.fault, Fault::Checksum);
+        assert_eq!(reader.finish(), Err(error));
+    }
+
+    #[test]
+    fn a_peer_state_that_was_refused_is_not_taken_from_later_parts() {
+        let (_, file) = file(11 + 8 * Limits::default().members, 60);
+        let mut reader = start(&file);
+        let error = reader.push(&file.slice(..FIXED)).unwrap_err();
+        assert_eq!(reader.push(&file.slice(FIXED..)), Err(error.clone()));
+        assert_eq!(reader.finish(), Err(error));
     }
 }

@@ -329,18 +329,19 @@ fn snapshot_file(input: &[u8]) {
         RaftSnapshot::encoded_len,
     );
     let whole = RaftSnapshot::decode(&Bytes::copy_from_slice(input), &group).ok();
+    // In parts no more members are taken than the limits allow.
+    let allowed = whole.filter(|whole| whole.peer_state.len() <= 10 + 8 * limits().members);
     for part in [1, 7, 4096] {
-        let read = snapshot_in_parts(input, part, &group);
-        // In parts no more members are taken than the limits allow.
-        assert!(read.is_none() || read == whole, "parts of {part} bytes");
+        assert_eq!(snapshot_in_parts(input, part, &group), allowed, "parts of {part} bytes");
     }
 }
 
+/// Read by a caller who overlooks every error but the last.
 fn snapshot_in_parts(input: &[u8], part: usize, group: &GroupName) -> Option<RaftSnapshot> {
     let mut reader = SnapshotReader::new(group, input.len() as u64, &limits()).ok()?;
     let mut data = Vec::new();
     for part in input.chunks(part) {
-        data.extend_from_slice(&reader.push(&Bytes::copy_from_slice(part)).ok()?);
+        data.extend_from_slice(&reader.push(&Bytes::copy_from_slice(part)).unwrap_or_default());
     }
     let (head, _) = reader.finish().ok()?;
     let SnapshotHead { last_term, last_index, peer_state } = head;
