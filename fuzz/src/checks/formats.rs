@@ -14,8 +14,8 @@ use jetwake::wire::{
     GoTime, LegacyStreamState, MessageDelete, MetaSnapshot, NamedPeer, Op, PeerState,
     PublishAckResponse, RaftSnapshot, SequenceSet, SnapshotHash, SnapshotHead, SnapshotReader,
     SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment, StreamConfig, StreamInfo,
-    StreamInfoResponse, StreamMessage, StreamOp, StreamPurge, StreamState, SyncRequest,
-    TermAndVote, VoteRequest, VoteResponse, WireError, s2, s2_stream,
+    StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp, StreamPurge, StreamState,
+    SyncRequest, TermAndVote, VoteRequest, VoteResponse, WireError, s2, s2_stream,
 };
 
 use super::memory::Memory;
@@ -124,7 +124,7 @@ pub fn api_response(input: &[u8]) {
     json(input, ApiResponse::decode, ApiResponse::encode, ApiResponse::encoded_len);
 }
 
-/// An append entry; its entries must be as many as it says, and build the same message.
+/// An append entry; its entries must be as many as it says, and the same however they are taken.
 pub fn append_entry(input: &[u8]) {
     let decode = Memory::NONE.bounds(AppendEntry::decode);
     round_trip(input, decode, AppendEntry::encode, AppendEntry::encoded_len);
@@ -133,6 +133,12 @@ pub fn append_entry(input: &[u8]) {
         assert_eq!(entries.len(), message.entries.len());
         let bytes: usize = entries.iter().map(|entry| 5 + entry.data.len()).sum();
         assert_eq!(bytes, message.entries.as_bytes().len(), "entries fill their region");
+        let views = entries.iter().map(|entry| (entry.kind, &entry.data[..]));
+        assert!(message.entries.views().eq(views));
+        if let Some(last) = entries.last() {
+            let alike = entries.iter().filter(|entry| entry.kind == last.kind);
+            assert!(message.entries.data_of(last.kind).iter().eq(alike.map(|entry| &entry.data)));
+        }
     }
 }
 
@@ -173,6 +179,10 @@ pub fn batch_message(input: &[u8]) {
         |message, buffer| message.view().encode(buffer).expect("it was decoded, so it fits"),
         |message| message.view().encoded_len(),
     );
+    let inner = BatchMessage::inner_offset(input).map(|offset| &input[offset..]);
+    if let Ok(batch) = BatchMessage::decode(&Bytes::copy_from_slice(input), &limits) {
+        looks_like(inner.expect("it was decoded"), Ok(batch.message()));
+    }
 }
 
 /// The state that ends a catchup; no stream ends before it begins.
@@ -215,6 +225,8 @@ pub fn consumer_assignment(input: &[u8]) {
 pub fn consumer_op(input: &[u8]) {
     let decode = Memory::NONE.bounds(ConsumerOp::decode);
     round_trip(input, decode, ConsumerOp::encode, ConsumerOp::encoded_len);
+    let shared = ConsumerOp::decode(&Bytes::copy_from_slice(input));
+    assert_eq!(ConsumerOp::decode_copied(input), shared);
 }
 
 /// How far a consumer is, and the second that its times count from.
@@ -410,9 +422,12 @@ pub fn s2_stream(input: &[u8]) {
 pub fn s2_block(input: &[u8]) {
     let limit = limits().decompressed.get();
     let decode = unpacked().bounds(|block| s2::decode_block(block, limit));
-    if let Ok(contents) = decode(&Bytes::copy_from_slice(input)) {
+    let decoded = decode(&Bytes::copy_from_slice(input));
+    if let Ok(contents) = &decoded {
         assert!(contents.len() as u64 <= limit, "{} bytes", contents.len());
     }
+    let mut used = used_buffer();
+    assert_eq!(s2::decode_block_into(input, limit, &mut used).map(|()| used), decoded);
     if let Ok(block) = s2::encode_block(input) {
         assert_eq!(s2::decode_block(&block, input.len() as u64).as_deref(), Ok(input));
     }
@@ -482,11 +497,24 @@ pub fn stream_message(input: &[u8]) {
         message.encode(buffer);
     };
     round_trip(input, &decode, encode, StreamMessage::encoded_len);
-    if let Ok(message) = decode(&Bytes::copy_from_slice(input)) {
+    let decoded = decode(&Bytes::copy_from_slice(input));
+    looks_like(input, decoded.as_ref());
+    if let Ok(message) = decoded {
         let mut buffer = BytesMut::new();
         message.encode_allow_compress(&mut buffer);
         assert_eq!(decode(&buffer.freeze()).as_ref(), Ok(&message), "decoded from a block");
     }
+}
+
+/// Replicas only look at messages; they must see what one who decodes them gets.
+fn looks_like(input: &[u8], decoded: Result<&StreamMessage, &WireError>) {
+    let decoded = decoded.map(StreamMessage::view).map_err(WireError::clone);
+    assert_eq!(StreamMessageView::decode(input, &mut used_buffer(), &limits()), decoded);
+}
+
+/// What an earlier message has left behind, of which nothing may show in the next.
+fn used_buffer() -> Vec<u8> {
+    vec![0xaa; 512]
 }
 
 /// A follower's wish for messages, or that it has them.

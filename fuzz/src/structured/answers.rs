@@ -1,11 +1,12 @@
 //! Checks of what clients and servers are told.
 
 use arbitrary::{Result, Unstructured};
+use jetwake::limits::Limits;
 use jetwake::wire::{
     AccountUsage, ApiError, ApiResponse, ClusterInfo, ConsumerConfig, ConsumerInfo,
     ConsumerInfoResponse, LostMessages, Page, PeerInfo, PriorityGroupState, PublishAck,
-    PublishAckResponse, ResponseType, SequenceActivity, StreamAlternate, StreamConfig, StreamInfo,
-    StreamInfoResponse, StreamInfoState, StreamSourceInfo, TierUsage,
+    PublishAckResponse, PublishAckTemplate, ResponseType, SequenceActivity, StreamAlternate,
+    StreamConfig, StreamInfo, StreamInfoResponse, StreamInfoState, StreamSourceInfo, TierUsage,
 };
 
 use super::configurations::{consumer_config, external, stream_config, transform};
@@ -75,7 +76,41 @@ pub fn publish_ack(input: &[u8]) -> Result<()> {
         ..PublishAckResponse::default()
     };
     returns_json(&answer, &answer.to_bytes(), PublishAckResponse::decode);
+    if let Some(ack) = answer.ack {
+        by_template(ack, answer.error);
+    }
     Ok(())
+}
+
+/// Leaders answer by a template, which does its own quoting and counting.
+fn by_template(ack: PublishAck, error: Option<ApiError>) {
+    fn says(length: usize, write: impl Fn(&mut Vec<u8>)) -> PublishAckResponse {
+        let mut bytes = Vec::new();
+        write(&mut bytes);
+        assert_eq!(bytes.len(), length, "length foretold for {}", bytes.escape_ascii());
+        let read = PublishAckResponse::decode(&bytes.into(), &Limits::default());
+        PublishAckResponse { whole: None, ..read.expect("a template writes JSON") }
+    }
+    let PublishAck { stream, sequence, domain, value, batch_id, batch_size, .. } = ack;
+    let template = PublishAckTemplate::new(&stream, Some(&domain));
+    if let Some(error) = error {
+        let said = says(template.error_len(&error), |out| template.error(&error, out));
+        assert_eq!(said, PublishAckResponse::error(&stream, error));
+    }
+    let stored = PublishAck { stream, sequence, domain, ..PublishAck::default() };
+    let said = says(template.success_len(sequence), |out| template.success(sequence, out));
+    assert_eq!(said.ack.as_ref(), Some(&stored));
+
+    let said = says(template.duplicate_len(sequence), |out| template.duplicate(sequence, out));
+    assert_eq!(said.ack, Some(PublishAck { duplicate: true, ..stored.clone() }));
+
+    let length = template.counter_len(sequence, &value);
+    let said = says(length, |out| template.counter(sequence, &value, out));
+    assert_eq!(said.ack, Some(PublishAck { value, ..stored.clone() }));
+
+    let length = template.batch_len(sequence, &batch_id, batch_size);
+    let said = says(length, |out| template.batch(sequence, &batch_id, batch_size, out));
+    assert_eq!(said.ack, Some(PublishAck { batch_id, batch_size, ..stored }));
 }
 
 fn cluster(u: &mut Unstructured<'_>) -> Result<ClusterInfo> {
