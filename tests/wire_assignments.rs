@@ -262,7 +262,10 @@ fn errors_say_where_in_the_entry_they_are() {
             "\0{\"created\":7}",
             "assign_stream: document at byte 12: created: invalid type: integer `7`",
         ),
-        ("\0{\"sync\":\"a\",\"stream\":[1]}", "assign_stream: config at byte 23: invalid type: "),
+        (
+            "\0{\"sync\":\"a\",\"stream\":[1]}",
+            "assign_stream: config at byte 22: invalid type: sequence",
+        ),
         (
             "\0{\"stream\":{},\"group\":{\"peers\":[1]}}",
             "assign_stream: document at byte 32: group.peers[0]: ",

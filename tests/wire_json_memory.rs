@@ -130,17 +130,6 @@ fn assignments_take_a_stated_multiple() {
     }
 }
 
-/// Go refuses them too; they are shorter than any object, and would take as much.
-#[test]
-fn a_list_is_not_taken_for_an_object() {
-    let document = Bytes::from_static(br#"{"sources":[["S"]]}"#);
-    let error = StreamConfig::decode(&document, &Limits::default()).expect_err("no source");
-    assert!(
-        error.to_string().ends_with("sources[0]: invalid type: sequence, expected an object"),
-        "{error}"
-    );
-}
-
 #[test]
 fn an_error_is_short_however_long_its_cause() {
     let document = format!(r#"{{"max_msgs":"{}"}}"#, "\u{7f}é".repeat(100_000)).into();

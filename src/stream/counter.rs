@@ -39,7 +39,7 @@ struct Value {
 
 impl Value {
     fn read(payload: &[u8]) -> Result<BigInt, ApiError> {
-        let value = serde_json::from_slice::<Self>(payload);
+        let value = go_json::from_slice::<Self>(payload);
         let value = value.map_err(|_| ApiError::MESSAGE_COUNTER_BROKEN)?;
         sum(&value.val)
     }
@@ -57,7 +57,7 @@ fn sum(text: &str) -> Result<BigInt, ApiError> {
 type Sources = BTreeMap<String, BTreeMap<String, String>>;
 
 fn read_sources(text: &[u8]) -> Result<Sources, ApiError> {
-    serde_json::from_slice(text).map_err(|_| ApiError::MESSAGE_COUNTER_BROKEN)
+    go_json::from_slice(text).map_err(|_| ApiError::MESSAGE_COUNTER_BROKEN)
 }
 
 /// Takes up the sum of a message that another stream has counted: what others have counted with it, and
@@ -116,7 +116,7 @@ fn number(text: &[u8]) -> Option<BigInt> {
 
 /// The value that a counter's message carries, for its acknowledgement.
 pub(super) fn value_of(payload: &[u8]) -> String {
-    serde_json::from_slice(payload).map_or_else(|_| String::new(), |value: Value| value.val)
+    go_json::from_slice(payload).map_or_else(|_| String::new(), |value: Value| value.val)
 }
 
 /// A sum with what was proposed.
@@ -489,6 +489,7 @@ mod tests {
         for (payload, header) in [
             ("", ""),
             ("7", ""),
+            (r#"["7"]"#, ""),
             (r#"{"val":7}"#, ""),
             (r#"{"val":"x"}"#, ""),
             (r#"{"val":"7"}"#, "NATS/1.0\r\nNats-Counter-Sources: x\r\n\r\n"),

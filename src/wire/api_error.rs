@@ -218,7 +218,7 @@ pub(super) fn unknown_in_error(document: &[u8]) -> Option<String> {
         #[serde(borrow)]
         error: &'a RawValue,
     }
-    let Answer { error } = serde_json::from_slice(document).ok()?;
+    let Answer { error } = go_json::from_slice(document).ok()?;
     go_json::parse_strictly::<ApiError>(error.get().as_bytes(), &[]).ok()?.1
 }
 

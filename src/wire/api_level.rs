@@ -101,7 +101,7 @@ pub(crate) fn read<C: Configuration>(
             (config, reason)
         }
         Err(error) => {
-            let Ok(outline) = serde_json::from_str::<Outline>(json.get()) else {
+            let Ok(outline) = go_json::from_slice::<Outline>(json.get().as_bytes()) else {
                 return Err(error);
             };
             let config = C::unreadable(outline.name, outline.metadata);

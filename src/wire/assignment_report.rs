@@ -80,7 +80,7 @@ impl AssignmentReport {
         let answers = ["create_response", "restore_response", "response"];
         let mut fields = self.newer.iter();
         let (_, answer) = fields.find(|(name, _)| answers.contains(name))?;
-        serde_json::from_str::<Response>(answer).ok()?.error
+        go_json::from_slice::<Response>(answer.as_bytes()).ok()?.error
     }
 }
 

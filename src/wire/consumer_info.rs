@@ -15,9 +15,8 @@ use super::api_error::{ApiError, ResponseType, required_type, unknown_in_error};
 use super::cluster_info::ClusterInfo;
 use super::consumer_config::ConsumerConfig;
 use super::error::WireError;
-use super::go_json::{self, Framing, answer_encoders, is_zero, json_encoders};
+use super::go_json::{self, Framing, answer_encoders, is_zero, json_encoders, null_as_default};
 use super::go_time::GoTime;
-use super::object_list;
 use crate::limits::Limits;
 
 /// A consumer: how it is meant to be and how it is.
@@ -67,11 +66,7 @@ pub struct ConsumerInfo {
     #[serde(default, rename = "ts")]
     pub gathered: GoTime,
     /// The groups that its clients belong to.
-    #[serde(
-        default,
-        skip_serializing_if = "is_zero",
-        deserialize_with = "object_list::deserialize"
-    )]
+    #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub priority_groups: Vec<PriorityGroupState>,
     /// Why it is offline; only between servers.
     #[serde(default, skip_serializing_if = "is_zero")]

@@ -17,6 +17,7 @@ use serde_ignored::Path;
 use serde_json::value::RawValue;
 
 use super::error::{Fault, WireError};
+use super::go_shapes::GoShapes;
 use crate::limits::Limits;
 
 /// How a format lies around its JSON.
@@ -96,9 +97,19 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(
     framing: Framing,
     document: &'a [u8],
 ) -> Result<T, WireError> {
-    serde_json::from_slice(document)
+    from_slice(document)
         .map_err(|error| error_of(format, framing, document, &error))
         .map_err(|error| in_field::<T>(document, error))
+}
+
+/// As [`parse`], with the error as it comes.
+pub(crate) fn from_slice<'a, T: Deserialize<'a>>(
+    document: &'a [u8],
+) -> Result<T, serde_json::Error> {
+    let mut deserializer = serde_json::Deserializer::from_slice(document);
+    let value = T::deserialize(GoShapes(&mut deserializer))?;
+    deserializer.end()?;
+    Ok(value)
 }
 
 /// As [`parse`] for a document that stands alone, and the first field of it that the value has no place for, but for
@@ -120,7 +131,7 @@ pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
 ) -> Result<(T, Option<String>), serde_json::Error> {
     let mut unknown = None;
     let mut deserializer = serde_json::Deserializer::from_slice(document);
-    let value = serde_ignored::deserialize(&mut deserializer, |path| {
+    let value = serde_ignored::deserialize(GoShapes(&mut deserializer), |path| {
         if unknown.is_none() && !besides.contains(&path.to_string().as_str()) {
             unknown = Some(match path {
                 Path::Map { key, .. } => key,
@@ -146,7 +157,9 @@ pub(crate) fn read_json_beside<T: DeserializeOwned>(
 /// of where they are cost all others something.
 fn in_field<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> WireError {
     let mut again = serde_json::Deserializer::from_slice(document);
-    let Err(found) = serde_path_to_error::deserialize::<_, T>(&mut again) else { return error };
+    let Err(found) = serde_path_to_error::deserialize::<_, T>(GoShapes(&mut again)) else {
+        return error;
+    };
     let path = found.path().to_string();
     // A question mark stands for what has no name, such as what should be one.
     let path = shortened(path.trim_end_matches('?').trim_end_matches('.'));
@@ -472,7 +485,7 @@ macro_rules! json_within_binary {
                     return <$type>::deserialize(deserializer);
                 }
                 let text = alloc::string::String::deserialize(deserializer)?;
-                serde_json::from_str(&text).map_err(serde::de::Error::custom)
+                $crate::wire::go_json::from_slice(text.as_bytes()).map_err(serde::de::Error::custom)
             }
         }
     };

@@ -18,7 +18,7 @@
 //! * what clients are told: `api_error`, `api_list`, `publish_ack`, `stream_config`, `stream_info`, `consumer_config`,
 //!   `consumer_info`, `cluster_info`
 //! * what only nodes of this kind say: `catchup_state`, `comparison`, `configure_stream`, `snapshot_transfer`, in an `envelope`
-//! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_time`, `newer_fields`, `object_list`, `peer_text`, `s2`,
+//! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_shapes`, `go_time`, `newer_fields`, `peer_text`, `s2`,
 //!   `s2_stream`, `error`
 
 mod account_usage;
@@ -48,6 +48,7 @@ mod entry;
 mod envelope;
 mod error;
 pub(crate) mod go_json;
+mod go_shapes;
 mod go_time;
 mod initial_state;
 mod legacy_stream_state;
@@ -56,7 +57,6 @@ mod meta_op;
 mod meta_snapshot;
 mod named_peer;
 mod newer_fields;
-mod object_list;
 mod op;
 mod peer_state;
 pub(crate) mod peer_text;

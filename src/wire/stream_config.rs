@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use super::error::WireError;
 use super::go_json::{self, Framing, is_zero, json_encoders, json_within_binary, null_as_default};
 use super::go_time::GoTime;
-use super::object_list;
 use crate::limits::Limits;
 
 /// Upstream's default of [`StreamConfig::duplicate_window`]: two minutes, in nanoseconds.
@@ -78,7 +77,7 @@ pub struct StreamConfig {
     #[serde(skip_serializing_if = "is_zero")]
     pub mirror: Option<StreamSource>,
     /// The streams that it gathers from.
-    #[serde(skip_serializing_if = "is_zero", deserialize_with = "object_list::deserialize")]
+    #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub sources: Vec<StreamSource>,
     /// How messages are compressed on disk.
     pub compression: StoreCompression,
@@ -266,11 +265,7 @@ pub struct StreamSource {
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub filter_subject: String,
     /// What is done to subjects.
-    #[serde(
-        default,
-        skip_serializing_if = "is_zero",
-        deserialize_with = "object_list::deserialize"
-    )]
+    #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subject_transforms: Vec<SubjectTransform>,
     /// How it is reached in another account or domain.
     #[serde(default, skip_serializing_if = "is_zero")]

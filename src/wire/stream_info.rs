@@ -19,7 +19,6 @@ use super::error::WireError;
 use super::go_json::{self, Framing, answer_encoders, empty_as_null, is_zero, null_as_default};
 use super::go_time::GoTime;
 use super::newer_fields::{NewerFields, keeps_newer_fields};
-use super::object_list;
 use super::stream_config::{ExternalStream, StreamConfig, SubjectTransform};
 use crate::limits::Limits;
 
@@ -43,11 +42,7 @@ pub struct StreamInfo {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub mirror: Option<StreamSourceInfo>,
     /// How far it is behind the streams that it gathers from.
-    #[serde(
-        default,
-        skip_serializing_if = "is_zero",
-        deserialize_with = "object_list::deserialize"
-    )]
+    #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub sources: Vec<StreamSourceInfo>,
     /// Streams that may be read instead.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -144,11 +139,7 @@ pub struct StreamSourceInfo {
     #[serde(default, skip_serializing_if = "is_zero")]
     pub filter_subject: String,
     /// What is done to subjects.
-    #[serde(
-        default,
-        skip_serializing_if = "is_zero",
-        deserialize_with = "object_list::deserialize"
-    )]
+    #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subject_transforms: Vec<SubjectTransform>,
 }
 

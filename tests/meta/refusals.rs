@@ -139,6 +139,8 @@ fn wishes_for_streams_are_refused_by_upstreams_numbers() {
     let mut servers = Servers::led(3);
     for (subject, payload, code) in [
         ("STREAM.CREATE.S", "{", Some(10025)),
+        ("STREAM.CREATE.S", r#"{"name":"S","placement":[]}"#, Some(10025)),
+        ("STREAM.CREATE.S", r#"{"name":"S","storage":{"file":null}}"#, Some(10025)),
         ("STREAM.CREATE.S", r#"{"name":"T"}"#, Some(10056)),
         ("STREAM.CREATE.a\\b", r#"{"name":"a\\b"}"#, Some(10128)),
         ("STREAM.CREATE.S", r#"{"name":"S","num_replicas":6}"#, Some(10052)),
@@ -194,6 +196,7 @@ fn wishes_for_streams_are_refused_by_upstreams_numbers() {
         ("CONSUMER.INFO.S.d", "", Some(10014)),
         ("CONSUMER.DELETE.S.d", "", Some(10014)),
         ("CONSUMER.PAUSE.S.d", r#"{"pause_until":"soon"}"#, Some(10025)),
+        ("CONSUMER.PAUSE.S.d", "[]", Some(10025)),
         ("CONSUMER.PAUSE.T.d", "", Some(10059)),
         ("CONSUMER.NAMES.T", "", Some(10059)),
         ("STREAM.PEER.REMOVE.S", "", Some(10003)),
