@@ -44,6 +44,13 @@ fn states_are_upstreams() {
     assert_eq!(state.redelivered.into_iter().collect::<Vec<_>>(), [(Sequence::new(22), 3)]);
 }
 
+/// Upstream writes both, and reads neither.
+#[test]
+fn redeliveries_at_the_floor_or_of_no_count_are_kept() {
+    let (state, _) = decode(&[22, 2, 5, 5, 6, 6, 0, 2, 0, 3, 1, 0]).expect("a state");
+    assert_eq!(Vec::from_iter(state.redelivered), [(Sequence::new(5), 3), (Sequence::new(6), 0)]);
+}
+
 #[test]
 fn the_old_version_counts_from_the_floor() {
     // Floor 10/20, delivered 5/6, base 100 s: one pending 2 above the floor at base + 3 s.

@@ -26,7 +26,8 @@ impl ConsumerState {
     /// a hash map, ours rises.
     ///
     /// Takes at most 64 bytes for each message that is pending or redelivered, which have at
-    /// least two on the wire. Deliveries of version 1 have no number: zero.
+    /// least two on the wire. Deliveries of version 1 have no number: zero. Redeliveries at the ack
+    /// floor, or of a count of zero, are kept: upstream writes them, and passes them over when it reads.
     ///
     /// # Errors
     /// [`WireError`] if magic or version are others, the bytes end early, a count is larger than
