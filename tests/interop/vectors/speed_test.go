@@ -55,6 +55,16 @@ func BenchmarkAppendEntryEncode(b *testing.B) {
 	}
 }
 
+// Without the allocation, which is most of the above.
+func BenchmarkAppendEntryEncodeIntoBuffer(b *testing.B) {
+	entry, buffer := appendEntryOf64(), make([]byte, 16*1024)
+	b.ReportAllocs()
+	for b.Loop() {
+		_, err := encodeAppendEntry(entry, buffer)
+		must(err)
+	}
+}
+
 func BenchmarkAppendEntryDecode(b *testing.B) {
 	message, err := encodeAppendEntry(appendEntryOf64(), nil)
 	must(err)
