@@ -282,8 +282,9 @@ impl Serves {
     async fn is_served_on(&self, bed: &mut Bed) {
         follows(bed, self.real, &self.ours).await;
         let _ = self.ours.ask(&Request::StepDown { to: None }).await;
-        bed.leader(&self.group).await;
+        // Ours may be elected again; this hands over as often as that happens.
         self.ours.same_as(&self.client).await;
+        bed.leader(&self.group).await;
     }
 }
 

@@ -80,9 +80,12 @@ async fn new_follower(release: Release) {
     // From the next term on it counts: with one of the others down nothing is committed without it.
     snapshot.counts(&mut bed, &group).await;
     let leader = bed.leader(&group).await;
-    bed.kill((0..3).find(|at| *at != leader && *at != down).expect("a third"));
+    let third = (0..3).find(|at| *at != leader && *at != down).expect("a third");
+    bed.kill(third);
     let client = bed.client(leader).await;
     publish_some(&client, 180, 200).await;
+    // Ours has no seat in the meta group: a server alone answers the API only until it notices that it is.
+    bed.run(third).await;
     snapshot.same_as(&client).await;
 }
 
