@@ -11,7 +11,7 @@ use jetwake::ids::{PeerId, Sequence};
 use jetwake::limits::Limits;
 use jetwake::random::Random;
 use jetwake::wire::SyncRequest;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
@@ -115,13 +115,14 @@ struct Served {
     ours: Ours,
 }
 
-/// The disturbance has begun when this returns.
+/// The disturbance has begun when this returns; `more` are arguments of ours.
 async fn being_served(
     bed: &mut Bed,
     folder: &tempfile::TempDir,
     messages: usize,
     subjects: &'static str,
     fate: Fate,
+    more: &[&str],
 ) -> Served {
     let client = bed.client(0).await;
     let (group, down) = two_of_three(bed, &client).await;
@@ -142,21 +143,21 @@ async fn being_served(
     gate.set(Rule { way, subjects, after: BEFORE, fate });
     let requests = Requests::of(&bed.system(stays).await, down).await;
     let (dir, url) = (folder.path().join("ours"), Some(gate.url().to_owned()));
-    let ours = Ours::by(bed, down, "ORDERS", dir, &[], url);
+    let ours = Ours::by(bed, down, "ORDERS", dir, more, url);
     gate.stops().await;
     Served { client, group, leader, gate, requests, ours }
 }
 
 impl Served {
-    /// It has taken some of what went through.
-    async fn has_some(&self) {
+    /// Waits until ours says so of its stream.
+    async fn until(&self, otherwise: &str, says: impl Fn(&Value) -> bool) {
         for _ in 0..PATIENCE.as_millis() / 20 {
-            if self.ours.info().await["state"]["last_seq"].as_u64() > Some(0) {
+            if says(&self.ours.info().await) {
                 return;
             }
             sleep(Duration::from_millis(20)).await;
         }
-        panic!("it takes nothing: {}", self.ours.info().await);
+        panic!("{otherwise}: {}", self.ours.info().await);
     }
 
     /// It has all in the end.
@@ -170,7 +171,7 @@ impl Served {
 async fn ours_is_served_on_when_the_leader_hands_over() {
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let served = being_served(&mut bed, &folder, FROM_REAL, "$JSC.R.", Fate::Held).await;
+    let served = being_served(&mut bed, &folder, FROM_REAL, "$JSC.R.", Fate::Held, &[]).await;
     let asked = json!({"do": "stepdown", "group": served.group});
     bed.ask(served.leader, asked).await.expect("it hands over");
     served.requests.until(2).await;
@@ -185,7 +186,7 @@ async fn ours_is_served_on_when_the_leader_hands_over() {
 async fn ours_is_served_on_when_the_leader_is_killed() {
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let served = being_served(&mut bed, &folder, FEWER, "$JSC.R.", Fate::Lost(u64::MAX)).await;
+    let served = being_served(&mut bed, &folder, FEWER, "$JSC.R.", Fate::Lost(u64::MAX), &[]).await;
     bed.kill(served.leader);
     served.gate.open();
     sleep(Duration::from_millis(300)).await;
@@ -199,7 +200,7 @@ async fn ours_asks_again_when_messages_are_lost() {
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
     // A leader that has sent all hears no more of it.
-    let served = being_served(&mut bed, &folder, FROM_REAL, "$JSC.R.", Fate::Lost(3)).await;
+    let served = being_served(&mut bed, &folder, FROM_REAL, "$JSC.R.", Fate::Lost(3), &[]).await;
     served.is_served_on(&mut bed).await;
     served.requests.met_the_middle();
     let why = format!("expected sequence {}, found {}", BEFORE + 1, BEFORE + 4);
@@ -221,9 +222,9 @@ async fn ours_asks_an_older_server_again_when_the_connection_is_cut() {
 async fn ours_is_cut_off(release: Release) {
     let Some(mut bed) = Bed::start(&Plan::of(release, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let served = being_served(&mut bed, &folder, FEWER, "$JSC.R.", Fate::Held).await;
+    let served = being_served(&mut bed, &folder, FEWER, "$JSC.R.", Fate::Held, &[]).await;
     // What went through, and is not taken yet, would be lost with the connection.
-    served.has_some().await;
+    served.until("it takes nothing", |info| info["state"]["last_seq"].as_u64() > Some(0)).await;
     served.gate.cut();
     served.gate.open();
     served.is_served_on(&mut bed).await;
@@ -234,9 +235,18 @@ async fn ours_is_cut_off(release: Release) {
 async fn a_real_leader_goes_on_when_acks_of_ours_are_lost() {
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
-    let served = being_served(&mut bed, &folder, FROM_REAL, "$JSC.ACK.", Fate::Lost(20)).await;
+    // With an empty folder, ours asks for what follows the log when one of these ends. A real leader steps
+    // down at that, and the next is asked for what is left of the catchup.
+    let no_election =
+        ["--timer=log_catchup_stall=10m", "--timer=election_min=10m", "--timer=election_max=20m"];
+    let served =
+        being_served(&mut bed, &folder, FROM_REAL, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
+    served.until("it has not all", |info| info["jetwake"]["catchup"]["phase"] == "done").await;
+    assert_eq!(served.requests.count(), 1, "one catchup brings all: {:?}", served.requests.all());
+    // It is current only after an election.
+    let asked = json!({"do": "stepdown", "group": served.group});
+    bed.ask(served.leader, asked).await.expect("it hands over");
     served.is_served_on(&mut bed).await;
-    assert_eq!(served.requests.all().len(), 1, "one catchup brought all");
 }
 
 /// A real follower, which ours brings messages.
