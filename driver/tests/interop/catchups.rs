@@ -242,11 +242,11 @@ async fn a_real_leader_goes_on_when_acks_of_ours_are_lost() {
     let served =
         being_served(&mut bed, &folder, FROM_REAL, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
     served.until("it has not all", |info| info["jetwake"]["catchup"]["phase"] == "done").await;
-    assert_eq!(served.requests.count(), 1, "one catchup brings all: {:?}", served.requests.all());
     // It is current only after an election.
     let asked = json!({"do": "stepdown", "group": served.group});
     bed.ask(served.leader, asked).await.expect("it hands over");
     served.is_served_on(&mut bed).await;
+    assert_eq!(served.requests.count(), 1, "one catchup brings all: {:?}", served.requests.all());
 }
 
 /// A real follower, which ours brings messages.
