@@ -158,6 +158,8 @@ async fn carry(
         let mut from = BufReader::new(from);
         while let Some((subject, frame)) = frame(&mut from).await {
             state.lock().expect("nobody panicked").judge(way, &subject, frame, &sender);
+            // Else nothing is written as long as there is more to read, which the other end takes for silence.
+            tokio::task::yield_now().await;
         }
     };
     let writes = async {
@@ -208,9 +210,10 @@ async fn frame(from: &mut BufReader<impl AsyncRead + Unpin>) -> Option<(String, 
         ["PUB" | "HPUB" | "MSG" | "HMSG", subject, .., length] => {
             // A line end follows.
             let length = length.parse::<usize>().expect("a length") + 2;
-            let line = bytes.len();
-            bytes.resize(line + length, 0);
-            from.read_exact(&mut bytes[line..]).await.ok()?;
+            // Unoptimized, `resize` goes byte by byte, and a server drops whoever reads slowly.
+            let mut payload = vec![0; length];
+            from.read_exact(&mut payload).await.ok()?;
+            bytes.extend_from_slice(&payload);
             subject.to_owned()
         }
         ["INFO", ..] => {
