@@ -34,10 +34,11 @@ const BEFORE: u64 = 50;
 /// Publishes so many messages.
 async fn publish_much(client: &Client, messages: usize) {
     let mut random = Random::new(1);
+    // Nothing makes a message smaller. Each begins a byte later in these, as they take long to make.
+    let words = std::iter::repeat_with(|| random.bits().to_le_bytes());
+    let noise: Vec<u8> = words.flatten().take(BYTES + messages).collect();
     for n in 0..messages {
-        // Nothing makes them smaller.
-        let words = (0..BYTES / 8).flat_map(|_| random.bits().to_le_bytes());
-        let payload: Vec<u8> = words.collect();
+        let payload = noise[n..n + BYTES].to_vec();
         publish(client, &format!("orders.{}", n % 7), payload).await.expect("an ack");
     }
 }
@@ -233,14 +234,16 @@ async fn ours_is_cut_off(release: Release) {
 
 #[tokio::test]
 async fn a_real_leader_goes_on_when_acks_of_ours_are_lost() {
-    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    // More than the lost acks keep in flight, and so little that ours stores it before the leader gives up.
+    let plan = Plan { catchup_bytes: Some(32 * BYTES), ..Plan::of(Release::Newest, 3) };
+    let Some(mut bed) = Bed::start(&plan).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
     // With an empty folder, ours asks for what follows the log when one of these ends. A real leader steps
     // down at that, and the next is asked for what is left of the catchup.
     let no_election =
         ["--timer=log_catchup_stall=10m", "--timer=election_min=10m", "--timer=election_max=20m"];
     let served =
-        being_served(&mut bed, &folder, FROM_REAL, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
+        being_served(&mut bed, &folder, FEWER, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
     served.until("it has not all", |info| info["jetwake"]["catchup"]["phase"] == "done").await;
     // It is current only after an election.
     let asked = json!({"do": "stepdown", "group": served.group});
