@@ -26,7 +26,7 @@ use super::ours::Ours;
 const BYTES: usize = 128 * 1024;
 /// So many messages that a real leader has not sent all before it waits for acks.
 const FROM_REAL: usize = 600;
-/// The same for ours, and more than enough for a catchup that is not sent at once.
+/// The same for ours, and for a real one whose plan allows few bytes in flight.
 const FEWER: usize = 250;
 /// How many messages or acks go through before the disturbance.
 const BEFORE: u64 = 50;
