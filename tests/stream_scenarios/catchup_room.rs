@@ -187,3 +187,40 @@ fn a_server_that_sends_nothing_more_is_not_listened_to_for_ever() {
     }
     assert!(two.sent.is_empty());
 }
+
+/// A nats-server sends 64 MiB before it waits, and gives up after ten seconds without an ack: less
+/// than a slow disk takes for all of it.
+#[test]
+fn a_slow_disk_acknowledges_what_waits_for_it_piece_by_piece() {
+    let (mut one, mut two, _) = behind(3000);
+    let (index, state) = snapshot(&mut one);
+    two.hold_syncs = true;
+    install(&mut two, index, &state);
+    let request = request_of(&mut two);
+    let (first, payload) = (two.stream.state().last.get() + 1, vec![0; 1 << 20]);
+    // Each sync that is asked for, and how many MiB had come by then.
+    let mut syncs = Vec::new();
+    for count in 1..=30 {
+        let sequence = Sequence::new(first + count - 1);
+        let view = StreamMessageView {
+            subject: b"s.1",
+            payload: &payload,
+            sequence,
+            timestamp: 7,
+            ..StreamMessageView::default()
+        };
+        two.receive(&message(&request, view.to_bytes().expect("short")));
+        syncs.extend(two.held_syncs.drain(..).map(|through| (through, count)));
+    }
+    assert!(two.sent.is_empty(), "nothing is on disk yet");
+    let counts: Vec<u64> = syncs.iter().map(|(_, count)| *count).collect();
+    assert_eq!(counts, [4, 12, 20, 28]);
+    for (through, count) in syncs {
+        two.with_stream(|stream, cx| stream.handle_synced(cx, through));
+        assert_eq!(two.sent.len() as u64, count, "an ack for each message on disk, and no other");
+    }
+    two.wait();
+    two.release_syncs();
+    assert_eq!(two.sent.len(), 30, "the rest is not forgotten");
+    assert!(two.sent.iter().all(|sent| sent.payload.is_empty()), "none says to stop");
+}

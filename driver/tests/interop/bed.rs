@@ -161,24 +161,14 @@ pub(crate) struct Plan {
     /// A folder with the certificates of `S1` and of its authority, if clients must speak TLS and
     /// show a certificate.
     pub(crate) tls: Option<PathBuf>,
-    /// Bytes of catchups that a server may have in flight, in place of its 64 MiB.
-    pub(crate) catchup_bytes: Option<usize>,
 }
 
 impl Plan {
     /// So many servers of one release.
     pub(crate) fn of(release: Release, servers: usize) -> Self {
         let releases = vec![release; servers];
-        let (accounts, tls, catchup_bytes) = (None, None, None);
-        Self {
-            releases,
-            system: true,
-            jetstream: true,
-            router: false,
-            accounts,
-            tls,
-            catchup_bytes,
-        }
+        let (accounts, tls) = (None, None);
+        Self { releases, system: true, jetstream: true, router: false, accounts, tls }
     }
 
     /// The same, and one more that only routes.
@@ -586,12 +576,9 @@ fn settings(folder: &Path, plan: &Plan, at: usize, port: u16, routes: &[u16]) ->
     );
     if plan.jetstream && at < plan.members() {
         let store = folder.join(&name);
-        let catchups =
-            plan.catchup_bytes.map(|bytes| format!(", max_outstanding_catchup: {bytes}"));
         text += &format!(
-            "jetstream {{ store_dir: {:?}, max_memory_store: 64MB, max_file_store: 1GB{} }}\n",
-            store.display().to_string(),
-            catchups.unwrap_or_default()
+            "jetstream {{ store_dir: {:?}, max_memory_store: 64MB, max_file_store: 1GB }}\n",
+            store.display().to_string()
         );
     }
     if routes.len() > 1 {

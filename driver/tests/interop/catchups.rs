@@ -26,7 +26,7 @@ use super::ours::Ours;
 const BYTES: usize = 128 * 1024;
 /// So many messages that a real leader has not sent all before it waits for acks.
 const FROM_REAL: usize = 600;
-/// The same for ours, and for a real one whose plan allows few bytes in flight.
+/// The same for ours, and more than enough for a catchup that is not sent at once.
 const FEWER: usize = 250;
 /// How many messages or acks go through before the disturbance.
 const BEFORE: u64 = 50;
@@ -234,16 +234,14 @@ async fn ours_is_cut_off(release: Release) {
 
 #[tokio::test]
 async fn a_real_leader_goes_on_when_acks_of_ours_are_lost() {
-    // More than the lost acks keep in flight, and so little that ours stores it before the leader gives up.
-    let plan = Plan { catchup_bytes: Some(32 * BYTES), ..Plan::of(Release::Newest, 3) };
-    let Some(mut bed) = Bed::start(&plan).await else { return };
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let folder = tempfile::tempdir().expect("a temporary folder");
     // With an empty folder, ours asks for what follows the log when one of these ends. A real leader steps
     // down at that, and the next is asked for what is left of the catchup.
     let no_election =
         ["--timer=log_catchup_stall=10m", "--timer=election_min=10m", "--timer=election_max=20m"];
     let served =
-        being_served(&mut bed, &folder, FEWER, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
+        being_served(&mut bed, &folder, FROM_REAL, "$JSC.ACK.", Fate::Lost(20), &no_election).await;
     served.until("it has not all", |info| info["jetwake"]["catchup"]["phase"] == "done").await;
     // It is current only after an election.
     let asked = json!({"do": "stepdown", "group": served.group});

@@ -3,7 +3,7 @@
 //! Upstream: `processSnapshot`, `processSnapshotDeletes`, `calculateSyncRequest` and
 //! `processCatchupMsg` in `server/jetstream_cluster.go`. Applies are paused until the stream has all
 //! that the snapshot says, on disk. No ack leaves before what it acknowledges is on disk; one sync
-//! serves all acks that wait for it, and the next begins when that one ends.
+//! serves all acks that wait for it, and the next begins when that one ends, or when much waits for it.
 //!
 //! The leader is asked; while there is none, the other members are, since any replica that has
 //! applied enough can serve. A catchup that fails three times rests for the time of a silence and begins
@@ -13,6 +13,7 @@
 
 mod installing;
 
+use alloc::collections::VecDeque;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -43,6 +44,9 @@ const TRIES: u32 = 3;
 const BLOCK: usize = 256 * 1024;
 /// Bytes received after which those acknowledged are synced at once.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
+/// The same while a sync is under way. A nats-server sends 64 MiB and gives up after ten seconds
+/// without an ack, so a slow disk must not have all that in one sync. Half of what ours have in flight.
+const NEXT_SYNC_BYTES: u64 = 8 * 1024 * 1024;
 /// How long an ack waits for more before its messages are synced.
 const SYNC_WAIT: Duration = Duration::from_millis(20);
 
@@ -127,8 +131,8 @@ struct Received {
     /// Whether the last sync waited in vain: a server that sends nothing more before it has its ack is not
     /// kept waiting again.
     in_vain: bool,
-    /// Acks that leave when this change is on disk.
-    syncing: Option<(StoreId, Vec<Ack>)>,
+    /// Acks that leave when the change beside them is on disk, oldest first.
+    syncing: VecDeque<(StoreId, Ack)>,
     /// Where the server can be told to stop.
     last_ack: Option<Ack>,
 }
@@ -475,8 +479,13 @@ impl Follower {
 
     /// Syncs what acks wait for, if it is time.
     fn sync(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
-        let due = self.received.sync_at().is_some_and(|at| context.now >= at);
-        if !contents.store.syncing() && (due || self.received.bytes >= SYNC_BYTES) {
+        let received = &self.received;
+        let due = if contents.store.syncing() {
+            received.bytes >= NEXT_SYNC_BYTES
+        } else {
+            received.bytes >= SYNC_BYTES || received.sync_at().is_some_and(|at| context.now >= at)
+        };
+        if due {
             self.received.sync_all(context, contents);
         }
     }
@@ -484,8 +493,7 @@ impl Follower {
     /// Sends the acks whose messages are on disk.
     fn send_acks(&mut self, context: &mut Context<'_>, contents: &Contents) {
         let synced = |(through, _): &mut (StoreId, _)| contents.store.is_synced(*through);
-        let Some((_, acks)) = self.received.syncing.take_if(synced) else { return };
-        for Ack { to, subject } in acks {
+        while let Some((_, Ack { to, subject })) = self.received.syncing.pop_front_if(synced) {
             let payload = CatchupNote::Done.to_bytes();
             context.out.push(Command::Send { to, subject, reply: None, payload });
         }
@@ -573,9 +581,7 @@ impl Received {
         self.flush(context, contents);
         let through = contents.store.sync(context.out);
         self.in_vain = !core::mem::take(&mut self.more) && !self.gathered.is_empty();
-        let mut acks = self.syncing.take().map_or_else(Vec::new, |(_, acks)| acks);
-        acks.append(&mut self.gathered);
-        self.syncing = Some((through, acks));
+        self.syncing.extend(self.gathered.drain(..).map(|ack| (through, ack)));
         self.bytes = 0;
         self.since = None;
     }
