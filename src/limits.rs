@@ -60,6 +60,9 @@ pub struct Limits {
     pub stream_catchup_bytes: ByteCount,
     /// Messages in flight of one catchup of a stream (upstream: 256 Ki).
     pub stream_catchup_messages: u64,
+    /// Acks of one catchup of a stream that wait for the follower's disk; beyond it the server is told to stop,
+    /// and asked again for the rest. Twice the messages that a nats-server has in flight, which each want one.
+    pub stream_catchup_acks: usize,
     /// Bytes of messages that a stream reads in its turn to compare them with the other replicas'; what
     /// is left waits for its next turn ([`Timers::comparison_turn`]).
     pub comparison: ByteCount,
@@ -162,6 +165,7 @@ impl Default for Limits {
             stream_catchups_in_flight: ByteCount::new(64 * MIB),
             stream_catchup_bytes: ByteCount::new(16 * MIB),
             stream_catchup_messages: 256 * KIB,
+            stream_catchup_acks: 512 * 1024,
             comparison: ByteCount::new(MIB),
             snapshot: ByteCount::new(64 * MIB),
             snapshot_part: ByteCount::new(MIB),

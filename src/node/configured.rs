@@ -87,6 +87,7 @@ fn check_standstill(limits: &Limits) -> Result<(), ConfigError> {
         ("read_messages", limits.read_messages == 0),
         ("store_in_flight", limits.store_in_flight == ByteCount::ZERO),
         ("stream_catchup_messages", limits.stream_catchup_messages == 0),
+        ("stream_catchup_acks", limits.stream_catchup_acks == 0),
         ("publishes_in_flight", limits.publishes_in_flight == 0),
     ] {
         if is_zero {
@@ -148,12 +149,13 @@ mod tests {
     #[test]
     fn bounds_that_let_nothing_through_are_refused() {
         type Change = fn(&mut Limits);
-        let cases: [(&str, Change); 6] = [
+        let cases: [(&str, Change); 7] = [
             ("peer_message", |limits| limits.peer_message = ByteCount::ZERO),
             ("append_entries_in_flight", |limits| limits.append_entries_in_flight = 0),
             ("read_messages", |limits| limits.read_messages = 0),
             ("store_in_flight", |limits| limits.store_in_flight = ByteCount::ZERO),
             ("stream_catchup_messages", |limits| limits.stream_catchup_messages = 0),
+            ("stream_catchup_acks", |limits| limits.stream_catchup_acks = 0),
             ("publishes_in_flight", |limits| limits.publishes_in_flight = 0),
         ];
         for (name, change) in cases {

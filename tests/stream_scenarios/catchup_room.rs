@@ -1,14 +1,16 @@
 //! How much of a catchup is on its way at once: what its server may send, who waits for room, and who is told that a
 //! follower's disk has none.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use jetwake::budget::{Budget, Charge};
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, PeerId, Sequence};
 use jetwake::stream::Notice;
-use jetwake::wire::{StreamMessage, StreamMessageView};
+use jetwake::wire::{DeleteRange, StreamMessage, StreamMessageView, SyncRequest};
 
-use crate::catchup::{behind, carry, install, message, plain, request_of, snapshot};
+use crate::catchup::{behind, carry, install, message, plain, request_of, snapshot, stored};
 use crate::rig::{Replica, Sent, assert_same};
 
 /// Found by a random seed: two followers that each had given up, and were sent what there was room for
@@ -88,6 +90,43 @@ fn is_stopped(load: u64) -> bool {
     }
     two.with_stream(|_, _| {});
     two.reports.iter().any(|what| what.contains("wait for the disk"))
+}
+
+/// The store has taken the messages, so their bytes stop nobody: only the sync is late.
+#[test]
+fn a_server_that_asks_for_more_acks_than_may_wait_is_stopped() {
+    let (mut one, mut two, _) = behind(100);
+    let (index, state) = snapshot(&mut one);
+    (two.limits.stream_catchup_acks, two.hold_syncs) = (3, true);
+    install(&mut two, index, &state);
+    let request = request_of(&mut two);
+    let send = |two: &mut Replica, sequences: RangeInclusive<u64>| {
+        sequences.for_each(|sequence| two.receive(&message(&request, stored(&one, sequence))));
+    };
+    send(&mut two, 21..=22);
+    two.wait();
+    two.release_syncs();
+    assert_eq!(two.sent.drain(..).filter(|sent| sent.payload.is_empty()).count(), 2);
+
+    // Those that have left make room. Of the next, two wait for a sync that is under way.
+    two.receive(&message(&request, DeleteRange::new(Sequence::new(23), 1).to_bytes()));
+    send(&mut two, 24..=24);
+    two.wait();
+    send(&mut two, 25..=25);
+    assert!(two.sent.is_empty(), "three may wait: {:?}", two.reports);
+    send(&mut two, 26..=26);
+    let told = two.sent.pop_front().expect("the server is told");
+    assert_eq!(told.payload, "more than 3 acks wait for the disk");
+    two.release_syncs();
+    assert!(two.sent.is_empty(), "who was told to stop gets no more acks");
+
+    two.hold_syncs = false;
+    two.wait();
+    let again = SyncRequest::decode(&two.sent[0].payload, &two.limits).expect("a request");
+    assert_eq!(again.first.get(), 27, "what has come is kept");
+    carry(&mut one, &mut two);
+    assert_eq!(two.notices, [Notice::CaughtUp]);
+    assert_same(&one, &two);
 }
 
 fn full() -> Failure {

@@ -163,6 +163,8 @@ enum CatchupError {
     TooEarly { last: Sequence, found: Sequence },
     #[error("more than {limit} bytes wait for the disk")]
     TooMuch { limit: u64 },
+    #[error("more than {limit} acks wait for the disk")]
+    TooManyAcks { limit: usize },
     #[error("catchup stalled")]
     Stalled,
 }
@@ -364,7 +366,7 @@ impl Follower {
         if wanted == Wanted::Messages {
             self.process(context, contents, payload)?;
         }
-        self.received.gather(context, ack);
+        self.received.gather(context, ack)?;
         // A server sends one read at least, however little it may have in flight.
         let limits = context.limits;
         let limit = limits.stream_catchups_in_flight.max(limits.load).get().saturating_mul(2);
@@ -550,12 +552,16 @@ impl Received {
     }
 
     /// Keeps an ack until what it acknowledges is on disk.
-    fn gather(&mut self, context: &Context<'_>, ack: Option<Ack>) {
+    fn gather(&mut self, context: &Context<'_>, ack: Option<Ack>) -> Result<(), CatchupError> {
         self.more |= !self.gathered.is_empty();
-        if let Some(ack) = ack {
-            self.gathered.push(ack);
-            self.since.get_or_insert(context.now);
+        let Some(ack) = ack else { return Ok(()) };
+        let limit = context.limits.stream_catchup_acks;
+        if self.gathered.len() + self.syncing.len() >= limit {
+            return Err(CatchupError::TooManyAcks { limit });
         }
+        self.gathered.push(ack);
+        self.since.get_or_insert(context.now);
+        Ok(())
     }
 
     /// When the acks that wait have waited long enough.
