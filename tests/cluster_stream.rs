@@ -139,6 +139,23 @@ fn a_disk_that_is_full_in_a_catchup_frees_what_its_server_holds_at_once() {
     cluster.settle_soundly();
 }
 
+/// Its server's window is far wider than what the follower lets wait for its disk.
+#[test]
+fn a_follower_that_stops_its_server_for_too_many_acks_catches_up_all_the_same() {
+    let mut setup = setup();
+    setup.limits.read_messages = 1;
+    setup.limits.stream_catchup_acks = 64;
+    setup.disk.sync = Duration::from_millis(30)..Duration::from_millis(40);
+    for seed in 900..905 {
+        let mut cluster = busy_cluster(seed, setup.clone());
+        leave_behind(&mut cluster);
+        cluster.wait("all are healthy", seconds(20), |cluster| cluster.is_healthy(GROUP));
+        let asked = cluster.coverage().get("syncs asked for");
+        assert!(asked > 2, "seed {seed}: it asked {asked} times");
+        cluster.settle_soundly();
+    }
+}
+
 #[test]
 fn deletes_and_a_purge_that_a_follower_missed_reach_it_by_the_catchup() {
     let mut cluster = busy_cluster(2, setup());
