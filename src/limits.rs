@@ -62,6 +62,8 @@ pub struct Limits {
     pub stream_catchup_messages: u64,
     /// Acks of one catchup of a stream that wait for the follower's disk; beyond it the server is told to stop,
     /// and asked again for the rest. Twice the messages that a nats-server has in flight, which each want one.
+    /// Keep it above the servers' [`stream_catchup_messages`](Self::stream_catchup_messages): below that they
+    /// are stopped again and again, and a catchup crawls.
     pub stream_catchup_acks: usize,
     /// Bytes of messages that a stream reads in its turn to compare them with the other replicas'; what
     /// is left waits for its next turn ([`Timers::comparison_turn`]).
