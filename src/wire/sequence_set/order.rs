@@ -40,17 +40,35 @@ impl RootFirstOrder {
             self.above = Some(lower);
             self.depth -= 1;
         }
-        if link == Link::Root
-            && let Some(&(place, upper)) = self.stack[..self.depth].last()
-        {
+        if let Some(&(place, upper)) = self.stack[..self.depth].last() {
             if upper == base {
                 return None;
             }
-            link = Link::LeftOf(place);
+            if link == Link::Root {
+                link = Link::LeftOf(place);
+            }
         }
         *self.stack.get_mut(self.depth)? = (self.next, base);
         self.depth += 1;
         self.next += 1;
         Some(link)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn is_tree(bases: &[u64]) -> bool {
+        let mut order = RootFirstOrder::new();
+        bases.iter().all(|base| order.take(*base).is_some())
+    }
+
+    #[test]
+    fn no_base_comes_twice() {
+        assert!(is_tree(&[4096, 0, 2048]));
+        assert!(!is_tree(&[2048, 2048]));
+        assert!(!is_tree(&[0, 2048, 0]));
+        assert!(!is_tree(&[2048, 0, 2048]), "the root again, right of its left side");
     }
 }
