@@ -57,6 +57,9 @@ impl RootFirstOrder {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec::Vec;
+
+    use super::super::tree::SPAN;
     use super::*;
 
     fn is_tree(bases: &[u64]) -> bool {
@@ -70,5 +73,25 @@ mod tests {
         assert!(!is_tree(&[2048, 2048]));
         assert!(!is_tree(&[0, 2048, 0]));
         assert!(!is_tree(&[2048, 0, 2048]), "the root again, right of its left side");
+    }
+
+    /// A root, then a tree of smaller bases, then one of larger ones.
+    fn is_tree_by_definition(bases: &[u64]) -> bool {
+        let Some((root, rest)) = bases.split_first() else { return true };
+        let (left, right) = rest.split_at(rest.iter().take_while(|base| *base < root).count());
+        right.iter().all(|base| base > root)
+            && is_tree_by_definition(left)
+            && is_tree_by_definition(right)
+    }
+
+    #[test]
+    fn every_list_of_up_to_six_bases_is_judged_as_by_the_definition() {
+        for length in 0..=6 {
+            for list in 0..6_u64.pow(length) {
+                let bases: Vec<u64> =
+                    (0..length).map(|place| list / 6_u64.pow(place) % 6 * SPAN).collect();
+                assert_eq!(is_tree(&bases), is_tree_by_definition(&bases), "{bases:?}");
+            }
+        }
     }
 }
