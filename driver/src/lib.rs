@@ -35,5 +35,7 @@ pub mod settings;
 pub mod shadow;
 #[cfg(feature = "nats")]
 pub mod tap;
+#[doc(hidden)]
+pub mod text;
 pub mod trace_file;
 pub mod transport;

@@ -1,8 +1,13 @@
 //! Three real nodes, run and asked as a user would: kills of leaders, disks that go bad, and a fourth that joins.
 
+mod access;
+mod cli;
 mod damage;
 mod joins;
 mod kills;
+mod monitoring;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod rig;
+mod safety;
+mod settings;

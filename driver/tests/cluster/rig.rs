@@ -11,7 +11,7 @@ pub(crate) const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// A server that joins them.
 pub(crate) const JOINER: &str = "n4";
 
-fn jetwake() -> Command {
+pub(crate) fn jetwake() -> Command {
     Command::new(env!("CARGO_BIN_EXE_jetwake"))
 }
 
@@ -19,8 +19,8 @@ fn jetwake() -> Command {
 pub(crate) struct Cluster {
     dir: tempfile::TempDir,
     names: Vec<&'static str>,
-    addresses: Vec<String>,
-    ports: Ports,
+    pub(crate) addresses: Vec<String>,
+    pub(crate) ports: Ports,
     pub(crate) nodes: Vec<Option<Child>>,
 }
 
@@ -34,6 +34,13 @@ impl Drop for Cluster {
 
 impl Cluster {
     pub(crate) fn start() -> Self {
+        let mut cluster = Self::stopped();
+        (0..NAMES.len()).for_each(|node| cluster.run(node));
+        cluster
+    }
+
+    /// Three servers with certificates and settings files, none of which runs yet.
+    pub(crate) fn stopped() -> Self {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let ports = Ports::claim();
         let (names, addresses, nodes) = (Vec::new(), Vec::new(), Vec::new());
@@ -41,7 +48,6 @@ impl Cluster {
         NAMES.into_iter().for_each(|name| cluster.name(name));
         for node in 0..NAMES.len() {
             cluster.write_settings(node, "");
-            cluster.run(node);
         }
         cluster
     }
@@ -81,11 +87,32 @@ impl Cluster {
         self.run_telling(node, "warn", Stdio::inherit());
     }
 
+    /// Starts a node with more flags, and appends its log to the file that [`Self::log`] reads.
+    pub(crate) fn run_logged(&mut self, node: usize, flags: &[&str]) {
+        let path = self.path(&format!("{}.log", self.names[node]));
+        let log = std::fs::File::options().create(true).append(true).open(path).expect("a log");
+        self.spawn(node, "info", flags, log.into());
+    }
+
+    pub(crate) fn log(&self, node: usize) -> String {
+        std::fs::read_to_string(self.path(&format!("{}.log", self.names[node]))).expect("a log")
+    }
+
+    pub(crate) fn sighup(&self, node: usize) {
+        let pid = rustix::process::Pid::from_child(self.nodes[node].as_ref().expect("it runs"));
+        rustix::process::kill_process(pid, rustix::process::Signal::HUP).expect("a signal");
+    }
+
     /// The same, with what it tells at a level.
     pub(crate) fn run_telling(&mut self, node: usize, level: &str, to: Stdio) {
+        self.spawn(node, level, &[], to);
+    }
+
+    fn spawn(&mut self, node: usize, level: &str, flags: &[&str], to: Stdio) {
         let mut child = jetwake()
             .args(["node", "--until-stdin-closes", "--log", level, "--config"])
             .arg(self.path(&format!("{}.toml", self.names[node])))
+            .args(flags)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(to)

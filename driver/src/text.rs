@@ -1,0 +1,90 @@
+//! Text that crosses the program's boundary: files that people save, and strings from the network.
+
+use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read};
+use std::path::Path;
+
+/// Maximum size of a settings, certificate or credentials file, in bytes.
+const MAX_FILE_BYTES: u64 = 4 * 1024 * 1024;
+
+/// Reads a text file as an editor may have saved it. A byte order mark is removed and selects
+/// UTF-8 or UTF-16, and CRLF becomes LF.
+///
+/// # Errors
+/// The file is unreadable, larger than 4 MiB, or not text. The caller adds the path.
+pub fn read_file(path: &Path) -> io::Result<String> {
+    let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > MAX_FILE_BYTES {
+        return Err(invalid(format!("the file is larger than {} MiB", MAX_FILE_BYTES >> 20)));
+    }
+    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| match bytes.as_chunks() {
+        (pairs, []) => char::decode_utf16(pairs.iter().copied().map(unit))
+            .collect::<Result<String, _>>()
+            .map_err(|error| invalid(format!("invalid UTF-16: {error}"))),
+        _ => Err(invalid("invalid UTF-16: odd number of bytes".into())),
+    };
+    let text = match &bytes[..] {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
+        _ => String::from_utf8(bytes).map_err(|error| {
+            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+            let line = memchr::memchr_iter(b'\n', valid).count() + 1;
+            invalid(format!("line {line} is not valid UTF-8"))
+        })?,
+    };
+    // Concatenated files, such as a certificate chain, can have a mark at the start of each part.
+    let text = text.trim_start_matches('\u{feff}').replace("\n\u{feff}", "\n");
+    Ok(text.replace("\r\n", "\n"))
+}
+
+/// Escapes control characters, so that untrusted text cannot move a terminal's cursor or start a
+/// new line: ESC becomes `\x1b`.
+pub fn printable(text: &str) -> Cow<'_, str> {
+    if !text.contains(char::is_control) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len() + 8);
+    for character in text.chars() {
+        match character {
+            '\0'..='\x1f' | '\x7f' => {
+                escaped.extend((character as u8).escape_ascii().map(char::from));
+            }
+            _ if character.is_control() => escaped.extend(character.escape_unicode()),
+            _ => escaped.push(character),
+        }
+    }
+    Cow::Owned(escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_read_the_same_however_they_were_saved() {
+        let read = |bytes: &[u8]| {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, bytes).unwrap();
+            read_file(file.path()).unwrap_or_else(|error| error.to_string())
+        };
+        let cases: [(&[u8], &str); 6] = [
+            (b"\xef\xbb\xbfa\r\n\xef\xbb\xbfb\r\n", "a\nb\n"),
+            (b"\xff\xfea\0\r\0\n\0", "a\n"),
+            (b"\xfe\xff\0a", "a"),
+            (b"\xff\xfea", "invalid UTF-16: odd number of bytes"),
+            (b"a\n\xe4", "line 2 is not valid UTF-8"),
+            (&vec![b'a'; 5 << 20], "the file is larger than 4 MiB"),
+        ];
+        for (bytes, expected) in cases {
+            assert_eq!(read(bytes), expected);
+        }
+    }
+
+    #[test]
+    fn control_characters_are_escaped() {
+        assert_eq!(printable("ä\x1b[31m\n\u{9b}"), "ä\\x1b[31m\\n\\u{9b}");
+    }
+}
