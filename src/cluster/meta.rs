@@ -15,13 +15,13 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::assignments::{Assignments, Change, StreamKey};
-use super::following::Changed;
-use super::founding::Founding;
+use super::bootstrap::Founding;
+use super::consumer_remap::Changed;
 use super::inflight::Inflight;
 use super::recovery::Recovery;
+use super::requests::Waiting;
 use super::servers::{Resources, Server, Servers};
 use super::stream_check::fixed;
-use super::wishes::Waiting;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;

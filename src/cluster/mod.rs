@@ -12,20 +12,25 @@
 pub mod alternates;
 pub mod api;
 pub mod assignments;
+mod bootstrap;
 pub mod consumer_check;
 pub mod consumer_group;
+mod consumer_remap;
 pub mod consumer_request;
-mod following;
-mod founding;
-pub mod gathering;
 pub mod inflight;
 pub mod info;
+pub mod info_fanout;
 pub mod info_request;
 pub mod levels;
 pub mod meta;
 pub mod placement;
 pub mod recovery;
+pub mod requests;
 pub mod servers;
 pub mod stream_check;
 pub mod stream_request;
-pub mod wishes;
+
+#[doc(hidden)]
+pub use info_fanout as gathering;
+#[doc(hidden)]
+pub use requests as wishes;

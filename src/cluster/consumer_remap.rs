@@ -15,7 +15,7 @@ use super::assignments::{Assignments, StreamKey};
 use super::consumer_group::{replicas, wanted_peers};
 use super::inflight::Foresight;
 use super::meta::Meta;
-use super::wishes::Decided;
+use super::requests::Decided;
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
