@@ -15,14 +15,14 @@ use crate::subject::Token;
 /// A node's bytes in flight, and the catchups that wait for room.
 #[derive(Debug)]
 pub struct Budget {
-    most: u64,
-    most_of_peer: u64,
+    max: u64,
+    max_per_peer: u64,
     in_flight: u64,
     /// Of each peer that has something in flight or waits. What comes from nobody in particular has one, too.
     peers: BTreeMap<Option<PeerId>, Share>,
     /// Where in which line a waiter stands. Never more than the catchups that the node serves.
-    places: BTreeMap<Waiter, (Option<PeerId>, u64)>,
-    next_place: u64,
+    positions: BTreeMap<Waiter, (Option<PeerId>, u64)>,
+    next_position: u64,
     /// Whether there is room for the first in line to try again.
     kick: bool,
 }
@@ -32,7 +32,7 @@ pub struct Budget {
 struct Share {
     in_flight: u64,
     /// Those that wait, by when they came, and the bytes that each wants.
-    line: BTreeMap<u64, (Waiter, u64)>,
+    queue: BTreeMap<u64, (Waiter, u64)>,
 }
 
 /// A catchup that a group serves, by the token of its acknowledgements.
@@ -40,14 +40,14 @@ pub type Waiter = (GroupId, Token);
 
 impl Budget {
     /// A budget of this many bytes, of which one peer has so many at most.
-    pub const fn new(most: u64, most_of_peer: u64) -> Self {
+    pub const fn new(max: u64, max_per_peer: u64) -> Self {
         Self {
-            most,
-            most_of_peer,
+            max,
+            max_per_peer,
             in_flight: 0,
             peers: BTreeMap::new(),
-            places: BTreeMap::new(),
-            next_place: 0,
+            positions: BTreeMap::new(),
+            next_position: 0,
             kick: false,
         }
     }
@@ -59,7 +59,7 @@ impl Budget {
 
     /// Whether there is room. Upstream: `gcbBelowMax`.
     pub const fn below_most(&self) -> bool {
-        self.in_flight < self.most
+        self.in_flight < self.max
     }
 
     /// Charges the node and `charge`. Upstream: `gcbAdd`.
@@ -72,19 +72,19 @@ impl Budget {
     /// Charges if nobody else is first in line, and if that stays within the budget and the peer's share, or
     /// nothing else is in flight there; else the waiter stands in line for [`woken`](Self::woken).
     pub fn try_add(&mut self, waiter: Waiter, charge: &mut Charge, bytes: u64) -> bool {
-        let fits = self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= self.most;
+        let fits = self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= self.max;
         let first = self.first().is_none_or(|first| first == waiter);
         let share = self.peers.entry(charge.peer).or_default();
-        if !fits || !first || !share.has_room(bytes, self.most_of_peer) {
-            self.places.entry(waiter).or_insert_with(|| {
-                let place = self.next_place;
-                self.next_place += 1;
-                share.line.insert(place, (waiter, bytes));
-                (charge.peer, place)
+        if !fits || !first || !share.has_capacity(bytes, self.max_per_peer) {
+            self.positions.entry(waiter).or_insert_with(|| {
+                let position = self.next_position;
+                self.next_position += 1;
+                share.queue.insert(position, (waiter, bytes));
+                (charge.peer, position)
             });
             return false;
         }
-        self.take_out(&waiter);
+        self.dequeue(&waiter);
         self.add(charge, bytes);
         // What is left may be enough for the next in line.
         self.wake();
@@ -93,20 +93,20 @@ impl Budget {
 
     /// Leaves the line, if it stands in it: it wants no room any more.
     pub fn leave(&mut self, waiter: &Waiter) {
-        self.take_out(waiter);
+        self.dequeue(waiter);
         self.wake();
     }
 
-    fn take_out(&mut self, waiter: &Waiter) {
-        let Some((peer, place)) = self.places.remove(waiter) else { return };
+    fn dequeue(&mut self, waiter: &Waiter) {
+        let Some((peer, position)) = self.positions.remove(waiter) else { return };
         if let Some(share) = self.peers.get_mut(&peer) {
-            share.line.remove(&place);
+            share.queue.remove(&position);
         }
         self.forget_idle(peer);
     }
 
     fn forget_idle(&mut self, peer: Option<PeerId>) {
-        if self.peers.get(&peer).is_some_and(|share| share.in_flight == 0 && share.line.is_empty())
+        if self.peers.get(&peer).is_some_and(|share| share.in_flight == 0 && share.queue.is_empty())
         {
             self.peers.remove(&peer);
         }
@@ -115,8 +115,8 @@ impl Budget {
     /// Who came first of those whose peers have room. Costs the number of peers that are served.
     fn first(&self) -> Option<Waiter> {
         let first_of = |share: &Share| {
-            let (place, (waiter, bytes)) = share.line.first_key_value()?;
-            share.has_room(*bytes, self.most_of_peer).then_some((*place, *waiter))
+            let (position, (waiter, bytes)) = share.queue.first_key_value()?;
+            share.has_capacity(*bytes, self.max_per_peer).then_some((*position, *waiter))
         };
         self.peers.values().filter_map(first_of).min().map(|(_, waiter)| waiter)
     }
@@ -151,8 +151,8 @@ impl Budget {
 
 impl Share {
     /// Whether so many bytes stay within what one peer may have, or nothing else of it is in flight.
-    const fn has_room(&self, bytes: u64, most: u64) -> bool {
-        self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= most
+    const fn has_capacity(&self, bytes: u64, max: u64) -> bool {
+        self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= max
     }
 }
 
@@ -264,6 +264,6 @@ mod tests {
         assert!(budget.try_add(TWO, &mut two, 30));
         budget.release_last(&mut two);
         budget.release_last(&mut three);
-        assert!(budget.peers.is_empty() && budget.places.is_empty());
+        assert!(budget.peers.is_empty() && budget.positions.is_empty());
     }
 }

@@ -23,7 +23,7 @@ pub struct Outbox {
     /// The same by groups: one that closes does not look at what all others listen to.
     listening: BTreeMap<GroupId, BTreeSet<Subject>>,
     /// What was published to subjects that this node listens to itself.
-    own: VecDeque<(Subject, Option<Subject>, Bytes)>,
+    loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
     loads: BTreeMap<LoadId, GroupId>,
     /// Writes that were not reported yet, and whose they are.
     writing: VecDeque<(WriteId, GroupId)>,
@@ -62,7 +62,7 @@ impl Outbox {
     /// Listens to a subject on behalf of a group.
     pub fn subscribe(&mut self, group: GroupId, subject: Subject) {
         if let Some(before) = self.subscriptions.insert(subject.clone(), group) {
-            self.note_silent(before, &subject);
+            self.remove_listener(before, &subject);
         }
         self.listening.entry(group).or_default().insert(subject.clone());
         self.push(Command::Subscribe(subject));
@@ -71,12 +71,12 @@ impl Outbox {
     /// Listens no longer.
     pub fn unsubscribe(&mut self, subject: &Subject) {
         if let Some(group) = self.subscriptions.remove(subject) {
-            self.note_silent(group, subject);
+            self.remove_listener(group, subject);
             self.push(Command::Unsubscribe(subject.clone()));
         }
     }
 
-    fn note_silent(&mut self, group: GroupId, subject: &Subject) {
+    fn remove_listener(&mut self, group: GroupId, subject: &Subject) {
         if let Some(subjects) = self.listening.get_mut(&group) {
             subjects.remove(subject);
         }
@@ -85,7 +85,7 @@ impl Outbox {
     /// Tells all who listen to a subject, this node among them: no driver brings it what it sent.
     pub fn publish(&mut self, subject: Subject, reply: Option<Subject>, payload: Bytes) {
         if self.subscriber(&subject).is_some() {
-            self.own.push_back((subject.clone(), reply.clone(), payload.clone()));
+            self.loopback.push_back((subject.clone(), reply.clone(), payload.clone()));
         }
         let to = Destination::Subscribers;
         self.push(Command::Send { to, subject, reply, payload });
@@ -93,7 +93,7 @@ impl Outbox {
 
     /// The next message that the node has for itself.
     pub fn next_own(&mut self) -> Option<(Subject, Option<Subject>, Bytes)> {
-        self.own.pop_front()
+        self.loopback.pop_front()
     }
 
     /// A group is no more: nothing is listened to on its behalf, and what it asked to be loaded is for

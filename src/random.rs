@@ -39,14 +39,14 @@ impl Random {
     pub fn below(&mut self, count: usize) -> usize {
         let bits = self.bits();
         // What is left of a division by a number of places is one of them.
-        bits.checked_rem(count as u64).map_or(0, |place| place as usize)
+        bits.checked_rem(count as u64).map_or(0, |index| index as usize)
     }
 
     /// Puts things in another order, each as likely as any other.
-    pub fn shuffle<T>(&mut self, things: &mut [T]) {
-        for last in (1..things.len()).rev() {
-            let place = self.below(last + 1);
-            things.swap(last, place);
+    pub fn shuffle<T>(&mut self, items: &mut [T]) {
+        for last in (1..items.len()).rev() {
+            let index = self.below(last + 1);
+            items.swap(last, index);
         }
     }
 

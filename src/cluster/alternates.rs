@@ -20,8 +20,8 @@ pub fn stream_alternates(
     let clusters: Vec<&String> = [&client.cluster].into_iter().chain(&client.alternates).collect();
     // Of a cluster that is named twice the later place counts, as upstream has it.
     let weight = |cluster: &str| {
-        let place = clusters.iter().rposition(|one| *one == cluster);
-        place.map_or(0, |place| clusters.len() - place)
+        let position = clusters.iter().rposition(|one| *one == cluster);
+        position.map_or(0, |position| clusters.len() - position)
     };
     let mut found: Vec<_> = assignments
         .of_account(client.service_account())

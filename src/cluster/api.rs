@@ -174,16 +174,16 @@ impl ApiRequest {
                 (ResponseType::StreamList, part(payload, limits).map(Self::StreamList))
             }
             ["CONSUMER", "CREATE", stream] => {
-                let parsed = consumer(stream, Named::Nowhere, payload, limits);
+                let parsed = consumer(stream, NameInSubject::Absent, payload, limits);
                 (ResponseType::ConsumerCreate, parsed)
             }
             ["CONSUMER", "CREATE", stream, name, ref filter @ ..] => {
                 let filter = filter.join(".");
-                let named = Named::Here { name, filter: &filter };
+                let named = NameInSubject::Present { name, filter: &filter };
                 (ResponseType::ConsumerCreate, consumer(stream, named, payload, limits))
             }
             ["CONSUMER", "DURABLE", "CREATE", stream, name] => {
-                let parsed = consumer(stream, Named::Durable(name), payload, limits);
+                let parsed = consumer(stream, NameInSubject::Durable(name), payload, limits);
                 (ResponseType::ConsumerCreate, parsed)
             }
             ["CONSUMER", "DELETE", stream, name] => {
@@ -203,12 +203,12 @@ impl ApiRequest {
                 (ResponseType::ConsumerInfo, parsed)
             }
             ["CONSUMER", "NAMES", stream] => {
-                let parsed = part_of_consumers(payload, limits);
+                let parsed = consumer_page(payload, limits);
                 let parsed = parsed.map(|part| Self::ConsumerNames(stream.into(), part));
                 (ResponseType::ConsumerNames, parsed)
             }
             ["CONSUMER", "LIST", stream] => {
-                let parsed = part_of_consumers(payload, limits);
+                let parsed = consumer_page(payload, limits);
                 let parsed = parsed.map(|part| Self::ConsumerList(stream.into(), part));
                 (ResponseType::ConsumerList, parsed)
             }
@@ -255,16 +255,16 @@ fn invalid_json(error: &dyn core::fmt::Display) -> ApiError {
 
 /// Reads what a client asks for: all of it has to be known, as it would not get the rest.
 fn read<T: DeserializeOwned>(payload: &Bytes, limits: &Limits) -> Result<T, ApiError> {
-    read_beside(payload, "", limits)
+    read_with_extra(payload, "", limits)
 }
 
 /// The same where one more field may stand beside it.
-fn read_beside<T: DeserializeOwned>(
+fn read_with_extra<T: DeserializeOwned>(
     payload: &Bytes,
-    beside: &str,
+    extra: &str,
     limits: &Limits,
 ) -> Result<T, ApiError> {
-    match read_json_beside("api_request", payload, beside, limits) {
+    match read_json_beside("api_request", payload, extra, limits) {
         Ok((read, None)) => Ok(read),
         Ok((_, Some(field))) => Err(invalid_json(&format_args!("json: unknown field {field:?}"))),
         Err(error) => Err(invalid_json(&error)),
@@ -285,16 +285,16 @@ fn part(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
 /// Which part of a list of consumers is wanted.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct PartOfConsumers {
+struct ConsumerPage {
     #[serde(deserialize_with = "null_as_default")]
     offset: u64,
 }
 
-fn part_of_consumers(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
+fn consumer_page(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
     if empty(payload).is_ok() {
         return Ok(Part::default());
     }
-    let PartOfConsumers { offset } = read(payload, limits)?;
+    let ConsumerPage { offset } = read(payload, limits)?;
     Ok(Part { offset, ..Part::default() })
 }
 
@@ -316,7 +316,7 @@ fn pause(payload: &Bytes, limits: &Limits) -> Result<GoTime, ApiError> {
 /// What stands in a request beside the configuration of a stream.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct Beside {
+struct RequestOptions {
     #[serde(deserialize_with = "null_as_default")]
     pedantic: bool,
 }
@@ -326,9 +326,9 @@ fn stream_config(
     payload: &Bytes,
     limits: &Limits,
 ) -> Result<(Box<StreamConfig>, bool), ApiError> {
-    let config: StreamConfig = read_beside(payload, "pedantic", limits)?;
-    let beside: Result<Beside, _> = read_json("api_request", payload, limits);
-    let Beside { pedantic } = beside.map_err(|error| invalid_json(&error))?;
+    let config: StreamConfig = read_with_extra(payload, "pedantic", limits)?;
+    let extra: Result<RequestOptions, _> = read_json("api_request", payload, limits);
+    let RequestOptions { pedantic } = extra.map_err(|error| invalid_json(&error))?;
     if config.name != name {
         return Err(ApiError::STREAM_MISMATCH);
     }
@@ -353,40 +353,40 @@ struct Consumer {
 
 /// What a subject says of a consumer.
 #[derive(Clone, Copy)]
-enum Named<'a> {
+enum NameInSubject<'a> {
     /// Nothing: an ephemeral consumer, as old clients ask for it.
-    Nowhere,
+    Absent,
     /// The name of a durable one, as old clients say it.
     Durable(&'a str),
     /// Its name, and perhaps what it filters.
-    Here { name: &'a str, filter: &'a str },
+    Present { name: &'a str, filter: &'a str },
 }
 
 fn consumer(
     stream: &str,
-    named: Named<'_>,
+    named: NameInSubject<'_>,
     payload: &Bytes,
     limits: &Limits,
 ) -> Result<ApiRequest, ApiError> {
-    let mut wish: Consumer = read(payload, limits)?;
-    let action = match wish.action.as_str() {
+    let mut request: Consumer = read(payload, limits)?;
+    let action = match request.action.as_str() {
         "" => Action::CreateOrUpdate,
         "create" => Action::Create,
         "update" => Action::Update,
         other => return Err(invalid_json(&format!("unknown action {other:?}"))),
     };
-    if wish.stream_name != stream {
+    if request.stream_name != stream {
         return Err(ApiError::STREAM_MISMATCH);
     }
-    let config = &mut wish.config;
+    let config = &mut request.config;
     match named {
-        Named::Nowhere if !config.durable_name.is_empty() => {
+        NameInSubject::Absent if !config.durable_name.is_empty() => {
             return Err(ApiError::CONSUMER_EPHEMERAL_WITH_DURABLE_NAME);
         }
-        Named::Nowhere => {}
-        Named::Durable(name) | Named::Here { name, .. } => {
+        NameInSubject::Absent => {}
+        NameInSubject::Durable(name) | NameInSubject::Present { name, .. } => {
             check_name(name)?;
-            if matches!(named, Named::Durable(_)) && config.durable_name.is_empty() {
+            if matches!(named, NameInSubject::Durable(_)) && config.durable_name.is_empty() {
                 return Err(ApiError::CONSUMER_DURABLE_NAME_NOT_SET);
             }
             if !config.durable_name.is_empty() && config.durable_name != name {
@@ -395,7 +395,7 @@ fn consumer(
             config.name = name.to_string();
         }
     }
-    if let Named::Here { filter, .. } = named
+    if let NameInSubject::Present { filter, .. } = named
         && !filter.is_empty()
     {
         if !config.filter_subjects.is_empty() {
@@ -405,7 +405,7 @@ fn consumer(
             return Err(ApiError::CONSUMER_CREATE_FILTER_SUBJECT_MISMATCH);
         }
     }
-    let (config, pedantic) = (Box::new(wish.config), wish.pedantic);
+    let (config, pedantic) = (Box::new(request.config), request.pedantic);
     Ok(ApiRequest::CreateConsumer { stream: stream.into(), config, action, pedantic })
 }
 

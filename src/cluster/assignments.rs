@@ -164,7 +164,7 @@ impl Assignments {
     fn put_stream(&mut self, key: StreamKey, stream: StreamAssignment, before: Option<Assigned>) {
         self.replace_group(before.as_ref().map(|before| &before.assignment.group), &stream.group);
         self.bytes -= before.as_ref().map_or(0, |before| before.bytes);
-        let stream = placed(stream, before);
+        let stream = replace_stream(stream, before);
         self.bytes += stream.bytes;
         self.streams.insert(key, stream);
     }
@@ -195,10 +195,11 @@ impl Assignments {
         let name = assignment.name.clone();
         let before = stream.consumers.remove(&name);
         self.bytes -= before.as_ref().map_or(0, |before| before.bytes);
-        let (before, said) = before.map(|before| (before.assignment.group, before.offline)).unzip();
-        let (said, group) = (said.flatten(), assignment.group.clone());
+        let (before, old_reason) =
+            before.map(|before| (before.assignment.group, before.offline)).unzip();
+        let (old_reason, group) = (old_reason.flatten(), assignment.group.clone());
         let reason = assignment.unsupported.as_ref().map(|why| why.reason.clone());
-        let offline = reason.or(said);
+        let offline = reason.or(old_reason);
         if offline.is_some() && stream.offline.is_none() {
             stream.offline = Some(format!("stopped - unsupported consumer {name:?}"));
         }
@@ -216,11 +217,11 @@ impl Assignments {
     pub fn remove_consumer(&mut self, removal: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(removal);
         let stream = self.streams.get_mut(&key)?;
-        let there = stream.consumers.get(&removal.name)?;
-        if there.assignment.group.name != removal.group.name {
+        let existing = stream.consumers.get(&removal.name)?;
+        if existing.assignment.group.name != removal.group.name {
             return None;
         }
-        self.bytes -= there.bytes;
+        self.bytes -= existing.bytes;
         stream.consumers.remove(&removal.name);
         self.drop_group(&removal.group);
         Some(Change::ConsumerRemoved(key, removal.name.clone()))
@@ -230,12 +231,12 @@ impl Assignments {
     /// others are wanted since.
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
-        let there = self.streams.get_mut(&key)?;
-        if !resize(&mut there.assignment.group, &resized.group) {
+        let existing = self.streams.get_mut(&key)?;
+        if !resize(&mut existing.assignment.group, &resized.group) {
             return None;
         }
-        let before = core::mem::replace(&mut there.bytes, there.assignment.len_in_snapshot());
-        self.bytes = self.bytes - before + there.bytes;
+        let before = core::mem::replace(&mut existing.bytes, existing.assignment.len_in_snapshot());
+        self.bytes = self.bytes - before + existing.bytes;
         Some(Change::StreamUpdated(key))
     }
 
@@ -244,12 +245,12 @@ impl Assignments {
     pub fn resize_consumer(&mut self, resized: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(resized);
         let stream = self.streams.get_mut(&key)?;
-        let there = stream.consumers.get_mut(&resized.name)?;
-        if !resize(&mut there.assignment.group, &resized.group) {
+        let existing = stream.consumers.get_mut(&resized.name)?;
+        if !resize(&mut existing.assignment.group, &resized.group) {
             return None;
         }
-        let before = core::mem::replace(&mut there.bytes, there.assignment.len_in_snapshot());
-        self.bytes = self.bytes - before + there.bytes;
+        let before = core::mem::replace(&mut existing.bytes, existing.assignment.len_in_snapshot());
+        self.bytes = self.bytes - before + existing.bytes;
         Some(Change::ConsumerAssigned(key, resized.name.clone()))
     }
 
@@ -319,8 +320,8 @@ impl Assignments {
         let next = names_and_groups(next);
         let gone: Vec<_> = stream
             .consumers()
-            .filter(|there| !next.contains(&name_and_group(&there.assignment)))
-            .map(|there| there.assignment.clone())
+            .filter(|existing| !next.contains(&name_and_group(&existing.assignment)))
+            .map(|existing| existing.assignment.clone())
             .collect();
         gone.iter().filter_map(|consumer| self.remove_consumer(consumer)).collect()
     }
@@ -344,27 +345,28 @@ pub(super) fn names_and_groups(consumers: &[ConsumerAssignment]) -> BTreeSet<(&s
 
 /// Leaves out of a group those who were to go, and notes that they were let go; whether that is news, and it is
 /// still that change.
-pub(super) fn resize(there: &mut RaftGroup, resized: &RaftGroup) -> bool {
-    let same = (&there.name, there.resizes) == (&resized.name, resized.resizes);
+pub(super) fn resize(existing: &mut RaftGroup, resized: &RaftGroup) -> bool {
+    let same = (&existing.name, existing.resizes) == (&resized.name, resized.resizes);
     let at = |group: &RaftGroup| (group.let_go.term, group.let_go.index);
-    let news = resized.peers.len() < there.peers.len() || at(resized) > at(there);
-    let fits = same && news && !resized.peers.is_empty() && there.peers.ends_with(&resized.peers);
+    let is_newer = resized.peers.len() < existing.peers.len() || at(resized) > at(existing);
+    let fits =
+        same && is_newer && !resized.peers.is_empty() && existing.peers.ends_with(&resized.peers);
     if fits {
-        let before = core::mem::replace(&mut there.peers, resized.peers.clone());
-        let LetGo { peers, term, index } = &mut there.let_go;
+        let before = core::mem::replace(&mut existing.peers, resized.peers.clone());
+        let LetGo { peers, term, index } = &mut existing.let_go;
         peers.retain(|peer| !before.contains(peer));
         peers.extend(before.into_iter().filter(|peer| !resized.peers.contains(peer)));
         (*term, *index) = (resized.let_go.term, resized.let_go.index);
         // It has begun: whoever has nothing of it lost that, or was let go.
-        there.founders.clear();
+        existing.founders.clear();
     }
     fits
 }
 
 /// A stream in the place of the one before it. What was said of that does not hold for another one that was created
 /// under its name.
-fn placed(assignment: StreamAssignment, before: Option<Assigned>) -> Assigned {
-    let (consumers, said) = match before {
+fn replace_stream(assignment: StreamAssignment, before: Option<Assigned>) -> Assigned {
+    let (consumers, old_reason) = match before {
         Some(before) => {
             let same = before.assignment.created == assignment.created;
             (before.consumers, before.offline.filter(|_| same))
@@ -373,5 +375,5 @@ fn placed(assignment: StreamAssignment, before: Option<Assigned>) -> Assigned {
     };
     let reason = assignment.unsupported.as_ref().map(|why| why.reason.clone());
     let bytes = assignment.len_in_snapshot();
-    Assigned { assignment, consumers, offline: reason.or(said), bytes }
+    Assigned { assignment, consumers, offline: reason.or(old_reason), bytes }
 }

@@ -17,15 +17,15 @@ use crate::wire::{
 
 const SECOND: i64 = 1_000_000_000;
 /// How long a consumer waits for an acknowledgement unless it says otherwise.
-const ACK_WAIT: i64 = 30 * SECOND;
+const DEFAULT_ACK_WAIT: i64 = 30 * SECOND;
 /// Messages that may wait for their acknowledgement unless it says otherwise.
-const MAX_ACK_PENDING: i64 = 1000;
+const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
 /// Requests that may wait unless it says otherwise.
-const MAX_WAITING: i64 = 512;
+const DEFAULT_MAX_WAITING: i64 = 512;
 /// How long a pinned client stays the one that is served.
-const PINNED: i64 = 120 * SECOND;
-const LONGEST_DESCRIPTION: usize = 4 * 1024;
-const LONGEST_METADATA: usize = 128 * 1024;
+const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
+const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
+const MAX_METADATA_LEN: usize = 128 * 1024;
 
 /// Bounds of the server or the account; zero for none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,10 +45,10 @@ pub struct ConsumerBounds {
 pub fn set_defaults(
     config: &mut ConsumerConfig,
     stream: &StreamConfig,
-    bounds: ConsumerBounds,
+    server_limits: ConsumerBounds,
     pedantic: bool,
 ) -> Result<(), ApiError> {
-    let refuse = |so: bool, why: &str| match so && pedantic {
+    let refuse = |condition: bool, why: &str| match condition && pedantic {
         true => Err(ApiError::PEDANTIC.with(&[("err", &why)])),
         false => Ok(()),
     };
@@ -56,7 +56,7 @@ pub fn set_defaults(
     if config.max_deliver == 0 || config.max_deliver < -1 {
         config.max_deliver = -1;
     }
-    for (value, least, why) in [
+    for (value, min, why) in [
         (&mut config.max_waiting, 0, "max_waiting must not be negative"),
         (&mut config.max_ack_pending, -1, "max_ack_pending must be set to -1"),
         (&mut config.max_batch, 0, "max_batch must not be negative"),
@@ -66,16 +66,16 @@ pub fn set_defaults(
         (&mut config.inactive_threshold, 0, "inactive_threshold must not be negative"),
         (&mut config.priority_timeout, 0, "priority_timeout must not be negative"),
     ] {
-        refuse(*value < least, why)?;
-        *value = (*value).max(least);
+        refuse(*value < min, why)?;
+        *value = (*value).max(min);
     }
     let pull = config.deliver_subject.is_empty();
     if pull && config.max_waiting == 0 {
-        config.max_waiting = MAX_WAITING;
+        config.max_waiting = DEFAULT_MAX_WAITING;
     }
     let acks = matches!(config.ack_policy, AckPolicy::Explicit | AckPolicy::All);
     if config.ack_wait == 0 && acks {
-        config.ack_wait = ACK_WAIT;
+        config.ack_wait = DEFAULT_ACK_WAIT;
     }
     if let Some(first) = config.backoff.first().copied() {
         refuse(config.ack_wait != first, "first backoff value has to equal batch AckWait")?;
@@ -93,16 +93,16 @@ pub fn set_defaults(
         config.inactive_threshold = limits.inactive_threshold;
     }
     if acks && config.max_ack_pending == 0 {
-        let bound = bounds.max_ack_pending;
+        let max = server_limits.max_ack_pending;
         config.max_ack_pending =
-            if bound > 0 { bound.min(MAX_ACK_PENDING) } else { MAX_ACK_PENDING };
+            if max > 0 { max.min(DEFAULT_MAX_ACK_PENDING) } else { DEFAULT_MAX_ACK_PENDING };
     }
-    if pull && config.max_batch == 0 && bounds.max_request_batch > 0 {
+    if pull && config.max_batch == 0 && server_limits.max_request_batch > 0 {
         refuse(true, "max_request_batch must be set if it's JetStream limits are set")?;
-        config.max_batch = bounds.max_request_batch;
+        config.max_batch = server_limits.max_request_batch;
     }
     if config.priority_policy == PriorityPolicy::PinnedClient && config.priority_timeout == 0 {
-        config.priority_timeout = PINNED;
+        config.priority_timeout = DEFAULT_PINNED_TTL;
     }
     Ok(())
 }
@@ -114,16 +114,16 @@ pub fn set_defaults(
 pub fn check(
     config: &ConsumerConfig,
     stream: &StreamConfig,
-    bounds: ConsumerBounds,
+    server_limits: ConsumerBounds,
 ) -> Result<(), ApiError> {
     check_replicas(config, stream)?;
     check_acks(config)?;
     if config.deliver_subject.is_empty() {
-        check_pull(config, stream, bounds)?;
+        check_pull(config, stream, server_limits)?;
     } else {
         check_push(config, stream)?;
     }
-    check_bounds(config, stream, bounds)?;
+    check_limits(config, stream, server_limits)?;
     if config.direct {
         ensure(!config.deliver_subject.is_empty(), &ApiError::CONSUMER_DIRECT_REQUIRES_PUSH)?;
         let ephemeral = config.durable_name.is_empty();
@@ -161,8 +161,8 @@ fn check_acks(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(positive, &ApiError::CONSUMER_BACK_OFF_NEGATIVE)?;
     ensure(config.ack_wait >= 0, &ApiError::CONSUMER_ACK_WAIT_NEGATIVE)?;
     check_backoff(config)?;
-    let short = config.description.len() <= LONGEST_DESCRIPTION;
-    let long = ApiError::CONSUMER_DESCRIPTION_TOO_LONG.with(&[("max", &LONGEST_DESCRIPTION)]);
+    let short = config.description.len() <= MAX_DESCRIPTION_LEN;
+    let long = ApiError::CONSUMER_DESCRIPTION_TOO_LONG.with(&[("max", &MAX_DESCRIPTION_LEN)]);
     ensure(short, &long)
 }
 
@@ -190,11 +190,11 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
 fn check_pull(
     config: &ConsumerConfig,
     stream: &StreamConfig,
-    bounds: ConsumerBounds,
+    server_limits: ConsumerBounds,
 ) -> Result<(), ApiError> {
-    let silent = config.ack_policy == AckPolicy::None;
+    let no_acks = config.ack_policy == AckPolicy::None;
     let work = stream.retention == RetentionPolicy::WorkQueue;
-    ensure(!(silent && work), &ApiError::CONSUMER_PULL_REQUIRES_ACK)?;
+    ensure(!(no_acks && work), &ApiError::CONSUMER_PULL_REQUIRES_ACK)?;
     ensure(config.rate_limit_bps == 0, &ApiError::CONSUMER_PULL_WITH_RATE_LIMIT)?;
     ensure(config.max_waiting >= 0, &ApiError::CONSUMER_MAX_WAITING_NEGATIVE)?;
     ensure(config.idle_heartbeat <= 0, &ApiError::CONSUMER_HB_REQUIRES_PUSH)?;
@@ -202,24 +202,23 @@ fn check_pull(
     ensure(config.max_batch >= 0, &ApiError::CONSUMER_MAX_REQUEST_BATCH_NEGATIVE)?;
     let waits = config.max_expires == 0 || config.max_expires >= SECOND / 1000;
     ensure(waits, &ApiError::CONSUMER_MAX_REQUEST_EXPIRES_TOO_SMALL)?;
-    let most = bounds.max_request_batch;
-    let excess = ApiError::CONSUMER_MAX_REQUEST_BATCH_EXCEEDED.with(&[("limit", &most)]);
-    ensure(most <= 0 || config.max_batch <= most, &excess)
+    let max = server_limits.max_request_batch;
+    let excess = ApiError::CONSUMER_MAX_REQUEST_BATCH_EXCEEDED.with(&[("limit", &max)]);
+    ensure(max <= 0 || config.max_batch <= max, &excess)
 }
 
-fn check_bounds(
+fn check_limits(
     config: &ConsumerConfig,
     stream: &StreamConfig,
-    bounds: ConsumerBounds,
+    server_limits: ConsumerBounds,
 ) -> Result<(), ApiError> {
-    for most in [bounds.max_ack_pending, stream.consumer_limits.max_ack_pending] {
-        let excess = ApiError::CONSUMER_MAX_PENDING_ACK_EXCESS.with(&[("limit", &most)]);
-        ensure(most <= 0 || config.max_ack_pending <= most, &excess)?;
+    for max in [server_limits.max_ack_pending, stream.consumer_limits.max_ack_pending] {
+        let excess = ApiError::CONSUMER_MAX_PENDING_ACK_EXCESS.with(&[("limit", &max)]);
+        ensure(max <= 0 || config.max_ack_pending <= max, &excess)?;
     }
-    let most = stream.consumer_limits.inactive_threshold;
-    let excess =
-        ApiError::CONSUMER_INACTIVE_THRESHOLD_EXCESS.with(&[("limit", &go_duration(most))]);
-    ensure(most <= 0 || config.inactive_threshold <= most, &excess)
+    let max = stream.consumer_limits.inactive_threshold;
+    let excess = ApiError::CONSUMER_INACTIVE_THRESHOLD_EXCESS.with(&[("limit", &go_duration(max))]);
+    ensure(max <= 0 || config.inactive_threshold <= max, &excess)
 }
 
 /// The subjects that a consumer delivers; none for all.
@@ -236,9 +235,9 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(one.is_empty() || is_valid_filter(one.as_bytes()), &bad)?;
     let named = config.filter_subjects.iter().all(|filter| !filter.is_empty());
     ensure(named, &ApiError::CONSUMER_EMPTY_FILTER)?;
-    for (place, filter) in filters(config).enumerate() {
+    for (position, filter) in filters(config).enumerate() {
         ensure(is_valid_filter(filter.as_bytes()), &bad)?;
-        let mut others = filters(config).enumerate().filter(|(other, _)| *other != place);
+        let mut others = filters(config).enumerate().filter(|(other, _)| *other != position);
         let within = others.any(|(_, other)| is_subset(filter.as_bytes(), other.as_bytes()));
         ensure(!within, &ApiError::CONSUMER_OVERLAPPING_SUBJECT_FILTERS)?;
     }
@@ -260,7 +259,7 @@ fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
             "consumer delivery policy is deliver {name}, but optional start {what} is also set"
         ))
     };
-    let lacks = |name: &str, what: &str| {
+    let missing = |name: &str, what: &str| {
         policy(format!(
             "consumer delivery policy is deliver {name}, but optional {what} is not set"
         ))
@@ -272,12 +271,12 @@ fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
         DeliverPolicy::New => "new",
         DeliverPolicy::ByStartSequence => {
             let name = "by start sequence";
-            ensure(sequence, &lacks(name, "start sequence"))?;
+            ensure(sequence, &missing(name, "start sequence"))?;
             return ensure(!time, &also(name, "time"));
         }
         DeliverPolicy::ByStartTime => {
             let name = "by start time";
-            ensure(time, &lacks(name, "start time"))?;
+            ensure(time, &missing(name, "start time"))?;
             return ensure(!sequence, &also(name, "start sequence"));
         }
     };
@@ -285,7 +284,7 @@ fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(!time, &also(name, "time"))?;
     let filtered = filters(config).next().is_some();
     let needs = config.deliver_policy == DeliverPolicy::LastPerSubject;
-    ensure(!needs || filtered, &lacks(name, "filter subject"))
+    ensure(!needs || filtered, &missing(name, "filter subject"))
 }
 
 fn check_rest(config: &ConsumerConfig) -> Result<(), ApiError> {
@@ -297,9 +296,9 @@ fn check_rest(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(same, &ApiError::CONSUMER_CREATE_DURABLE_AND_NAME_MISMATCH)?;
     check_name(if name.is_empty() { durable } else { name })?;
     let bytes: usize = config.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-    let limit = format!("{}KB", LONGEST_METADATA / 1024);
+    let limit = format!("{}KB", MAX_METADATA_LEN / 1024);
     let long = ApiError::CONSUMER_METADATA_LENGTH.with(&[("limit", &limit)]);
-    ensure(bytes <= LONGEST_METADATA, &long)?;
+    ensure(bytes <= MAX_METADATA_LEN, &long)?;
     check_priority(config)
 }
 

@@ -22,18 +22,18 @@ use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignmen
 
 /// How many proposals that no client waits for may be in flight when another consumer is to follow: whatever clients
 /// wish for meanwhile comes behind these.
-const IN_FLIGHT: usize = 256;
+const MAX_INFLIGHT_REMAPS: usize = 256;
 
 /// Consumers that may have to follow their streams. Each is looked at once, however many there are.
 #[derive(Debug, Default)]
-pub(super) struct Changed {
+pub(super) struct RemapQueue {
     /// Streams that were changed, and where in the names of their consumers to go on.
     streams: BTreeMap<StreamKey, String>,
     /// Consumers that were changed themselves.
     consumers: BTreeSet<(StreamKey, String)>,
 }
 
-impl Changed {
+impl RemapQueue {
     /// A stream was changed, or its consumers were never looked at.
     pub(super) fn stream(&mut self, key: StreamKey) {
         self.streams.insert(key, String::new());
@@ -58,7 +58,7 @@ impl Changed {
     }
 
     /// A consumer is where it should be.
-    fn seen(&mut self, key: StreamKey, mut name: String) {
+    fn mark_done(&mut self, key: StreamKey, mut name: String) {
         if let Some(next) = self.streams.get_mut(&key) {
             // No name lies between the two.
             name.push('\0');
@@ -70,7 +70,7 @@ impl Changed {
 }
 
 /// Where a consumer should be, if not where it is.
-fn follow(
+fn remap(
     consumer: &ConsumerAssignment,
     stream: &StreamAssignment,
     random: &mut Random,
@@ -81,26 +81,27 @@ fn follow(
     let count = usize::try_from(replicas(&config, &stream.config)).unwrap_or(0);
     let count = count.clamp(1, of_stream.len().max(1));
     let wanted = wanted_peers(consumer, &stream.config);
-    let there = wanted.len() == count && wanted.iter().all(|peer| of_stream.contains(peer));
-    if there && config == consumer.config {
+    let in_place = wanted.len() == count && wanted.iter().all(|peer| of_stream.contains(peer));
+    if in_place && config == consumer.config {
         return None;
     }
     // Those that have its state, and of them those that were to stay, go before others.
-    let (mut stay, mut go): (Vec<PeerId>, Vec<PeerId>) =
+    let (mut stay, mut ordered): (Vec<PeerId>, Vec<PeerId>) =
         consumer.group.peers.iter().partition(|peer| of_stream.contains(peer));
     let surplus = stay.len().saturating_sub(count);
-    go.extend(stay.drain(..surplus));
+    ordered.extend(stay.drain(..surplus));
     let mut more = of_stream.to_vec();
     more.retain(|peer| !stay.contains(peer));
     random.shuffle(&mut more);
-    go.extend(more.into_iter().take(count - stay.len()));
-    go.append(&mut stay);
+    ordered.extend(more.into_iter().take(count - stay.len()));
+    ordered.append(&mut stay);
     // A stream may be on fewer servers than it is to have.
-    if go == consumer.group.peers && config == consumer.config {
+    if ordered == consumer.group.peers && config == consumer.config {
         return None;
     }
     let before = &consumer.group;
-    let mut group = RaftGroup { peers: go, preferred: None, scale_up: false, ..before.clone() };
+    let mut group =
+        RaftGroup { peers: ordered, preferred: None, scale_up: false, ..before.clone() };
     group.count_resize(before);
     Some(ConsumerAssignment { config, group, ..consumer.clone() })
 }
@@ -109,20 +110,20 @@ impl Meta {
     /// The next consumer that has to follow its stream; none if all are where they should be, or while many are on
     /// their way.
     pub fn next_to_follow(&mut self, random: &mut Random) -> Option<Decided> {
-        if self.waiting.len() - self.wishes >= IN_FLIGHT {
+        if self.waiting.len() - self.client_requests >= MAX_INFLIGHT_REMAPS {
             return None;
         }
-        while let Some((key, name)) = self.changed.as_mut()?.next(&self.assignments) {
+        while let Some((key, name)) = self.remap_queue.as_mut()?.next(&self.assignments) {
             let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
             // Of one that does not run nobody knows what its consumers are owed.
             let runs = self.assignments.stream(&key).is_some_and(|one| one.offline().is_none());
             let stream = foresight.stream(&key).filter(|_| runs);
             let next =
-                stream.and_then(|stream| follow(foresight.consumer(&key, &name)?, stream, random));
+                stream.and_then(|stream| remap(foresight.consumer(&key, &name)?, stream, random));
             if let Some(next) = next {
                 return Some(Decided::Consumer(ConsumerChange::Assign, next.into()));
             }
-            self.changed.as_mut()?.seen(key, name);
+            self.remap_queue.as_mut()?.mark_done(key, name);
         }
         None
     }

@@ -84,9 +84,9 @@ pub fn decide(
     let key = request.stream.clone();
     let stream = grounds.foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
     let mut config = request.config.clone();
-    let bounds = grounds.bounds;
-    consumer_check::set_defaults(&mut config, &stream.config, bounds, request.pedantic)?;
-    consumer_check::check(&config, &stream.config, bounds)?;
+    let limits = grounds.bounds;
+    consumer_check::set_defaults(&mut config, &stream.config, limits, request.pedantic)?;
+    consumer_check::check(&config, &stream.config, limits)?;
     let named = match config.name.is_empty() {
         false => config.name.clone(),
         true => config.durable_name.clone(),
@@ -112,14 +112,14 @@ fn check_count(
     grounds: Grounds<'_>,
 ) -> Result<(), ApiError> {
     let (of_stream, of_account) = (stream.max_consumers, grounds.bounds.max_consumers);
-    let most = match of_stream <= 0 || (1..of_stream).contains(&of_account) {
+    let max = match of_stream <= 0 || (1..of_stream).contains(&of_account) {
         true => of_account,
         false => of_stream,
     };
     let counts = |one: &&ConsumerAssignment| one.unsupported.is_none() && !one.config.direct;
     let count = || grounds.foresight.consumers(key).filter(counts).count();
-    match usize::try_from(most) {
-        Ok(most @ 1..) if count() >= most => Err(ApiError::MAXIMUM_CONSUMERS_LIMIT),
+    match usize::try_from(max) {
+        Ok(max @ 1..) if count() >= max => Err(ApiError::MAXIMUM_CONSUMERS_LIMIT),
         _ => Ok(()),
     }
 }
@@ -172,12 +172,12 @@ fn unused_name(key: &StreamKey, grounds: Grounds<'_>, random: &mut Random) -> St
 }
 
 fn check_assets(group: &RaftGroup, grounds: Grounds<'_>) -> Result<(), ApiError> {
-    let most = grounds.most_replicated_assets;
+    let max = grounds.most_replicated_assets;
     let full = |peer: &PeerId| {
         let resources = grounds.servers.get(peer).and_then(|server| server.resources);
-        resources.is_some_and(|resources| resources.replicated_assets > most)
+        resources.is_some_and(|resources| resources.replicated_assets > max)
     };
-    match most > 0 && group.peers.len() > 1 && group.peers.iter().any(full) {
+    match max > 0 && group.peers.len() > 1 && group.peers.iter().any(full) {
         true => Err(ApiError::INSUFFICIENT_RESOURCES),
         false => Ok(()),
     }
@@ -269,21 +269,21 @@ fn scaled(
     if before < after && of_stream.len() < after {
         return Err(ApiError::CONSUMER_REPLICAS_EXCEEDS_STREAM);
     }
-    let (mut stay, go): (Vec<PeerId>, Vec<PeerId>) =
+    let (mut stay, leaving): (Vec<PeerId>, Vec<PeerId>) =
         group.peers.iter().partition(|peer| of_stream.contains(peer));
-    let lacking = after.saturating_sub(stay.len());
-    if lacking > 0 {
+    let missing = after.saturating_sub(stay.len());
+    if missing > 0 {
         let mut more = of_stream.to_vec();
         more.retain(|peer| !stay.contains(peer));
         random.shuffle(&mut more);
-        stay.extend(more.into_iter().take(lacking));
+        stay.extend(more.into_iter().take(missing));
         group.scale_up = true;
     } else {
-        let worth =
+        let keep_priority =
             |peer: &PeerId| (grounds.servers.is_online(peer), Some(*peer) == grounds.leader);
-        stay.sort_by_key(worth);
+        stay.sort_by_key(keep_priority);
     }
-    group.peers = [go, stay].concat();
+    group.peers = [leaving, stay].concat();
     group.preferred = grounds.leader;
     group.count_resize(&existing.group);
     Ok(group)

@@ -70,19 +70,20 @@ fn unknown(peer: PeerId) -> String {
 }
 
 fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
-    let silent = peer.heard.map(|heard| view.now.since(heard));
-    let behind = view.status.last.index.since(peer.last);
+    let since_contact = peer.heard.map(|last_contact| view.now.since(last_contact));
+    let log_lag = view.status.last.index.since(peer.last);
     // Who lacks messages of its stream lacks more than its log says.
     let lag = match view.catchups.lag(peer.peer) {
-        0 => behind,
-        lacking => lacking,
+        0 => log_lag,
+        missing => missing,
     };
-    let offline = silent.is_none_or(|silent| silent >= view.lost_quorum);
+    let offline = since_contact.is_none_or(|since_contact| since_contact >= view.lost_quorum);
     PeerInfo {
         name: name(view, peer.peer),
         current: lag == 0 && !offline,
         offline,
-        active: silent.map_or(0, |silent| i64::try_from(silent.as_nanos()).unwrap_or(i64::MAX)),
+        active: since_contact
+            .map_or(0, |since_contact| i64::try_from(since_contact.as_nanos()).unwrap_or(i64::MAX)),
         lag: if view.names.contains_key(&peer.peer) { lag } else { 0 },
         peer: Some(peer.peer),
         ..PeerInfo::default()
@@ -139,10 +140,10 @@ mod tests {
         let names = names.collect();
         let second = 1_000_000_000;
         let now = Time::from_nanos(100 * second);
-        let peer = |peer, last, heard: Option<u64>| PeerStatus {
+        let peer = |peer, last, last_contact: Option<u64>| PeerStatus {
             peer,
             last: Index::new(last),
-            heard: heard.map(|heard| Time::from_nanos(heard * second)),
+            heard: last_contact.map(|at| Time::from_nanos(at * second)),
         };
         let status = Status {
             leader: Some(n1),

@@ -28,9 +28,9 @@ use crate::wire::{
 };
 
 /// How long the servers may take (upstream: the same).
-const PATIENCE: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// When those are asked again that told nothing: a leader may have been elected meanwhile.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// What one client wants to know.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,24 +61,24 @@ pub enum Told {
 impl Told {
     fn len(&self) -> usize {
         match self {
-            Self::Streams(told) => told.len(),
-            Self::Consumers(_, told) => told.len(),
+            Self::Streams(responses) => responses.len(),
+            Self::Consumers(_, responses) => responses.len(),
         }
     }
 
     /// A server tells of one. What was not asked for, or is known, is passed over.
-    fn hear(&mut self, payload: &Bytes, limits: &Limits) -> Result<(), WireError> {
+    fn record(&mut self, payload: &Bytes, limits: &Limits) -> Result<(), WireError> {
         match self {
-            Self::Streams(told) => {
+            Self::Streams(responses) => {
                 let info = StreamInfo::decode(payload, limits)?;
-                if let Some(place) = told.get_mut(&info.config.name) {
-                    place.get_or_insert_with(|| Box::new(info));
+                if let Some(slot) = responses.get_mut(&info.config.name) {
+                    slot.get_or_insert_with(|| Box::new(info));
                 }
             }
-            Self::Consumers(_, told) => {
+            Self::Consumers(_, responses) => {
                 let info = ConsumerInfo::decode(payload, limits)?;
-                if let Some(place) = told.get_mut(&info.name) {
-                    place.get_or_insert_with(|| Box::new(info));
+                if let Some(slot) = responses.get_mut(&info.name) {
+                    slot.get_or_insert_with(|| Box::new(info));
                 }
             }
         }
@@ -91,12 +91,12 @@ impl Gathering {
     pub fn subjects(&self) -> Vec<Subject> {
         let account = self.client.service_account();
         match &self.told {
-            Told::Streams(told) => {
-                lacking(told).map(|stream| info_subject(account, stream)).collect()
+            Told::Streams(responses) => {
+                unanswered(responses).map(|stream| info_subject(account, stream)).collect()
             }
-            Told::Consumers(stream, told) => {
+            Told::Consumers(stream, responses) => {
                 let subject = |name| consumer_info_subject(account, stream, name);
-                lacking(told).map(subject).collect()
+                unanswered(responses).map(subject).collect()
             }
         }
     }
@@ -104,8 +104,8 @@ impl Gathering {
     /// Whether nothing is left to be told.
     pub fn is_complete(&self) -> bool {
         match &self.told {
-            Told::Streams(told) => lacking(told).next().is_none(),
-            Told::Consumers(_, told) => lacking(told).next().is_none(),
+            Told::Streams(responses) => unanswered(responses).next().is_none(),
+            Told::Consumers(_, responses) => unanswered(responses).next().is_none(),
         }
     }
 
@@ -115,10 +115,10 @@ impl Gathering {
         let key =
             |name: &str| StreamKey { account: client.service_account().into(), name: name.into() };
         match told {
-            Told::Streams(told) => {
+            Told::Streams(responses) => {
                 let gone = |name: &str| assignments.stream(&key(name)).is_none();
-                let removed = told.keys().all(|name| gone(name));
-                let mut streams = known(told, &mut untold, gone);
+                let removed = responses.keys().all(|name| gone(name));
+                let mut streams = known(responses, &mut untold, gone);
                 for info in &mut streams {
                     let (account, name) = (client.service_account().into(), &info.config.name);
                     let assigned = assignments.stream(&StreamKey { account, name: name.clone() });
@@ -141,11 +141,11 @@ impl Gathering {
                     stream_alternates(assignments, &client, &info.config.name, &info.domain);
                 StreamInfoResponse::info(kind, *info).to_bytes()
             }
-            Told::Consumers(stream, told) => {
+            Told::Consumers(stream, responses) => {
                 let assigned = assignments.stream(&key(&stream));
                 let gone = |name: &str| assigned.is_none_or(|one| one.consumer(name).is_none());
-                let removed = told.keys().all(|name| gone(name));
-                let mut consumers = known(told, &mut untold, gone);
+                let removed = responses.keys().all(|name| gone(name));
+                let mut consumers = known(responses, &mut untold, gone);
                 if kind == ResponseType::ConsumerList {
                     return ConsumerList { response_type: kind, page, consumers, untold }
                         .to_bytes();
@@ -168,18 +168,18 @@ impl Gathering {
 }
 
 /// Of whom nothing was told yet.
-fn lacking<T>(told: &BTreeMap<String, Option<T>>) -> impl Iterator<Item = &str> {
-    told.iter().filter(|(_, info)| info.is_none()).map(|(name, _)| name.as_str())
+fn unanswered<T>(responses: &BTreeMap<String, Option<T>>) -> impl Iterator<Item = &str> {
+    responses.iter().filter(|(_, info)| info.is_none()).map(|(name, _)| name.as_str())
 }
 
 /// What was told; the names of the others go to those that are missing, but for those that are gone meanwhile.
 fn known<T>(
-    told: BTreeMap<String, Option<T>>,
+    responses: BTreeMap<String, Option<T>>,
     untold: &mut Untold,
     gone: impl Fn(&str) -> bool,
 ) -> Vec<T> {
     let mut known = Vec::new();
-    for (name, info) in told {
+    for (name, info) in responses {
         match info {
             Some(info) => known.push(info),
             None if gone(&name) => {}
@@ -194,22 +194,22 @@ fn known<T>(
 pub struct Gatherings {
     open: BTreeMap<Subject, (Time, Gathering)>,
     /// How many streams and consumers these are about.
-    parts: usize,
+    assets: usize,
     /// When others are asked again, or given up.
     next: Option<Time>,
 }
 
 impl Gatherings {
     /// Whether there is room for another one, if all together may be about `most` streams and consumers.
-    pub fn have_room(&self, gathering: &Gathering, most: usize) -> bool {
-        self.parts == 0 || self.parts + gathering.told.len() <= most
+    pub fn have_room(&self, gathering: &Gathering, max_assets: usize) -> bool {
+        self.assets == 0 || self.assets + gathering.told.len() <= max_assets
     }
 
     /// The servers were asked to tell this inbox.
     pub fn begin(&mut self, now: Time, inbox: Subject, gathering: Gathering) {
-        self.parts += gathering.told.len();
-        self.next = self.next.or(Some(now + AGAIN));
-        self.open.insert(inbox, (now + PATIENCE, gathering));
+        self.assets += gathering.told.len();
+        self.next = self.next.or(Some(now + RETRY_INTERVAL));
+        self.open.insert(inbox, (now + RESPONSE_TIMEOUT, gathering));
     }
 
     /// Whether something is awaited there.
@@ -228,14 +228,14 @@ impl Gatherings {
         limits: &Limits,
     ) -> Result<bool, WireError> {
         let Some((_, gathering)) = self.open.get_mut(inbox) else { return Ok(false) };
-        gathering.told.hear(payload, limits)?;
+        gathering.told.record(payload, limits)?;
         Ok(gathering.is_complete())
     }
 
     /// If it is time to ask again: the inboxes where others had their time and are not to be asked.
     pub fn overdue(&mut self, now: Time) -> Option<Vec<Subject>> {
         self.next.filter(|next| *next <= now)?;
-        self.next = Some(now + AGAIN);
+        self.next = Some(now + RETRY_INTERVAL);
         let over = self.open.iter().filter(|(_, (until, _))| *until <= now);
         Some(over.map(|(inbox, _)| inbox.clone()).collect())
     }
@@ -243,7 +243,7 @@ impl Gatherings {
     /// Nothing more is awaited there.
     pub fn end(&mut self, inbox: &Subject) -> Option<Gathering> {
         let (_, gathering) = self.open.remove(inbox)?;
-        self.parts -= gathering.told.len();
+        self.assets -= gathering.told.len();
         self.next = self.next.filter(|_| !self.open.is_empty());
         Some(gathering)
     }
@@ -294,14 +294,14 @@ mod tests {
         assert!(!hear(info("U", 3)).expect("it is one"));
         assert!(hear(Bytes::from_static(b"{")).is_err());
         for half in 1..8 {
-            let now = begun + AGAIN * half;
+            let now = begun + RETRY_INTERVAL * half;
             assert_eq!(gatherings.deadline(), Some(now));
             assert_eq!(gatherings.overdue(now), Some(Vec::new()));
             assert_eq!(gatherings.overdue(now), None);
             let asked: Vec<_> = gatherings.iter().flat_map(|(_, one)| one.subjects()).collect();
             assert_eq!(asked, [info_subject("A", "T")]);
         }
-        assert_eq!(gatherings.overdue(begun + PATIENCE), Some(alloc::vec![inbox.clone()]));
+        assert_eq!(gatherings.overdue(begun + RESPONSE_TIMEOUT), Some(alloc::vec![inbox.clone()]));
         let answer = gatherings.end(&inbox).expect("it is open").answer(&Assignments::default());
         let answer: serde_json::Value = serde_json::from_slice(&answer).expect("it is JSON");
         assert_eq!(answer["streams"][0]["state"]["messages"], 1);

@@ -15,7 +15,7 @@ use crate::time::{Duration, Time};
 use crate::wire::{ClientInfo, GoTime};
 
 /// How long who does not lead waits before it answers.
-const LEADERS_FIRST: Duration = Duration::from_millis(500);
+const LEADERLESS_DELAY: Duration = Duration::from_millis(500);
 
 /// What the members of a group are asked about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -95,12 +95,14 @@ impl InfoRequests {
         reply: Subject,
         standing: Standing,
         lost_quorum: Duration,
-        most: usize,
+        max_waiting: usize,
     ) -> Option<Subject> {
         match standing.leader {
             Some(leader) if leader == standing.me => return Some(reply),
-            None if standing.is_leaderless(now, lost_quorum) && self.waiting.len() < most => {
-                self.waiting.push_back((now + LEADERS_FIRST, reply));
+            None if standing.is_leaderless(now, lost_quorum)
+                && self.waiting.len() < max_waiting =>
+            {
+                self.waiting.push_back((now + LEADERLESS_DELAY, reply));
             }
             _ => {}
         }

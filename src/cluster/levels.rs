@@ -42,12 +42,12 @@ pub fn keep_consumer_level(config: &mut ConsumerConfig, before: &ConsumerConfig)
 /// Notes the level that a stream requires.
 pub fn note_stream_level(config: &mut StreamConfig) {
     drop_dynamic(&mut config.metadata);
-    let lives = config.allow_msg_ttl || config.subject_delete_marker_ttl > 0;
+    let uses_ttl = config.allow_msg_ttl || config.subject_delete_marker_ttl > 0;
     let newer = config.allow_msg_counter
         || config.allow_atomic
         || config.allow_msg_schedules
         || config.persist_mode == PersistMode::Async;
-    let level = if newer { 2 } else { u32::from(lives) };
+    let level = if newer { 2 } else { u32::from(uses_ttl) };
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 

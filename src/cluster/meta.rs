@@ -15,8 +15,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::assignments::{Assignments, Change, StreamKey};
-use super::bootstrap::Founding;
-use super::consumer_remap::Changed;
+use super::bootstrap::NewGroups;
+use super::consumer_remap::RemapQueue;
 use super::inflight::Inflight;
 use super::recovery::Recovery;
 use super::requests::Waiting;
@@ -42,7 +42,7 @@ pub struct Changes {
 
 /// What was gathered of the log since the start.
 #[derive(Debug)]
-pub(super) struct Gathering {
+pub(super) struct StartupReplay {
     recovery: Recovery,
     /// When it is done although nobody leads.
     until: Time,
@@ -54,25 +54,25 @@ pub struct Meta {
     pub(super) me: PeerId,
     pub(super) config: MetaConfig,
     pub(super) assignments: Assignments,
-    pub(super) gathering: Option<Gathering>,
+    pub(super) replay: Option<StartupReplay>,
     was_current: bool,
     /// Groups of this server that the disk's log and snapshot named, until it is known which of them are no
     /// more: the run before may have left something of each.
-    pub(super) named: BTreeSet<String>,
+    pub(super) groups_on_disk: BTreeSet<String>,
     /// Which of the groups that are to be opened are new to this server's disk.
-    pub(super) founding: Founding,
+    pub(super) new_groups: NewGroups,
     /// The last record that lay on the disk.
-    found: Index,
+    last_on_disk: Index,
     pub(super) inflight: Inflight,
     /// One for each proposal of this leadership that is not committed, in order.
     pub(super) waiting: VecDeque<Option<Waiting>>,
     /// How many of them are wishes of clients.
-    pub(super) wishes: usize,
+    pub(super) client_requests: usize,
     /// The names of servers that did not tell of themselves.
     names: BTreeMap<PeerId, String>,
-    told: Servers,
+    reported: Servers,
     /// Consumers that may have to follow their streams; none while another leads, who sees to that.
-    pub(super) changed: Option<Changed>,
+    pub(super) remap_queue: Option<RemapQueue>,
     changes: Changes,
     applied: Index,
     /// The last record whose entries are in the assignments.
@@ -118,17 +118,17 @@ impl Meta {
             me,
             config,
             assignments: Assignments::default(),
-            gathering: None,
+            replay: None,
             was_current: false,
-            named: BTreeSet::new(),
-            founding: Founding::default(),
-            found: Index::ZERO,
+            groups_on_disk: BTreeSet::new(),
+            new_groups: NewGroups::default(),
+            last_on_disk: Index::ZERO,
             inflight: Inflight::default(),
             waiting: VecDeque::new(),
-            wishes: 0,
+            client_requests: 0,
             names: BTreeMap::new(),
-            told: Servers::default(),
-            changed: None,
+            reported: Servers::default(),
+            remap_queue: None,
             changes: Changes::default(),
             applied: Index::ZERO,
             settled: Index::ZERO,
@@ -148,17 +148,17 @@ impl Meta {
     /// The disk was opened: what the log holds is gathered before anything is done, until this
     /// moment at most.
     pub fn open(&mut self, until: Time) {
-        self.gathering = Some(Gathering { recovery: Recovery::default(), until });
+        self.replay = Some(StartupReplay { recovery: Recovery::default(), until });
     }
 
     /// An entry that lay on the disk, committed or not, and in which record.
     pub fn found(&mut self, index: Index, entry: &Bytes, limits: &Limits) {
-        self.found = index;
+        self.last_on_disk = index;
         // One that cannot be read is spoken of when it is applied.
         if let Ok(Some(group)) = group_in(entry, limits)
             && group.may_be_on(self.me)
         {
-            self.named.insert(group.name);
+            self.groups_on_disk.insert(group.name);
         }
     }
 
@@ -170,7 +170,7 @@ impl Meta {
 
     /// When what was gathered is done although nobody leads.
     pub fn deadline(&self) -> Option<Time> {
-        self.gathering.as_ref().map(|gathering| gathering.until)
+        self.replay.as_ref().map(|replay| replay.until)
     }
 
     /// The last record that was applied.
@@ -188,23 +188,23 @@ impl Meta {
     /// the disk had: no copy is newer.
     pub fn settle(&mut self, now: Time, current: bool) {
         self.was_current |= current;
-        if current || self.gathering.as_ref().is_some_and(|gathering| now >= gathering.until) {
-            self.finish_gathering();
+        if current || self.replay.as_ref().is_some_and(|replay| now >= replay.until) {
+            self.finish_replay();
         }
-        let known = current || self.gathering.is_none() && self.applied >= self.found;
-        if known && !self.named.is_empty() {
-            let gone = core::mem::take(&mut self.named).into_iter();
+        let known = current || self.replay.is_none() && self.applied >= self.last_on_disk;
+        if known && !self.groups_on_disk.is_empty() {
+            let gone = core::mem::take(&mut self.groups_on_disk).into_iter();
             let now: BTreeSet<&str> = self.own_groups().collect();
             let gone: Vec<_> = gone.filter(|name| !now.contains(name.as_str())).collect();
             self.changes.gone.extend(gone);
         }
     }
 
-    fn finish_gathering(&mut self) {
-        let Some(gathering) = self.gathering.take() else { return };
-        let changes = gathering.recovery.finish(&mut self.assignments);
+    fn finish_replay(&mut self) {
+        let Some(replay) = self.replay.take() else { return };
+        let changes = replay.recovery.finish(&mut self.assignments);
         for change in &changes {
-            self.check_support(change, None, goes_on);
+            self.check_support(change, None, keeps_all_peers);
         }
         self.changes.changes.extend(changes);
         self.settled = self.applied;
@@ -215,14 +215,14 @@ impl Meta {
         // A name that somebody gave twice is not gone with one of the two.
         if self.changes.gone.iter().any(|name| self.assignments.has_group(name)) {
             let gone: BTreeSet<&str> = self.changes.gone.iter().map(String::as_str).collect();
-            let twice = self.own_groups().filter(|name| gone.contains(name));
-            let twice: BTreeSet<String> = twice.map(String::from).collect();
-            self.changes.gone.retain(|name| !twice.contains(name));
+            let reused = self.own_groups().filter(|name| gone.contains(name));
+            let reused: BTreeSet<String> = reused.map(String::from).collect();
+            self.changes.gone.retain(|name| !reused.contains(name));
         }
         let changes =
             (self.changes != Changes::default()).then(|| core::mem::take(&mut self.changes));
-        if changes.is_none() && self.gathering.is_none() {
-            self.founding.clear();
+        if changes.is_none() && self.replay.is_none() {
+            self.new_groups.clear();
         }
         changes
     }
@@ -238,7 +238,7 @@ impl Meta {
     /// # Errors
     /// As [`MetaSnapshot::encode`] says.
     pub fn snapshot(&self) -> Option<Result<Bytes, WireError>> {
-        let erased = self.named.is_empty() && self.changes.gone.is_empty();
+        let erased = self.groups_on_disk.is_empty() && self.changes.gone.is_empty();
         erased.then(|| self.assignments.snapshot().encode())
     }
 
@@ -255,11 +255,11 @@ impl Meta {
     ) -> Result<(), WireError> {
         if index > self.applied {
             let snapshot = MetaSnapshot::decode(data, limits)?;
-            self.hear_of_groups(index, &snapshot);
+            self.note_snapshot_groups(index, &snapshot);
             let own = own_groups_of(&snapshot, self.me);
-            let gone = core::mem::take(&mut self.named).into_iter();
+            let gone = core::mem::take(&mut self.groups_on_disk).into_iter();
             self.changes.gone.extend(gone.filter(|name| !own.contains(name)));
-            self.take_on(index, snapshot);
+            self.apply_snapshot(index, snapshot);
         }
         Ok(())
     }
@@ -275,19 +275,19 @@ impl Meta {
         limits: &Limits,
     ) -> Result<(), WireError> {
         if index > self.applied {
-            self.take_on(index, MetaSnapshot::decode(data, limits)?);
+            self.apply_snapshot(index, MetaSnapshot::decode(data, limits)?);
         }
         Ok(())
     }
 
-    fn take_on(&mut self, index: Index, snapshot: MetaSnapshot) {
+    fn apply_snapshot(&mut self, index: Index, snapshot: MetaSnapshot) {
         self.applied = index;
         self.inflight.clear();
-        if let Some(gathering) = &mut self.gathering {
+        if let Some(replay) = &mut self.replay {
             // It says all that was gathered before, but for what is gone.
-            self.named.extend(own_groups_of(&snapshot, self.me));
-            gathering.recovery = Recovery::default();
-            gathering.recovery.stage_snapshot(&self.assignments, snapshot);
+            self.groups_on_disk.extend(own_groups_of(&snapshot, self.me));
+            replay.recovery = Recovery::default();
+            replay.recovery.stage_snapshot(&self.assignments, snapshot);
             return;
         }
         let before: Vec<String> = self.own_groups().map(String::from).collect();
@@ -298,8 +298,8 @@ impl Meta {
         let gone: Vec<_> = gone.collect();
         self.changes.gone.extend(gone);
         for change in &changes {
-            let was = stream_of(change).and_then(|key| old.get(key));
-            self.check_support(change, was, was_resized);
+            let previous = stream_of(change).and_then(|key| old.get(key));
+            self.check_support(change, previous, was_resized);
         }
         self.changes.changes.extend(changes);
         self.settled = index;
@@ -320,26 +320,26 @@ impl Meta {
         let mut answered = Vec::new();
         for entry in entries {
             let op = decode(&entry, limits)?;
-            self.hear_of_group(index, &op);
+            self.note_entry_groups(index, &op);
             self.apply_entry(op);
             if own {
                 self.inflight.first_applied();
                 let waiting = self.waiting.pop_front().flatten();
-                self.wishes -= usize::from(waiting.is_some());
+                self.client_requests -= usize::from(waiting.is_some());
                 answered.extend(waiting);
             }
         }
         self.applied = index;
-        if self.gathering.is_none() {
+        if self.replay.is_none() {
             self.settled = index;
         }
         Ok(answered)
     }
 
     fn apply_entry(&mut self, op: MetaOp) {
-        if let Some(gathering) = &mut self.gathering {
+        if let Some(replay) = &mut self.replay {
             // What is not the meta group's was refused when it was read.
-            let _ = gathering.recovery.stage(op);
+            let _ = replay.recovery.stage(op);
             return;
         }
         let change = match op {
@@ -351,7 +351,7 @@ impl Meta {
                 let before = self.consumer_group(&key, &consumer.name);
                 let (name, after) = (consumer.name.clone(), consumer.group.clone());
                 let change = self.assignments.assign_consumer(*consumer);
-                if before.is_some_and(|before| !goes_on(&before, &after)) {
+                if before.is_some_and(|before| !keeps_all_peers(&before, &after)) {
                     let why =
                         format!("stopped - the servers of {name:?} can not be replaced at once");
                     self.assignments.stop_stream(&key, why);
@@ -385,25 +385,25 @@ impl Meta {
     }
 
     fn note_changed(&mut self, key: StreamKey, consumer: String) {
-        if let Some(changed) = &mut self.changed {
-            changed.consumer(key, consumer);
+        if let Some(remap_queue) = &mut self.remap_queue {
+            remap_queue.consumer(key, consumer);
         }
     }
 
     fn place_stream(&mut self, stream: StreamAssignment, new: bool) -> Option<Change> {
         let key = StreamKey::of_stream(&stream);
-        let was = self.assignments.stream(&key).map(|there| there.assignment.clone());
+        let previous = self.assignments.stream(&key).map(|existing| existing.assignment.clone());
         let after = stream.group.clone();
         let change = match new {
             true => Some(self.assignments.assign_stream(stream)),
             false => self.assignments.update_stream(stream),
         };
         if let Some(change) = &change {
-            self.note_gone(was.as_ref().map(|was| was.group.clone()), Some(&after));
-            if let Some(changed) = &mut self.changed {
-                changed.stream(key);
+            self.note_gone(previous.as_ref().map(|previous| previous.group.clone()), Some(&after));
+            if let Some(remap_queue) = &mut self.remap_queue {
+                remap_queue.stream(key);
             }
-            self.check_support(change, was.as_ref(), goes_on);
+            self.check_support(change, previous.as_ref(), keeps_all_peers);
         }
         change
     }
@@ -445,8 +445,8 @@ impl Meta {
     fn streams_of(&self, snapshot: &MetaSnapshot) -> BTreeMap<StreamKey, StreamAssignment> {
         let now = |stream: &MetaStream| {
             let key = StreamKey::of_stream(&stream.stream);
-            let there = self.assignments.stream(&key)?;
-            Some((key, there.assignment.clone()))
+            let existing = self.assignments.stream(&key)?;
+            Some((key, existing.assignment.clone()))
         };
         snapshot.streams.iter().filter_map(now).collect()
     }
@@ -456,16 +456,16 @@ impl Meta {
     fn check_support(
         &mut self,
         change: &Change,
-        was: Option<&StreamAssignment>,
-        follows: fn(&RaftGroup, &RaftGroup) -> bool,
+        previous: Option<&StreamAssignment>,
+        is_successor: fn(&RaftGroup, &RaftGroup) -> bool,
     ) {
         let (Change::StreamAssigned(key) | Change::StreamUpdated(key)) = change else { return };
-        let Some(there) = self.assignments.stream(key) else { return };
-        let config = &there.assignment.config;
+        let Some(existing) = self.assignments.stream(key) else { return };
+        let config = &existing.assignment.config;
         // One that was created anew under the name is another.
-        let old = was.filter(|was| was.created == there.assignment.created);
-        let group = &there.assignment.group;
-        let replaced = old.filter(|old| !follows(&old.group, group));
+        let old = previous.filter(|previous| previous.created == existing.assignment.created);
+        let group = &existing.assignment.group;
+        let replaced = old.filter(|old| !is_successor(&old.group, group));
         if let Some(old) = replaced {
             // What it holds may be all that there is of it.
             self.changes.gone.retain(|name| *name != old.group.name);
@@ -483,7 +483,7 @@ impl Meta {
 
     /// A member told of itself. The caller checks that it is one: what others say is not kept.
     pub fn told(&mut self, peer: PeerId, server: Server) {
-        self.told.heard(peer, server);
+        self.reported.heard(peer, server);
     }
 
     /// The servers are called so, until they tell of themselves.
@@ -493,8 +493,8 @@ impl Meta {
 
     /// The name of a server, if it is known.
     pub fn server_name(&self, peer: &PeerId) -> Option<&str> {
-        let told = self.told.get(peer).map(|server| &server.name);
-        told.or_else(|| self.names.get(peer)).map(String::as_str)
+        let reported = self.reported.get(peer).map(|server| &server.name);
+        reported.or_else(|| self.names.get(peer)).map(String::as_str)
     }
 
     /// What is known of the servers, of which only these are online; those that are awaited may be.
@@ -504,13 +504,13 @@ impl Meta {
         online: &BTreeSet<PeerId>,
         awaited: BTreeSet<PeerId>,
     ) -> Servers {
-        const ROOM: Resources =
+        const UNLIMITED: Resources =
             Resources { memory: ByteCount::MAX, disk: ByteCount::MAX, replicated_assets: 0 };
         let server = |peer: &PeerId| {
-            let server = self.told.get(peer).cloned().unwrap_or_else(|| Server {
+            let server = self.reported.get(peer).cloned().unwrap_or_else(|| Server {
                 name: self.server_name(peer).unwrap_or_default().into(),
                 cluster: self.config.cluster.clone(),
-                resources: Some(ROOM),
+                resources: Some(UNLIMITED),
                 ..Server::default()
             });
             (*peer, Server { offline: !online.contains(peer), ..server })
@@ -524,16 +524,16 @@ impl Meta {
     pub fn leadership_gained(&mut self, now: Time) {
         self.settle(now, true);
         self.inflight.clear();
-        let mut changed = Changed::default();
-        self.assignments.streams().for_each(|(key, _)| changed.stream(key.clone()));
-        self.changed = Some(changed);
+        let mut remap_queue = RemapQueue::default();
+        self.assignments.streams().for_each(|(key, _)| remap_queue.stream(key.clone()));
+        self.remap_queue = Some(remap_queue);
     }
 
     /// This node leads no longer: those who wait are to be told that nothing is known.
     pub fn leadership_lost(&mut self) -> Vec<Waiting> {
         self.inflight.clear();
-        self.changed = None;
-        self.wishes = 0;
+        self.remap_queue = None;
+        self.client_requests = 0;
         self.waiting.drain(..).flatten().collect()
     }
 
@@ -546,7 +546,7 @@ impl Meta {
 
 /// Whether a group is still the same, and nobody was left out of it: its members may be the only ones
 /// that have what it has.
-fn goes_on(before: &RaftGroup, after: &RaftGroup) -> bool {
+fn keeps_all_peers(before: &RaftGroup, after: &RaftGroup) -> bool {
     before.name == after.name && before.peers.iter().all(|peer| after.peers.contains(peer))
 }
 
@@ -554,7 +554,7 @@ fn goes_on(before: &RaftGroup, after: &RaftGroup) -> bool {
 /// our kind do not count such changes.
 fn was_resized(before: &RaftGroup, after: &RaftGroup) -> bool {
     let counts = after.resizes > 0 && after.resizes >= before.resizes;
-    goes_on(before, after) || before.name == after.name && counts
+    keeps_all_peers(before, after) || before.name == after.name && counts
 }
 
 /// The groups of a snapshot that a server is to have a copy of, or may still have one.

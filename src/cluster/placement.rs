@@ -60,7 +60,7 @@ pub struct Wanted<'a> {
 pub struct NoPlace {
     offline: bool,
     excluded: bool,
-    no_room: bool,
+    no_storage: bool,
     not_unique: bool,
     other: bool,
     no_members: bool,
@@ -71,24 +71,24 @@ pub struct NoPlace {
 impl fmt::Display for NoPlace {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("no suitable peers for placement")?;
-        for (so, reason) in [
+        for (applies, reason) in [
             (self.offline, "peer offline"),
             (self.excluded, "exclude tag set"),
-            (self.no_room, "insufficient storage"),
+            (self.no_storage, "insufficient storage"),
             (self.not_unique, "server tag not unique"),
             (self.other, "miscellaneous issue"),
             (self.no_members, "jetstream not enabled in cluster"),
         ] {
-            if so {
+            if applies {
                 write!(f, ", {reason}")?;
             }
         }
-        for (words, tags) in
+        for (label, tags) in
             [("tags not matched", &self.tags_missing), ("tags excluded", &self.tags_excluded)]
         {
             if !tags.is_empty() {
                 let tags: Vec<_> = tags.iter().map(|tag| format!("'{tag}'")).collect();
-                write!(f, ", {words} [{}]", tags.join(", "))?;
+                write!(f, ", {label} [{}]", tags.join(", "))?;
             }
         }
         Ok(())
@@ -100,7 +100,7 @@ impl fmt::Display for NoPlace {
 struct Candidate {
     peer: PeerId,
     offline: bool,
-    room: u64,
+    available: u64,
     replicated: u64,
     streams: u64,
 }
@@ -122,20 +122,20 @@ pub fn select_peers(
     }
     let mut why = NoPlace::default();
     let mut candidates = candidates(field, wanted, random, &mut why);
-    let lacking = wanted.replicas - wanted.existing.len();
+    let missing = wanted.replicas - wanted.existing.len();
     let online = candidates.iter().filter(|one| !field.servers.is_lost(&one.peer)).count();
     let quorum = wanted.replicas / 2 + 1;
-    let too_few = candidates.len() < lacking;
+    let too_few = candidates.len() < missing;
     if too_few || online + wanted.existing.len() < quorum {
         why.no_members = field.members.is_empty();
         why.offline |= !why.no_members && !too_few;
         return Err(why);
     }
-    candidates.sort_by_key(|one| (one.offline, Reverse(one.room), one.streams));
+    candidates.sort_by_key(|one| (one.offline, Reverse(one.available), one.streams));
     if wanted.config.num_replicas > 1 {
         candidates.sort_by_key(|one| (one.offline, one.replicated));
     }
-    let chosen = candidates.iter().take(lacking).map(|one| one.peer);
+    let chosen = candidates.iter().take(missing).map(|one| one.peer);
     Ok(wanted.existing.iter().copied().chain(chosen).collect())
 }
 
@@ -177,16 +177,16 @@ fn candidates(
         if !allows(server, tags, why) {
             continue;
         }
-        let room = match wanted.config.storage {
+        let available = match wanted.config.storage {
             StorageType::Memory => resources.memory.get(),
             StorageType::File => resources.disk.get(),
         };
-        if u64::try_from(wanted.config.max_bytes).is_ok_and(|most| most > room) {
-            why.no_room = true;
+        if u64::try_from(wanted.config.max_bytes).is_ok_and(|max| max > available) {
+            why.no_storage = true;
             continue;
         }
-        let most = field.most_replicated_assets;
-        if most > 0 && resources.replicated_assets > most {
+        let max = field.most_replicated_assets;
+        if max > 0 && resources.replicated_assets > max {
             why.other = true;
             continue;
         }
@@ -195,7 +195,7 @@ fn candidates(
             continue;
         }
         let (streams, replicated) = load.get(&peer).copied().unwrap_or_default();
-        found.push(Candidate { peer, offline: server.offline, room, replicated, streams });
+        found.push(Candidate { peer, offline: server.offline, available, replicated, streams });
     }
     found
 }

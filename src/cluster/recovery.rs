@@ -36,43 +36,43 @@ impl Recovery {
             MetaOp::AssignStream(stream) => {
                 let key = StreamKey::of_stream(&stream);
                 self.updated_streams.remove(&key);
-                self.added_streams.insert(key, again(*stream));
+                self.added_streams.insert(key, replayed_stream(*stream));
             }
             MetaOp::UpdateStream(stream) => {
                 let key = StreamKey::of_stream(&stream);
-                if self.is_there(&key) {
-                    self.updated_streams.insert(key, again(*stream));
+                if self.exists(&key) {
+                    self.updated_streams.insert(key, replayed_stream(*stream));
                 }
             }
-            MetaOp::RemoveStream(stream) => self.remove_stream(again(*stream)),
+            MetaOp::RemoveStream(stream) => self.remove_stream(replayed_stream(*stream)),
             MetaOp::AssignConsumer(consumer) => self.assign_consumer(*consumer),
             MetaOp::RemoveConsumer(consumer) => {
                 let key = StreamKey::of_consumer(&consumer);
                 let name = consumer.name.clone();
                 if let Some(updated) = self.updated_consumers.get_mut(&key)
-                    && let Some(there) = updated.get(&name)
+                    && let Some(existing) = updated.get(&name)
                 {
-                    if there.group.name != consumer.group.name {
+                    if existing.group.name != consumer.group.name {
                         return Ok(());
                     }
                     updated.remove(&name);
                 }
                 let removed = self.removed_consumers.entry(key).or_default();
-                removed.entry(name).or_insert_with(|| consumer_again(*consumer));
+                removed.entry(name).or_insert_with(|| replayed_consumer(*consumer));
             }
             MetaOp::StreamResized(stream) => {
                 // The last wish counts, be it an update or how a snapshot had it.
                 let key = StreamKey::of_stream(&stream);
                 let staged = self.updated_streams.get_mut(&key);
-                if let Some(there) = staged.or_else(|| self.added_streams.get_mut(&key)) {
-                    resize(&mut there.group, &stream.group);
+                if let Some(existing) = staged.or_else(|| self.added_streams.get_mut(&key)) {
+                    resize(&mut existing.group, &stream.group);
                 }
             }
             MetaOp::ConsumerResized(consumer) => {
                 // What a change began is staged as well, be it by an entry or by a snapshot.
                 let staged = self.updated_consumers.get_mut(&StreamKey::of_consumer(&consumer));
-                if let Some(there) = staged.and_then(|staged| staged.get_mut(&consumer.name)) {
-                    resize(&mut there.group, &consumer.group);
+                if let Some(existing) = staged.and_then(|staged| staged.get_mut(&consumer.name)) {
+                    resize(&mut existing.group, &consumer.group);
                 }
             }
             unknown => return Err(unknown),
@@ -81,17 +81,17 @@ impl Recovery {
     }
 
     /// Whether there is such a stream by now, be it by an entry or by a snapshot.
-    fn is_there(&self, key: &StreamKey) -> bool {
+    fn exists(&self, key: &StreamKey) -> bool {
         self.added_streams.contains_key(key) || self.updated_streams.contains_key(key)
     }
 
     fn assign_consumer(&mut self, consumer: ConsumerAssignment) {
         let key = StreamKey::of_consumer(&consumer);
-        if !self.is_there(&key) {
+        if !self.exists(&key) {
             return;
         }
         let updated = self.updated_consumers.entry(key).or_default();
-        updated.insert(consumer.name.clone(), consumer_again(consumer));
+        updated.insert(consumer.name.clone(), replayed_consumer(consumer));
     }
 
     /// Nothing of a removed stream is left of what was staged before.
@@ -105,17 +105,17 @@ impl Recovery {
     }
 
     /// Stages a snapshot: the way from what there is to what it says.
-    pub fn stage_snapshot(&mut self, there: &Assignments, snapshot: MetaSnapshot) {
+    pub fn stage_snapshot(&mut self, existing: &Assignments, snapshot: MetaSnapshot) {
         let next = keyed(snapshot);
-        for (key, assigned) in there.streams() {
+        for (key, assigned) in existing.streams() {
             match next.get(key) {
-                None => self.remove_stream(again(assigned.assignment.clone())),
+                None => self.remove_stream(replayed_stream(assigned.assignment.clone())),
                 Some(stream) => {
                     let next = names_and_groups(&stream.consumers);
                     for consumer in assigned.consumers().map(|one| &one.assignment) {
                         if !next.contains(&name_and_group(consumer)) {
                             let removed = self.removed_consumers.entry(key.clone()).or_default();
-                            let gone = consumer_again(consumer.clone());
+                            let gone = replayed_consumer(consumer.clone());
                             removed.insert(consumer.name.clone(), gone);
                         }
                     }
@@ -123,11 +123,11 @@ impl Recovery {
             }
         }
         for (key, stream) in next {
-            let staged = match there.stream(&key) {
+            let staged = match existing.stream(&key) {
                 Some(_) => &mut self.updated_streams,
                 None => &mut self.added_streams,
             };
-            staged.insert(key, again(stream.stream));
+            staged.insert(key, replayed_stream(stream.stream));
             for consumer in stream.consumers {
                 self.assign_consumer(consumer);
             }
@@ -183,15 +183,15 @@ impl Recovery {
 }
 
 /// A stream that is not assigned for the first time: nothing is restored, nobody preferred.
-fn again(stream: StreamAssignment) -> StreamAssignment {
-    StreamAssignment { restore: None, group: settled(&stream.group), ..stream }
+fn replayed_stream(stream: StreamAssignment) -> StreamAssignment {
+    StreamAssignment { restore: None, group: replayed_group(&stream.group), ..stream }
 }
 
-fn consumer_again(consumer: ConsumerAssignment) -> ConsumerAssignment {
-    ConsumerAssignment { group: settled(&consumer.group), ..consumer }
+fn replayed_consumer(consumer: ConsumerAssignment) -> ConsumerAssignment {
+    ConsumerAssignment { group: replayed_group(&consumer.group), ..consumer }
 }
 
-fn settled(group: &RaftGroup) -> RaftGroup {
-    const NOBODY: Option<PeerId> = None;
-    RaftGroup { preferred: NOBODY, scale_up: false, ..group.clone() }
+fn replayed_group(group: &RaftGroup) -> RaftGroup {
+    const NO_PREFERENCE: Option<PeerId> = None;
+    RaftGroup { preferred: NO_PREFERENCE, scale_up: false, ..group.clone() }
 }

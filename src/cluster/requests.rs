@@ -93,15 +93,15 @@ impl Meta {
     pub fn decide(
         &self,
         request: ApiRequest,
-        asked: Asked<'_>,
+        context: Asked<'_>,
         random: &mut Random,
     ) -> Result<(Decided, Waiting), ApiError> {
         let kind = request.response_type();
         let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
-        let account = ClientInfo::account_of(asked.client.as_ref());
+        let account = ClientInfo::account_of(context.client.as_ref());
         let key = |name: &str| StreamKey { account: account.into(), name: name.into() };
         let waiting = |stream: StreamKey, consumer: Option<String>| Waiting {
-            request: asked.request,
+            request: context.request,
             kind,
             new: match &consumer {
                 Some(name) => foresight.consumer(&stream, name).is_none(),
@@ -110,10 +110,10 @@ impl Meta {
             stream,
             consumer,
         };
-        let grounds = self.grounds_for_streams(foresight, asked);
-        let client = asked.client.clone();
-        let subject = asked.subject.to_string();
-        let wish = |config: Box<StreamConfig>, pedantic| StreamRequest {
+        let grounds = self.grounds_for_streams(foresight, context);
+        let client = context.client.clone();
+        let subject = context.subject.to_string();
+        let to_request = |config: Box<StreamConfig>, pedantic| StreamRequest {
             key: key(&config.name),
             config: *config,
             pedantic,
@@ -122,15 +122,15 @@ impl Meta {
         };
         match request {
             ApiRequest::CreateStream { config, pedantic } => {
-                let wish = wish(config, pedantic);
-                let waits = waiting(wish.key.clone(), None);
-                let stream = stream_request::create(wish, grounds, random)?;
+                let request = to_request(config, pedantic);
+                let waits = waiting(request.key.clone(), None);
+                let stream = stream_request::create(request, grounds, random)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
-                let wish = wish(config, pedantic);
-                let waits = waiting(wish.key.clone(), None);
-                let stream = stream_request::update(wish, grounds, random)?;
+                let request = to_request(config, pedantic);
+                let waits = waiting(request.key.clone(), None);
+                let stream = stream_request::update(request, grounds, random)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }
             ApiRequest::DeleteStream(name) => {
@@ -141,7 +141,7 @@ impl Meta {
             ApiRequest::CreateConsumer { stream, config, action, pedantic } => {
                 let stream = key(&stream);
                 self.check_online(&stream)?;
-                let wish = ConsumerRequest {
+                let request = ConsumerRequest {
                     stream: stream.clone(),
                     config: *config,
                     action,
@@ -150,8 +150,8 @@ impl Meta {
                     subject,
                     reply: String::new(),
                 };
-                let grounds = self.grounds_for_consumers(foresight, asked);
-                let consumer = consumer_request::decide(wish, grounds, random)?;
+                let grounds = self.grounds_for_consumers(foresight, context);
+                let consumer = consumer_request::decide(request, grounds, random)?;
                 let waits = waiting(stream, Some(consumer.name.clone()));
                 Ok((Decided::Consumer(ConsumerChange::Assign, Box::new(consumer)), waits))
             }
@@ -174,33 +174,33 @@ impl Meta {
     fn grounds_for_streams<'a>(
         &'a self,
         foresight: Foresight<'a>,
-        asked: Asked<'a>,
+        context: Asked<'a>,
     ) -> stream_request::Grounds<'a> {
         stream_request::Grounds {
             foresight,
-            members: asked.members,
-            servers: asked.servers,
+            members: context.members,
+            servers: context.servers,
             cluster: &self.config.cluster,
             unique_tag: &self.config.unique_tag,
             most_replicated_assets: self.config.most_replicated_assets,
-            now: asked.now,
+            now: context.now,
         }
     }
 
     const fn grounds_for_consumers<'a>(
         &self,
         foresight: Foresight<'a>,
-        asked: Asked<'a>,
+        context: Asked<'a>,
     ) -> consumer_request::Grounds<'a> {
         consumer_request::Grounds {
             foresight,
-            servers: asked.servers,
+            servers: context.servers,
             bounds: self.config.consumers,
             most_replicated_assets: self.config.most_replicated_assets,
-            leader: asked.leader,
+            leader: context.leader,
             // Ours deliver to no subject yet.
             bound: false,
-            now: asked.now,
+            now: context.now,
         }
     }
 
@@ -213,15 +213,15 @@ impl Meta {
         until: GoTime,
     ) -> Result<ConsumerAssignment, ApiError> {
         let assigned = self.assignments.stream(stream).ok_or(ApiError::STREAM_NOT_FOUND)?;
-        let there = assigned.consumer(consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
-        if let Some(why) = there.offline() {
+        let existing = assigned.consumer(consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+        if let Some(why) = existing.offline() {
             return Err(ApiError::CONSUMER_OFFLINE_REASON.with(&[("err", &why)]));
         }
         self.check_online(stream)?;
         // What was proposed since must not be taken back.
         let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
-        let there = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
-        let mut paused = there.clone();
+        let existing = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+        let mut paused = existing.clone();
         paused.config.pause_until = (!until.is_zero()).then_some(until);
         note_consumer_level(&mut paused.config);
         Ok(paused)
@@ -240,13 +240,13 @@ impl Meta {
     pub fn has_room_for(&self, decided: &Decided, limits: &Limits) -> bool {
         let (before, after) = match decided {
             Decided::Stream(_, stream) => {
-                let there = self.assignments.stream(&StreamKey::of_stream(stream));
-                (there.map(|there| there.bytes), stream.len_in_snapshot())
+                let existing = self.assignments.stream(&StreamKey::of_stream(stream));
+                (existing.map(|existing| existing.bytes), stream.len_in_snapshot())
             }
             Decided::Consumer(_, consumer) => {
-                let there = self.assignments.stream(&StreamKey::of_consumer(consumer));
-                let there = there.and_then(|stream| stream.consumer(&consumer.name));
-                (there.map(|there| there.bytes), consumer.len_in_snapshot())
+                let existing = self.assignments.stream(&StreamKey::of_consumer(consumer));
+                let existing = existing.and_then(|stream| stream.consumer(&consumer.name));
+                (existing.map(|existing| existing.bytes), consumer.len_in_snapshot())
             }
         };
         let more = after.saturating_sub(before.unwrap_or(0));
@@ -257,7 +257,7 @@ impl Meta {
 
     /// How many wishes of clients are proposed and not committed yet.
     pub const fn wishes_in_flight(&self) -> usize {
-        self.wishes
+        self.client_requests
     }
 
     /// What was decided was proposed.
@@ -274,7 +274,7 @@ impl Meta {
             }
         }
         self.waiting.push_back(Some(waiting));
-        self.wishes += 1;
+        self.client_requests += 1;
     }
 }
 
@@ -286,7 +286,7 @@ fn removed(
     client: Option<ClientInfo>,
 ) -> Result<ConsumerAssignment, ApiError> {
     foresight.stream(stream).ok_or(ApiError::STREAM_NOT_FOUND)?;
-    let there = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
-    let client = client.or_else(|| there.client.clone());
-    Ok(ConsumerAssignment { client, ..there.clone() })
+    let existing = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+    let client = client.or_else(|| existing.client.clone());
+    Ok(ConsumerAssignment { client, ..existing.clone() })
 }

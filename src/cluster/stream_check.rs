@@ -17,12 +17,12 @@ use crate::wire::{
 
 const SECOND: i64 = 1_000_000_000;
 /// The shortest age and the shortest memory of message ids.
-const SHORTEST: i64 = SECOND / 10;
+const MIN_DURATION: i64 = SECOND / 10;
 /// How long message ids are remembered unless the stream says otherwise.
-const DUPLICATES: i64 = 120 * SECOND;
-const LONGEST_DESCRIPTION: usize = 4 * 1024;
-const LONGEST_METADATA: usize = 128 * 1024;
-const MOST_REPLICAS: i64 = 5;
+const DEFAULT_DUPLICATE_WINDOW: i64 = 120 * SECOND;
+const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
+const MAX_METADATA_LEN: usize = 128 * 1024;
+const MAX_REPLICAS: i64 = 5;
 
 /// Whether a stream or consumer may be called so. Upstream: `isValidName`.
 pub fn is_valid_name(name: &str) -> bool {
@@ -37,7 +37,7 @@ pub fn is_valid_name(name: &str) -> bool {
 /// What upstream refuses it with. What our streams cannot do yet is refused by [`check_supported`].
 pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     check_texts(config)?;
-    set_bounds(config, pedantic)?;
+    set_limits(config, pedantic)?;
     set_ages(config, pedantic)?;
     check_features(config, pedantic)?;
     check_mirror(config)?;
@@ -74,27 +74,27 @@ fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
             "stream name is too long, maximum allowed is {LONGEST_NAME}"
         )));
     }
-    if config.description.len() > LONGEST_DESCRIPTION {
+    if config.description.len() > MAX_DESCRIPTION_LEN {
         return Err(invalid(&format!(
-            "stream description is too long, maximum allowed is {LONGEST_DESCRIPTION}"
+            "stream description is too long, maximum allowed is {MAX_DESCRIPTION_LEN}"
         )));
     }
     let metadata: usize = config.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
-    if metadata > LONGEST_METADATA {
+    if metadata > MAX_METADATA_LEN {
         return Err(invalid(&format!(
-            "stream metadata exceeds maximum size of {LONGEST_METADATA} bytes"
+            "stream metadata exceeds maximum size of {MAX_METADATA_LEN} bytes"
         )));
     }
     Ok(())
 }
 
 /// Numbers that mean "no bound" unless they are above zero.
-fn set_bounds(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
+fn set_limits(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     if config.num_replicas == 0 {
         config.num_replicas = 1;
     }
-    if config.num_replicas > MOST_REPLICAS {
-        return Err(invalid(&format!("maximum replicas is {MOST_REPLICAS}")));
+    if config.num_replicas > MAX_REPLICAS {
+        return Err(invalid(&format!("maximum replicas is {MAX_REPLICAS}")));
     }
     if config.num_replicas < 0 {
         return Err(ApiError::REPLICAS_COUNT_CANNOT_BE_NEGATIVE);
@@ -128,20 +128,20 @@ fn check_pedantic(refuse: bool, name: &str) -> Result<(), ApiError> {
 fn set_ages(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     let age = config.max_age;
     ensure(age >= 0, "max age can not be negative")?;
-    ensure(age == 0 || age >= SHORTEST, "max age needs to be >= 100ms")?;
+    ensure(age == 0 || age >= MIN_DURATION, "max age needs to be >= 100ms")?;
     let copies = config.mirror.is_some() || !config.sources.is_empty();
     if config.duplicate_window == 0 && !copies {
-        let shorter = age != 0 && age < DUPLICATES;
+        let shorter = age != 0 && age < DEFAULT_DUPLICATE_WINDOW;
         if shorter && pedantic {
             let why = "duplicate window cannot be bigger than max age";
             return Err(ApiError::PEDANTIC.with(&[("err", &why)]));
         }
-        config.duplicate_window = if shorter { age } else { DUPLICATES };
+        config.duplicate_window = if shorter { age } else { DEFAULT_DUPLICATE_WINDOW };
     }
     let window = config.duplicate_window;
     ensure(window >= 0, "duplicates window can not be negative")?;
     ensure(age == 0 || window <= age, "duplicates window can not be larger then max age")?;
-    ensure(window == 0 || window >= SHORTEST, "duplicates window needs to be >= 100ms")
+    ensure(window == 0 || window >= MIN_DURATION, "duplicates window needs to be >= 100ms")
 }
 
 fn check_features(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
@@ -194,8 +194,8 @@ fn check_discard(config: &StreamConfig) -> Result<(), ApiError> {
     }
     let new = config.discard == DiscardPolicy::New;
     ensure(new, "discard new per subject requires discard new policy to be set")?;
-    let bound = config.max_msgs_per_subject > 0;
-    ensure(bound, "discard new per subject requires max msgs per subject > 0")
+    let limited = config.max_msgs_per_subject > 0;
+    ensure(limited, "discard new per subject requires max msgs per subject > 0")
 }
 
 fn check_mirror(config: &StreamConfig) -> Result<(), ApiError> {
@@ -203,7 +203,7 @@ fn check_mirror(config: &StreamConfig) -> Result<(), ApiError> {
         let schedules = !config.sources.is_empty() && config.allow_msg_schedules;
         return if schedules { Err(ApiError::SOURCE_WITH_MSG_SCHEDULES) } else { Ok(()) };
     }
-    for (so, error) in [
+    for (applies, error) in [
         (config.first_seq > 0, ApiError::MIRROR_WITH_FIRST_SEQ),
         (!config.subjects.is_empty(), ApiError::MIRROR_WITH_SUBJECTS),
         (!config.sources.is_empty(), ApiError::MIRROR_WITH_SOURCES),
@@ -211,7 +211,7 @@ fn check_mirror(config: &StreamConfig) -> Result<(), ApiError> {
         (config.allow_atomic, ApiError::MIRROR_WITH_ATOMIC_PUBLISH),
         (config.allow_msg_schedules, ApiError::MIRROR_WITH_MSG_SCHEDULES),
     ] {
-        if so {
+        if applies {
             return Err(error);
         }
     }
@@ -246,8 +246,8 @@ fn check_subjects(config: &mut StreamConfig) -> Result<(), ApiError> {
 }
 
 fn check_transform(config: &StreamConfig) -> Result<(), ApiError> {
-    let Some(given) = &config.subject_transform else { return Ok(()) };
-    Transform::new(&given.src, &given.dest).map(|_| ()).map_err(|error| {
+    let Some(transform) = &config.subject_transform else { return Ok(()) };
+    Transform::new(&transform.src, &transform.dest).map(|_| ()).map_err(|error| {
         let refusal = match error {
             TransformError::Source(_) => ApiError::STREAM_TRANSFORM_INVALID_SOURCE,
             _ => ApiError::STREAM_TRANSFORM_INVALID_DESTINATION,

@@ -232,7 +232,7 @@ fn check_consumers(
     if *limits == old.consumer_limits {
         return Ok(());
     }
-    let exceeds = |has: i64, most: i64| most > 0 && has > most;
+    let exceeds = |has: i64, max: i64| max > 0 && has > max;
     let violates = |consumer: &&ConsumerAssignment| {
         exceeds(consumer.config.max_ack_pending, limits.max_ack_pending)
             || exceeds(consumer.config.inactive_threshold, limits.inactive_threshold)
@@ -269,14 +269,14 @@ fn replace(
     let moves = config.placement != existing.config.placement
         && (config.placement.is_some() || waits && !scales);
     if moves && changing && !waits {
-        let told = format!("total peers: {}", group.peers.len());
-        return Err(ApiError::STREAM_MOVE_IN_PROGRESS.with(&[("msg", &told)]));
+        let detail = format!("total peers: {}", group.peers.len());
+        return Err(ApiError::STREAM_MOVE_IN_PROGRESS.with(&[("msg", &detail)]));
     }
     if moves && scales {
         return Err(ApiError::STREAM_MOVE_AND_SCALE);
     }
     if moves && config.placement.is_none() {
-        let (peers, cluster) = take_back(config, &group, grounds, random)?;
+        let (peers, cluster) = cancel_move(config, &group, grounds, random)?;
         group.peers.retain(|peer| !peers.contains(peer));
         group.peers.extend(peers);
         group.cluster = cluster;
@@ -296,22 +296,22 @@ fn replace(
 
 /// Servers for a stream whose move waits for one that may never come back, and their cluster: those that have it
 /// for longest, and others of their cluster if they are too few.
-fn take_back(
+fn cancel_move(
     config: &StreamConfig,
     group: &RaftGroup,
     grounds: Grounds<'_>,
     random: &mut Random,
 ) -> Result<(Vec<PeerId>, String), ApiError> {
-    let there = group.peers.iter().filter(|peer| !grounds.servers.is_lost(peer));
+    let reachable = group.peers.iter().filter(|peer| !grounds.servers.is_lost(peer));
     let cluster_of = |peer: &PeerId| grounds.servers.get(peer).map(|server| &server.cluster);
     let mut refusal = None;
     let mut tried = Vec::new();
-    for cluster in there.clone().filter_map(cluster_of) {
+    for cluster in reachable.clone().filter_map(cluster_of) {
         if tried.contains(&cluster) {
             continue;
         }
         tried.push(cluster);
-        let in_it = there.clone().copied().filter(|peer| cluster_of(peer) == Some(cluster));
+        let in_it = reachable.clone().copied().filter(|peer| cluster_of(peer) == Some(cluster));
         let existing: Vec<_> = in_it.collect();
         let replicas = count(config);
         let wanted =
@@ -343,8 +343,8 @@ fn scale(
     let wanted = Wanted { replicas, cluster, config, existing, replaced: 0, ignored: &[] };
     let chosen = select_peers(grounds.field(), wanted, random)
         .map_err(|why| ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]))?;
-    let (there, new) = chosen.split_at(existing.len());
-    Ok([new, there].concat())
+    let (current, new) = chosen.split_at(existing.len());
+    Ok([new, current].concat())
 }
 
 /// Decides on a wish to remove a stream, supported or not: the removal to propose.

@@ -17,7 +17,7 @@ use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, DeliverPolicy,
 #[derive(Debug)]
 pub(super) struct Leadership {
     /// The state as it will be when all of it is committed.
-    ahead: ConsumerState,
+    projected: ConsumerState,
     /// One for each step that is not committed, in order.
     waiting: VecDeque<Option<Decided>>,
 }
@@ -69,8 +69,8 @@ impl Leadership {
 impl Consumer {
     /// This node leads, and every record of earlier leaders was applied here.
     pub fn leadership_gained(&mut self) {
-        let ahead = self.state.clone();
-        self.leadership = Some(Leadership { ahead, waiting: VecDeque::new() });
+        let projected = self.state.clone();
+        self.leadership = Some(Leadership { projected, waiting: VecDeque::new() });
     }
 
     /// This node leads no longer: those who wait are to be told that nothing is known.
@@ -89,33 +89,33 @@ impl Consumer {
     pub fn decide(
         &self,
         now: Time,
-        wish: &Wish,
+        action: &Wish,
         limits: &Limits,
     ) -> Result<Option<ConsumerOp>, ApiError> {
         let leadership = self.leadership.as_ref().ok_or(ApiError::CLUSTER_NOT_LEADER)?;
         if leadership.waiting.len() >= limits.consumer_steps {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        let ahead = &leadership.ahead;
-        let step = match *wish {
-            Wish::Deliver { sequence } => self.deliver(now, ahead, sequence, limits)?,
+        let projected = &leadership.projected;
+        let step = match *action {
+            Wish::Deliver { sequence } => self.deliver(now, projected, sequence, limits)?,
             Wish::Acknowledge { .. } if self.rules.acks == AckPolicy::None => return Ok(None),
             Wish::Acknowledge { sequence, delivery } => {
-                let step = self.acknowledge(ahead, sequence, delivery);
+                let step = self.acknowledge(projected, sequence, delivery);
                 let nothing = ConsumerOp::Acks { consumer: Sequence::ZERO, stream: sequence };
                 step.unwrap_or(nothing)
             }
             Wish::Skip { sequence } => ConsumerOp::Skip { stream: sequence },
-            Wish::Reset { sequence } => self.reset(ahead, sequence)?,
+            Wish::Reset { sequence } => self.reset(projected, sequence)?,
         };
-        check_place(&step)?;
+        check_sequence(&step)?;
         Ok(Some(step))
     }
 
     fn deliver(
         &self,
         now: Time,
-        ahead: &ConsumerState,
+        projected: &ConsumerState,
         stream: Sequence,
         limits: &Limits,
     ) -> Result<ConsumerOp, ApiError> {
@@ -125,18 +125,19 @@ impl Consumer {
         if stream == Sequence::ZERO {
             return Err(ApiError::BAD_REQUEST);
         }
-        let mut at = (ahead.delivered.consumer.next(), now.as_timestamp());
-        let count = if stream > ahead.delivered.stream {
-            let most = usize::try_from(self.config.max_ack_pending).unwrap_or(usize::MAX);
-            let most = if most == 0 { usize::MAX } else { most }.min(limits.consumer_pending);
-            if self.rules.acks != AckPolicy::None && ahead.pending.len() >= most {
+        let mut at = (projected.delivered.consumer.next(), now.as_timestamp());
+        let count = if stream > projected.delivered.stream {
+            let max = usize::try_from(self.config.max_ack_pending).unwrap_or(usize::MAX);
+            let max = if max == 0 { usize::MAX } else { max }.min(limits.consumer_pending);
+            if self.rules.acks != AckPolicy::None && projected.pending.len() >= max {
                 return Err(ApiError::INSUFFICIENT_RESOURCES);
             }
             1
         } else {
             // Again, if it waits: as often as before and once more.
-            let waiting = ahead.pending.get(&stream).ok_or(ApiError::BAD_REQUEST)?;
-            let count = ahead.redelivered.get(&stream).map_or(2, |again| again.saturating_add(2));
+            let waiting = projected.pending.get(&stream).ok_or(ApiError::BAD_REQUEST)?;
+            let count =
+                projected.redelivered.get(&stream).map_or(2, |again| again.saturating_add(2));
             if self.exceeds(count) {
                 // It is no delivery, but the end of them.
                 at = (waiting.sequence, waiting.timestamp);
@@ -149,31 +150,31 @@ impl Consumer {
 
     /// Whether a message was delivered as often as it may be before this delivery.
     pub fn exceeds(&self, count: u64) -> bool {
-        self.rules.most_deliveries.is_some_and(|most| count > most)
+        self.rules.most_deliveries.is_some_and(|max| count > max)
     }
 
     /// Acknowledgements of what neither waits nor was given up are nothing new.
     fn acknowledge(
         &self,
-        ahead: &ConsumerState,
+        projected: &ConsumerState,
         stream: Sequence,
         delivery: Sequence,
     ) -> Option<ConsumerOp> {
-        let waiting = ahead.pending.get(&stream);
+        let waiting = projected.pending.get(&stream);
         let consumer = match (self.rules.acks, waiting) {
             (AckPolicy::None, _) => return None,
             (AckPolicy::Explicit, Some(waiting)) => waiting.sequence,
-            (_, None) if !ahead.redelivered.contains_key(&stream) => return None,
+            (_, None) if !projected.redelivered.contains_key(&stream) => return None,
             // The client says which delivery it was; more than there were is not believed.
-            _ => delivery.min(ahead.delivered.consumer),
+            _ => delivery.min(projected.delivered.consumer),
         };
-        (consumer > ahead.ack_floor.consumer).then_some(ConsumerOp::Acks { consumer, stream })
+        (consumer > projected.ack_floor.consumer).then_some(ConsumerOp::Acks { consumer, stream })
     }
 
-    fn reset(&self, ahead: &ConsumerState, stream: Sequence) -> Result<ConsumerOp, ApiError> {
+    fn reset(&self, projected: &ConsumerState, stream: Sequence) -> Result<ConsumerOp, ApiError> {
         let refused = |why: &str| ApiError::CONSUMER_INVALID_RESET.with(&[("err", &why)]);
         let stream = match self.config.deliver_policy {
-            _ if stream == Sequence::ZERO => self.floor(ahead),
+            _ if stream == Sequence::ZERO => self.floor(projected),
             DeliverPolicy::All => stream,
             DeliverPolicy::ByStartSequence if stream.get() < self.config.opt_start_seq => {
                 return Err(refused("below start seq"));
@@ -187,13 +188,14 @@ impl Consumer {
 
     /// Where a consumer goes on that is reset to its floor. Upstream's floor lies in front of where the consumer
     /// begins; here it lies at zero until something is acknowledged.
-    fn floor(&self, ahead: &ConsumerState) -> Sequence {
-        if ahead.ack_floor != SequencePair::default() {
-            return ahead.ack_floor.stream.next();
+    fn floor(&self, projected: &ConsumerState) -> Sequence {
+        if projected.ack_floor != SequencePair::default() {
+            return projected.ack_floor.stream.next();
         }
         // What was given up waits no more, and was not acknowledged either.
-        let first = ahead.pending.keys().next().into_iter().chain(ahead.redelivered.keys().next());
-        let first = first.min().copied().unwrap_or(ahead.delivered.stream.next());
+        let first =
+            projected.pending.keys().next().into_iter().chain(projected.redelivered.keys().next());
+        let first = first.min().copied().unwrap_or(projected.delivered.stream.next());
         first.max(Sequence::new(self.config.opt_start_seq))
     }
 
@@ -201,13 +203,13 @@ impl Consumer {
     pub fn proposed(&mut self, request: RequestId, step: ConsumerOp) {
         let Some(leadership) = &mut self.leadership else { return };
         // It was decided by this very state.
-        let _ = steps::apply(&mut leadership.ahead, &self.rules, &step);
+        let _ = steps::apply(&mut leadership.projected, &self.rules, &step);
         leadership.waiting.push_back(Some(Decided { request, step }));
     }
 }
 
 /// Refuses what would bring a consumer to where no message can be: nobody could read its snapshots.
-const fn check_place(step: &ConsumerOp) -> Result<(), ApiError> {
+const fn check_sequence(step: &ConsumerOp) -> Result<(), ApiError> {
     match step {
         ConsumerOp::Delivered { stream, .. }
         | ConsumerOp::Skip { stream }

@@ -9,7 +9,7 @@ use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Pending,
 /// How many messages that were given up are remembered at least until they are acknowledged after all, or the floor
 /// passes them. Of further ones nothing is kept: where clients acknowledge nothing there is no end to them. All
 /// replicas have to forget alike, so no server can set it.
-const GIVEN_UP: usize = 10_000;
+const MAX_EXHAUSTED_DELIVERIES: usize = 10_000;
 
 /// What of a configuration decides on the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +23,13 @@ pub struct Rules {
 impl Rules {
     /// Those of a configuration.
     pub fn of(config: &ConsumerConfig) -> Self {
-        let most = u64::try_from(config.max_deliver).ok().filter(|most| *most > 0);
+        let max = u64::try_from(config.max_deliver).ok().filter(|max| *max > 0);
         // Answers to flow control acknowledge all before them, too.
         let acks = match config.ack_policy {
             AckPolicy::FlowControl => AckPolicy::All,
             acks => acks,
         };
-        Self { acks, most_deliveries: most }
+        Self { acks, most_deliveries: max }
     }
 }
 
@@ -100,8 +100,8 @@ fn delivered(
     // bound that may be another one now. The floor may have passed that number where one acknowledgement counts for
     // all before it.
     let first = state.pending.get(&at.stream).map(|waiting| waiting.sequence);
-    let ends = count > 1 && first == Some(at.consumer);
-    if at.consumer <= state.ack_floor.consumer && !ends {
+    let exhausted = count > 1 && first == Some(at.consumer);
+    if at.consumer <= state.ack_floor.consumer && !exhausted {
         return Ok(());
     }
     let new = at.stream > state.delivered.stream;
@@ -118,20 +118,20 @@ fn delivered(
         pending.timestamp = timestamp;
     }
     if count > 1 {
-        if ends {
+        if exhausted {
             state.pending.remove(&at.stream);
         }
-        delivered_again(state, at.stream, count - 1);
+        note_redelivery(state, at.stream, count - 1);
     }
     Ok(())
 }
 
 /// Remembers how often a message was delivered again, unless it waits no more and too many are remembered.
-fn delivered_again(state: &mut ConsumerState, stream: Sequence, times: u64) {
+fn note_redelivery(state: &mut ConsumerState, stream: Sequence, times: u64) {
     let again = state.redelivered.entry(stream).or_default();
     *again = (*again).max(times);
-    let most = state.pending.len() + GIVEN_UP;
-    if state.redelivered.len() > most && !state.pending.contains_key(&stream) {
+    let max = state.pending.len() + MAX_EXHAUSTED_DELIVERIES;
+    if state.redelivered.len() > max && !state.pending.contains_key(&stream) {
         state.redelivered.remove(&stream);
     }
 }
