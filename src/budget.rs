@@ -1,45 +1,48 @@
-//! The bytes in flight of all catchups of streams that a node serves.
+//! The limit on bytes in flight across all stream catchups that a node serves.
 //!
-//! Upstream: the `gcb*` family in `server/jetstream_cluster.go`. What is charged is released once:
-//! by acknowledgements, or in one piece when a catchup ends. A catchup that finds no room, or others
-//! in line, goes to the end of the line; room is for the first in line alone, so that none starves.
+//! Each charge is released exactly once: by acknowledgements, or all at once when its catchup ends.
+//! A catchup that finds no capacity, or finds others waiting, joins the end of a queue. Only the
+//! head of the queue may take capacity, so no catchup starves.
 //!
-//! A peer that is dead holds what its catchups have in flight until they are given up. So all of them
-//! together have a share of the budget, and those of a peer whose share is full are passed over.
+//! A dead peer holds its bytes in flight until its catchups time out. So each peer is limited to a
+//! share of the budget, and the queue skips the catchups of a peer whose share is full.
+//!
+//! Upstream: the `gcb*` family in `server/jetstream_cluster.go`.
 
 use alloc::collections::BTreeMap;
 
 use crate::ids::{GroupId, PeerId};
 use crate::subject::Token;
 
-/// A node's bytes in flight, and the catchups that wait for room.
+/// A node's bytes in flight, and the catchups that wait for capacity.
 #[derive(Debug)]
 pub struct Budget {
     max: u64,
     max_per_peer: u64,
     in_flight: u64,
-    /// Of each peer that has something in flight or waits. What comes from nobody in particular has one, too.
+    /// The share of each peer that has bytes in flight or is waiting. Catchups for unidentified
+    /// peers share the `None` entry.
     peers: BTreeMap<Option<PeerId>, Share>,
-    /// Where in which line a waiter stands. Never more than the catchups that the node serves.
+    /// Each waiter's peer and queue position. At most one entry per catchup that the node serves.
     positions: BTreeMap<Waiter, (Option<PeerId>, u64)>,
     next_position: u64,
-    /// Whether there is room for the first in line to try again.
+    /// Whether there is capacity for the head of the queue to retry.
     kick: bool,
 }
 
-/// What the catchups of one peer have together.
+/// The combined usage of one peer's catchups.
 #[derive(Debug, Default)]
 struct Share {
     in_flight: u64,
-    /// Those that wait, by when they came, and the bytes that each wants.
+    /// The waiters in arrival order, with the bytes that each needs.
     queue: BTreeMap<u64, (Waiter, u64)>,
 }
 
-/// A catchup that a group serves, by the token of its acknowledgements.
+/// A catchup that a group serves, identified by the token of its acknowledgement subject.
 pub type Waiter = (GroupId, Token);
 
 impl Budget {
-    /// A budget of this many bytes, of which one peer has so many at most.
+    /// Creates a budget of `max` bytes, of which one peer may use `max_per_peer`.
     pub const fn new(max: u64, max_per_peer: u64) -> Self {
         Self {
             max,
@@ -57,20 +60,22 @@ impl Budget {
         self.in_flight
     }
 
-    /// Whether there is room. Upstream: `gcbBelowMax`.
+    /// Whether the bytes in flight are below the limit. Upstream: `gcbBelowMax`.
+    #[doc(alias = "below_max")]
     pub const fn below_most(&self) -> bool {
         self.in_flight < self.max
     }
 
-    /// Charges the node and `charge`. Upstream: `gcbAdd`.
+    /// Adds `bytes` to the node's total and to `charge`, ignoring the limits. Upstream: `gcbAdd`.
     pub fn add(&mut self, charge: &mut Charge, bytes: u64) {
         charge.bytes += bytes;
         self.in_flight += bytes;
         self.peers.entry(charge.peer).or_default().in_flight += bytes;
     }
 
-    /// Charges if nobody else is first in line, and if that stays within the budget and the peer's share, or
-    /// nothing else is in flight there; else the waiter stands in line for [`woken`](Self::woken).
+    /// Charges `bytes` and returns `true` if no other waiter heads the queue and they fit both the
+    /// budget and the peer's share. Any size fits a budget or share with nothing in flight.
+    /// Otherwise queues the waiter for [`woken`](Self::woken).
     pub fn try_add(&mut self, waiter: Waiter, charge: &mut Charge, bytes: u64) -> bool {
         let fits = self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= self.max;
         let first = self.first().is_none_or(|first| first == waiter);
@@ -86,12 +91,12 @@ impl Budget {
         }
         self.dequeue(&waiter);
         self.add(charge, bytes);
-        // What is left may be enough for the next in line.
+        // The remaining capacity may be enough for the next waiter.
         self.wake();
         true
     }
 
-    /// Leaves the line, if it stands in it: it wants no room any more.
+    /// Removes a waiter that no longer needs capacity from the queue, if it is queued.
     pub fn leave(&mut self, waiter: &Waiter) {
         self.dequeue(waiter);
         self.wake();
@@ -112,7 +117,7 @@ impl Budget {
         }
     }
 
-    /// Who came first of those whose peers have room. Costs the number of peers that are served.
+    /// The earliest waiter whose peer's share has capacity. Linear in the number of peers served.
     fn first(&self) -> Option<Waiter> {
         let first_of = |share: &Share| {
             let (position, (waiter, bytes)) = share.queue.first_key_value()?;
@@ -139,7 +144,7 @@ impl Budget {
         self.release(charge, charge.bytes);
     }
 
-    /// The first in line, if it may try again. Upstream: `cbKickChan`.
+    /// The head of the queue, if it may retry. Upstream: `cbKickChan`.
     pub fn woken(&mut self) -> Option<Waiter> {
         core::mem::take(&mut self.kick).then(|| self.first()).flatten()
     }
@@ -150,13 +155,13 @@ impl Budget {
 }
 
 impl Share {
-    /// Whether so many bytes stay within what one peer may have, or nothing else of it is in flight.
+    /// Whether `bytes` more fit within the peer's limit, or the peer has nothing in flight.
     const fn has_capacity(&self, bytes: u64, max: u64) -> bool {
         self.in_flight == 0 || self.in_flight.saturating_add(bytes) <= max
     }
 }
 
-/// What one catchup has in flight.
+/// The bytes that one catchup has in flight.
 #[derive(Debug, Default)]
 pub struct Charge {
     peer: Option<PeerId>,
@@ -164,7 +169,7 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Nothing yet, for a catchup of this peer.
+    /// Creates an empty charge for a catchup of `peer`.
     pub const fn of(peer: Option<PeerId>) -> Self {
         Self { peer, bytes: 0 }
     }

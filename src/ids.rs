@@ -1,7 +1,7 @@
-//! The numbers and names that everything else speaks of.
+//! Identifiers and counters used throughout the crate.
 //!
-//! Each is a type of its own, so that a term cannot be passed where an index is meant. None
-//! has a unit but its own count; all arithmetic that could leave the range is checked.
+//! Each is a distinct type, so that a term cannot be passed where an index is expected. Counters
+//! have no unit other than what they count, and their arithmetic saturates.
 
 use alloc::string::String;
 use core::borrow::Borrow;
@@ -10,7 +10,7 @@ use core::fmt;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// Declares a counter type: a `u64` that orders, steps and prints, and nothing else.
+/// Declares a counter type: a `u64` that can only be compared, stepped and printed.
 macro_rules! counter {
     ($(#[$meta:meta])* $name:ident) => {
         $(#[$meta])*
@@ -36,22 +36,22 @@ macro_rules! counter {
                 self.0
             }
 
-            /// The one after this; stays at [`MAX`](Self::MAX).
+            /// The next value; saturates at [`MAX`](Self::MAX).
             pub const fn next(self) -> Self {
                 Self(self.0.saturating_add(1))
             }
 
-            /// The one before this; stays at [`ZERO`](Self::ZERO).
+            /// The previous value; saturates at [`ZERO`](Self::ZERO).
             pub const fn previous(self) -> Self {
                 Self(self.0.saturating_sub(1))
             }
 
-            /// This many steps further; stays at [`MAX`](Self::MAX).
+            /// Adds `steps`; saturates at [`MAX`](Self::MAX).
             pub const fn plus(self, steps: u64) -> Self {
                 Self(self.0.saturating_add(steps))
             }
 
-            /// How far this lies ahead of `earlier`; zero if it does not.
+            /// Returns `self - earlier`, or zero if `earlier` is greater.
             pub const fn since(self, earlier: Self) -> u64 {
                 self.0.saturating_sub(earlier.0)
             }
@@ -66,35 +66,35 @@ macro_rules! counter {
 }
 
 counter! {
-    /// A term of a group's consensus: at most one leader each (Raft paper, section 5.1).
+    /// A Raft term, which has at most one leader (Raft paper, section 5.1).
     Term
 }
 counter! {
-    /// The place of an append entry in a group's log; the first is 1.
+    /// The position of a record (one append entry) in a group's log; the first is 1.
     Index
 }
 counter! {
-    /// The place of a message in a stream; the first is 1.
+    /// The position of a message in a stream; the first is 1.
     Sequence
 }
 counter! {
-    /// Numbers the log writes of one node; a finished write finishes all that were asked before it.
+    /// Identifies a log write of one node. Completing a write also completes all earlier ones.
     WriteId
 }
 counter! {
-    /// Numbers the store writes of one node, in the order in which they must be performed.
+    /// Identifies a store write of one node. Writes must be performed in id order.
     StoreId
 }
 counter! {
-    /// Numbers the loads and reads of one node.
+    /// Identifies a load or read of one node.
     LoadId
 }
 counter! {
-    /// A client's request, numbered by the driver; its answer carries the same number.
+    /// Identifies a client request. The driver assigns it, and the response carries the same id.
     RequestId
 }
 counter! {
-    /// Numbers the checkpoints of one group, from its start on.
+    /// Identifies a checkpoint of one group, counted from when the group started.
     CheckpointId
 }
 counter! {
@@ -102,17 +102,17 @@ counter! {
     ByteCount
 }
 
-/// How much of a log: its records, and the bytes that they have together.
+/// The size of a log or part of one, in records and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogSize {
     /// Records; each is one append entry.
     pub records: u64,
-    /// Bytes of their encoded form. An estimate where only a part of the log is asked for, as
-    /// records are not counted one by one.
+    /// The encoded size in bytes. An estimate for part of a log, because the sizes of individual
+    /// records are not tracked.
     pub bytes: u64,
 }
 
-/// One group among those of a node: a small number given when the group is added.
+/// Identifies a group within one node: a small number assigned when the group is added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct GroupId(pub u32);
@@ -126,11 +126,11 @@ impl fmt::Display for GroupId {
 /// The digits that NATS builds identifiers and inboxes from.
 pub const BASE62: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 
-/// A server as its peers know it: eight bytes made from its name.
+/// A server's id among its peers: eight bytes derived from its name.
 ///
 /// Upstream: `getHash` in `server/sublist.go` of nats-server; byte i is the base-62 digit
-/// `SHA-256(name)[i] mod 62`. Eight zero bytes on the wire mean "nobody", which is why the
-/// codecs speak of `Option<PeerId>`.
+/// `SHA-256(name)[i] mod 62`. Eight zero bytes on the wire mean "no peer", which is why the codecs
+/// use `Option<PeerId>`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PeerId([u8; 8]);
@@ -150,12 +150,12 @@ impl PeerId {
         Self(id)
     }
 
-    /// Reads the wire's eight bytes; zeros mean nobody.
+    /// Converts the eight wire bytes; all zeros give `None`.
     pub fn from_wire(bytes: [u8; 8]) -> Option<Self> {
         (bytes != [0; 8]).then_some(Self(bytes))
     }
 
-    /// The wire's eight bytes.
+    /// The eight wire bytes.
     pub const fn as_bytes(&self) -> &[u8; 8] {
         &self.0
     }
@@ -178,11 +178,11 @@ impl fmt::Debug for PeerId {
 #[serde(try_from = "String", into = "String")]
 pub struct GroupName(String);
 
-/// A group's name that could not stand as one token of a subject.
+/// A group name that is not valid as a single subject token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("group name {name:?}: expected 1 to 255 visible characters without '.', '*' and '>'")]
 pub struct BadGroupName {
-    /// What was given.
+    /// The rejected name.
     pub name: String,
 }
 
@@ -196,19 +196,19 @@ impl GroupName {
         if Self::is_valid(&name) { Ok(Self(name)) } else { Err(BadGroupName { name }) }
     }
 
-    /// Whether this could be a group's name; see [`new`](Self::new).
+    /// Whether `name` is a valid group name; see [`new`](Self::new).
     pub fn is_valid(name: &str) -> bool {
         let token = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b'.' | b'*' | b'>');
         (1..=255).contains(&name.len()) && name.bytes().all(token)
     }
 
-    /// The name as it stands in subjects.
+    /// The name as it appears in subjects.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Orders and equals as its text, so that a map of groups can be asked with a part of a subject.
+/// A name compares like its text, so a map of groups can be queried with a subject token.
 impl Borrow<str> for GroupName {
     fn borrow(&self) -> &str {
         &self.0

@@ -1,7 +1,7 @@
-//! The commands of one node that wait to be polled, and the numbers given to them.
+//! A node's queue of commands waiting to be polled, and the ids assigned to them.
 //!
-//! Every room pushes into the one outbox of its node, so commands leave in the order in which they
-//! were decided, and ids are ascending over all groups of the node.
+//! Every module pushes into the node's single outbox, so commands leave in the order in which they
+//! were issued, and ids increase across all groups of the node.
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -12,7 +12,7 @@ use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, RequestId, Sequence, StoreId, WriteId};
 use crate::subject::Subject;
 
-/// Commands in the order in which they are handed out.
+/// A first-in, first-out queue of commands.
 #[derive(Debug, Default)]
 pub struct Outbox {
     commands: VecDeque<Command>,
@@ -20,26 +20,26 @@ pub struct Outbox {
     last_store: StoreId,
     last_load: LoadId,
     subscriptions: BTreeMap<Subject, GroupId>,
-    /// The same by groups: one that closes does not look at what all others listen to.
+    /// The subscriptions by group, so that closing one group does not scan those of all others.
     listening: BTreeMap<GroupId, BTreeSet<Subject>>,
-    /// What was published to subjects that this node listens to itself.
+    /// Messages published to subjects that this node itself subscribes to.
     loopback: VecDeque<(Subject, Option<Subject>, Bytes)>,
     loads: BTreeMap<LoadId, GroupId>,
-    /// Writes that were not reported yet, and whose they are.
+    /// Writes whose completion has not been reported yet, with their groups.
     writing: VecDeque<(WriteId, GroupId)>,
     storing: VecDeque<(StoreId, GroupId)>,
-    /// The defect that is planted, for those who know no limits.
+    /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,
 }
 
 impl Outbox {
-    /// An empty one; the first id of each kind is 1.
+    /// Creates an empty outbox. The first id of each kind is 1.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a command that needs no number.
+    /// Queues a command that needs no id.
     pub fn push(&mut self, command: Command) {
         self.commands.push_back(command);
     }
@@ -49,17 +49,17 @@ impl Outbox {
         self.commands.pop_front()
     }
 
-    /// How many commands wait.
+    /// The number of queued commands.
     pub fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// Whether none waits.
+    /// Whether no command is queued.
     pub fn is_empty(&self) -> bool {
         self.commands.is_empty()
     }
 
-    /// Listens to a subject on behalf of a group.
+    /// Subscribes to a subject on behalf of a group.
     pub fn subscribe(&mut self, group: GroupId, subject: Subject) {
         if let Some(before) = self.subscriptions.insert(subject.clone(), group) {
             self.remove_listener(before, &subject);
@@ -68,7 +68,7 @@ impl Outbox {
         self.push(Command::Subscribe(subject));
     }
 
-    /// Listens no longer.
+    /// Unsubscribes from a subject.
     pub fn unsubscribe(&mut self, subject: &Subject) {
         if let Some(group) = self.subscriptions.remove(subject) {
             self.remove_listener(group, subject);
@@ -82,7 +82,8 @@ impl Outbox {
         }
     }
 
-    /// Tells all who listen to a subject, this node among them: no driver brings it what it sent.
+    /// Publishes to all subscribers of a subject. If this node is one, the message is also looped
+    /// back here, because drivers do not echo a node's own messages.
     pub fn publish(&mut self, subject: Subject, reply: Option<Subject>, payload: Bytes) {
         if self.subscriber(&subject).is_some() {
             self.loopback.push_back((subject.clone(), reply.clone(), payload.clone()));
@@ -91,13 +92,12 @@ impl Outbox {
         self.push(Command::Send { to, subject, reply, payload });
     }
 
-    /// The next message that the node has for itself.
+    /// Takes the next message that the node published to itself.
     pub fn next_own(&mut self) -> Option<(Subject, Option<Subject>, Bytes)> {
         self.loopback.pop_front()
     }
 
-    /// A group is no more: nothing is listened to on its behalf, and what it asked to be loaded is for
-    /// nobody.
+    /// Drops a closed group's subscriptions, and discards the results of its pending loads.
     pub fn forget(&mut self, group: GroupId) {
         for subject in self.listening.remove(&group).unwrap_or_default() {
             self.unsubscribe(&subject);
@@ -105,29 +105,29 @@ impl Outbox {
         self.loads.retain(|_, of| *of != group);
     }
 
-    /// The group that listens to a subject, as it is or with `*` for its last token.
+    /// The group subscribed to a subject, either exactly or with `*` as the last token.
     pub fn subscriber(&self, subject: &Subject) -> Option<GroupId> {
         let exact = self.subscriptions.get(subject).copied();
         exact.or_else(|| self.subscriptions.get(&subject.with_last_wildcard()?).copied())
     }
 
-    /// The group that asked for a load or read, which is answered now; none if it was answered
-    /// before.
+    /// Completes a load or read and returns the group that requested it; `None` if it is no longer
+    /// pending.
     pub fn take_load(&mut self, id: LoadId) -> Option<GroupId> {
         self.loads.remove(&id)
     }
 
-    /// The next group that waits for log writes up to `through`: each comes at least once.
+    /// Takes the next group with log writes up to `through`. Each is returned at least once.
     pub fn next_written(&mut self, through: WriteId) -> Option<GroupId> {
         next_through(&mut self.writing, through)
     }
 
-    /// The next group that waits for store writes up to `through`: each comes at least once.
+    /// Takes the next group with store writes up to `through`. Each is returned at least once.
     pub fn next_stored(&mut self, through: StoreId) -> Option<GroupId> {
         next_through(&mut self.storing, through)
     }
 
-    /// Asks for a change of a group's log.
+    /// Requests a change to a group's log.
     pub fn write(&mut self, group: GroupId, change: LogChange) -> WriteId {
         let id = self.last_write.next();
         self.last_write = id;
@@ -136,7 +136,7 @@ impl Outbox {
         id
     }
 
-    /// Asks for a change of a group's store; `mark` is how far the store is after it.
+    /// Requests a change to a group's store; `mark` is the store's position after the change.
     pub fn store(&mut self, group: GroupId, change: StoreChange, mark: StoreMark) -> StoreId {
         let id = self.last_store.next();
         self.last_store = id;
@@ -145,19 +145,19 @@ impl Outbox {
         id
     }
 
-    /// Asks that the group's store writes up to `through` survive a power cut.
+    /// Requests an fsync of the group's store writes up to `through`.
     pub fn sync_store(&mut self, group: GroupId, through: StoreId) {
         self.push(Command::SyncStore { group, through });
     }
 
-    /// Asks for log records `first..=last`, at most `bytes` of them but at least one.
+    /// Requests log records `first..=last`, limited to `bytes` but at least one record.
     pub fn load(&mut self, group: GroupId, first: Index, last: Index, bytes: ByteCount) -> LoadId {
         let id = self.next_load(group);
         self.push(Command::Load { id, group, first, last, bytes });
         id
     }
 
-    /// Asks for `bytes` of a snapshot file.
+    /// Requests `bytes` of a snapshot file.
     pub fn load_snapshot(
         &mut self,
         group: GroupId,
@@ -170,8 +170,8 @@ impl Outbox {
         id
     }
 
-    /// Asks for stored messages `first..=last`, at most `messages` and `bytes` of them, but at least
-    /// one.
+    /// Requests stored messages `first..=last`, limited to `messages` and `bytes` but at least one
+    /// message.
     pub fn read(
         &mut self,
         group: GroupId,
@@ -184,12 +184,12 @@ impl Outbox {
         id
     }
 
-    /// Answers a client.
+    /// Responds to a client.
     pub fn answer(&mut self, id: RequestId, answer: Answer) {
         self.push(Command::Answer { id, answer });
     }
 
-    /// Tells what a person may want to know.
+    /// Reports an event of interest to an operator.
     pub fn report(&mut self, group: GroupId, report: Report) {
         self.push(Command::Report { group: Some(group), report });
     }
@@ -201,7 +201,7 @@ impl Outbox {
     }
 }
 
-/// Removes the first run of one group that is at or below `through`.
+/// Removes the leading run of one group's ids up to `through`, and returns that group.
 fn next_through<Id: Ord>(waiting: &mut VecDeque<(Id, GroupId)>, through: Id) -> Option<GroupId> {
     let group = waiting.front().filter(|(id, _)| *id <= through)?.1;
     while waiting.front().is_some_and(|(id, of)| *of == group && *id <= through) {

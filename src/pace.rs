@@ -1,18 +1,19 @@
-//! When the streams of a node may read for no other reason than to be sure: one after the other, so that
-//! many streams take no more of a disk than one does.
+//! Paces the scrub reads of a node's streams. The streams take turns, so that many streams put no
+//! more load on the disk than one does.
 
 use core::time::Duration;
 
 use crate::time::Time;
 
-/// The turns of a node's streams.
+/// Allocates time slots to a node's streams.
 #[derive(Debug, Default)]
 pub struct Pace {
     next: Time,
 }
 
 impl Pace {
-    /// Takes the next turn that nobody has; when it is. The one behind it is so much later.
+    /// Reserves the next free slot and returns its start. The following slot starts `every` later.
+    #[doc(alias = "slot")]
     pub fn turn(&mut self, now: Time, every: Duration) -> Time {
         let turn = self.next.max(now);
         self.next = turn + every;

@@ -1,4 +1,4 @@
-//! Randomness from a seed: the same seed draws the same numbers on every machine.
+//! Seeded randomness: the same seed gives the same numbers on every platform.
 
 use core::ops::Range;
 
@@ -10,12 +10,12 @@ use crate::time::Duration;
 
 /// A node's source of election timeouts and inbox names.
 ///
-/// Not for secrets: whoever knows the seed knows every draw.
+/// Not suitable for secrets: the seed determines every value.
 #[derive(Clone, Debug)]
 pub struct Random(Pcg64Mcg);
 
 impl Random {
-    /// A source whose draws follow from the seed alone.
+    /// Creates a generator whose output depends only on `seed`.
     pub fn new(seed: u64) -> Self {
         Self(Pcg64Mcg::seed_from_u64(seed))
     }
@@ -35,14 +35,14 @@ impl Random {
         range.start + Duration::from_nanos(self.bits() % width)
     }
 
-    /// A place below `count`; zero if there is none.
+    /// An index below `count`; zero if `count` is zero.
     pub fn below(&mut self, count: usize) -> usize {
         let bits = self.bits();
-        // What is left of a division by a number of places is one of them.
+        // The remainder is less than `count`, so it fits in a `usize`.
         bits.checked_rem(count as u64).map_or(0, |index| index as usize)
     }
 
-    /// Puts things in another order, each as likely as any other.
+    /// Shuffles a slice uniformly.
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             let index = self.below(last + 1);

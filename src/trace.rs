@@ -1,11 +1,11 @@
-//! Recorded runs: every event of a node, and a digest of the commands that followed, so that the
-//! run can be replayed on any machine and shown to come out the same.
+//! Recorded runs: every event of a node and a digest of the resulting commands, so that a run can
+//! be replayed on any host and checked for identical output.
 //!
-//! A trace is a head (`MAGIC`, then the version as a little-endian u16) and records. A record is
-//! its body's length, the CRC-32 of that length and the CRC-32 of the body, each a little-endian
-//! u32, and the body: a [`Record`] in postcard. The length has a checksum of its own so that a
-//! damaged one is not taken for the end of a trace that was cut off.
-//! The first is the node's [`Config`].
+//! A trace is a header (`MAGIC`, then the version as a little-endian u16) followed by records. A
+//! record consists of the body's length, the CRC-32 of that length and the CRC-32 of the body, each
+//! a little-endian u32, and then the body: a [`Record`] in postcard. The length has its own
+//! checksum so that a corrupt length is not mistaken for a truncated trace. The first record is the
+//! node's [`Config`].
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,11 +21,11 @@ use crate::event::Event;
 use crate::node::Node;
 use crate::time::Time;
 
-/// What every trace begins with.
+/// The first bytes of every trace.
 pub const MAGIC: &[u8; 8] = b"jetwaket";
 /// The version that is written, and the only one that is read.
 pub const VERSION: u16 = 8;
-/// Bytes of one record's body at most: a larger one is damage.
+/// The maximum size of a record's body, in bytes. A larger length is treated as corruption.
 pub const LARGEST_RECORD: usize = 256 << 20;
 
 const HEAD: usize = MAGIC.len() + 2;
@@ -35,51 +35,53 @@ const RECORD_HEAD: usize = 12;
 #[expect(clippy::large_enum_variant, reason = "there is one at a time")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// What the node was told before it started.
+    /// The configuration that the node started with.
     Start(Box<Config>),
-    /// The node was handed this.
+    /// An event that the node handled, and the time.
     Event(Time, Event),
-    /// The node was drained.
+    /// The node's commands were polled until none was left.
     Drained(Drained),
 }
 
-/// The commands of one drain.
+/// A summary of the commands of one drain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Drained {
-    /// How many there were.
+    /// The number of commands.
     pub commands: u64,
-    /// A digest of all of them, byte for byte and in order.
+    /// A digest of their encoded bytes, in order.
     pub digest: u64,
 }
 
-/// Why a trace cannot be read, or does not replay.
+/// An error in reading or replaying a trace.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum TraceError {
-    /// Not a trace, or of a version that is not known here.
+    /// The data is not a trace, or has an unsupported version.
+    #[doc(alias = "header")]
     #[error("expected a trace of version {VERSION}, found other bytes")]
     Head,
-    /// A record that is not what was written.
+    /// A record is corrupt.
+    #[doc(alias = "corrupt")]
     #[error("the record at byte {offset} is damaged: {what}")]
     Damaged {
-        /// Where the record begins.
+        /// The record's byte offset.
         offset: u64,
-        /// What does not hold.
+        /// The check that failed.
         what: &'static str,
     },
-    /// The configuration in it cannot work.
+    /// The recorded configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The commands came out differently.
+    /// The replayed commands differ from the recorded ones.
     #[error(
         "after event {event} the commands differ: recorded {recorded:?}, replayed {replayed:?}"
     )]
     Differs {
         /// The last event before the difference, counted from 1.
         event: u64,
-        /// What was recorded.
+        /// The recorded commands.
         recorded: Drained,
-        /// What came out now.
+        /// The replayed commands.
         replayed: Drained,
     },
 }
@@ -93,7 +95,7 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Takes in one command.
+    /// Adds one command to the digest.
     pub fn command(&mut self, command: &Command) {
         self.scratch.clear();
         self.scratch = encode(command, core::mem::take(&mut self.scratch));
@@ -102,20 +104,20 @@ impl Digest {
         self.drained.digest = self.hasher.finish();
     }
 
-    /// The digest so far; the next drain starts anew.
+    /// Returns the digest so far, and resets it for the next drain.
     pub fn take(&mut self) -> Drained {
         self.hasher = SipHasher13::new();
         core::mem::take(&mut self.drained)
     }
 }
 
-/// Appends the head of a trace.
+/// Appends the header of a trace.
 pub fn write_head(out: &mut Vec<u8>) {
     out.extend_from_slice(MAGIC);
     out.extend_from_slice(&VERSION.to_le_bytes());
 }
 
-/// Appends a record. Costs one encoding of it.
+/// Appends a record, encoding it once.
 pub fn write_record(record: &Record, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; RECORD_HEAD]);
@@ -129,7 +131,7 @@ pub fn write_record(record: &Record, out: &mut Vec<u8>) {
 }
 
 fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
-    // Vectors grow and none of our types can fail to serialize: no error is left.
+    // Cannot fail: the vector grows, and this crate's types always serialize.
     postcard::to_extend(value, out).unwrap_or_default()
 }
 
@@ -137,15 +139,15 @@ fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
 #[derive(Debug, Default)]
 pub struct Reader {
     bytes: Vec<u8>,
-    /// How many of `bytes` were read.
+    /// The number of bytes consumed from `bytes`.
     read: usize,
-    /// How many bytes were read before `bytes`.
+    /// The offset of `bytes` in the trace.
     before: u64,
     begun: bool,
 }
 
 impl Reader {
-    /// More of the trace.
+    /// Appends more bytes of the trace.
     pub fn push(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.read);
         self.before += self.read as u64;
@@ -153,7 +155,7 @@ impl Reader {
         self.bytes.extend_from_slice(bytes);
     }
 
-    /// The next whole record; none until more bytes come.
+    /// Returns the next complete record; `None` until more bytes arrive.
     ///
     /// # Errors
     /// [`TraceError::Head`] and [`TraceError::Damaged`].
@@ -192,28 +194,28 @@ impl Reader {
         Ok(Some(record))
     }
 
-    /// Whether bytes are left that do not make a record: the trace was cut off.
+    /// Whether unread bytes remain. After the last record, this means that the trace is truncated.
     pub fn has_rest(&self) -> bool {
         self.read < self.bytes.len()
     }
 }
 
-/// Feeds a trace to a fresh node.
+/// Replays a trace on a new node.
 #[derive(Debug, Default)]
 pub struct Replay {
     node: Option<Node>,
-    /// Events and commands so far.
+    /// The number of events replayed so far.
     pub events: u64,
-    /// Commands so far, all the same as recorded.
+    /// The number of commands replayed so far, all of which match the recording.
     pub commands: u64,
     digest: Digest,
 }
 
 impl Replay {
-    /// Takes one record.
+    /// Replays one record.
     ///
     /// # Errors
-    /// [`TraceError::Differs`] where the commands do not come out the same.
+    /// [`TraceError::Differs`] if the commands differ from the recording.
     pub fn record(&mut self, record: Record) -> Result<(), TraceError> {
         match (record, &mut self.node) {
             (Record::Start(config), _) => self.node = Some(Node::new(*config)?),

@@ -1,31 +1,32 @@
 //! Reasons for which a node, or a part of it, sets a deadline.
 
-/// Why a node wants to be woken.
+/// The reason for a node's next deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Wake {
-    /// Commands wait to be polled.
+    /// Commands are waiting to be polled.
     Commands,
-    /// A follower has not heard of a leader.
+    /// A follower's election timeout expires.
     Election,
-    /// A leader is due to be heard, and must still see a quorum.
+    /// A leader must send a heartbeat and check that it still has a quorum.
     Heartbeat,
     /// A catchup must make progress.
     Catchup,
-    /// A change of the members goes on, or a client is to be told of one.
+    /// A membership change must advance, or a client is due a response about one.
     Members,
     /// A message expires.
     Expiry,
-    /// Another server, or a client, awaits an answer about a stream or consumer.
+    /// A server or client is waiting for stream or consumer info.
     Info,
-    /// A batch that its publisher did not commit is given up.
+    /// An atomic batch that its publisher did not commit times out.
     Batch,
-    /// A schedule sends its message.
+    /// A scheduled message is due.
     Schedule,
-    /// A member that lost its votes asks for terms again.
+    /// A member that lost its vote file asks its peers for their terms again.
     Repair,
-    /// What the meta group gathered of its log is done, although nobody leads it.
+    /// The meta group's startup replay ends although there is no leader.
     Recovery,
-    /// A stream is compared with its other replicas.
+    /// A stream's next scrub step (a consistency check against its other replicas) is due.
+    #[doc(alias = "scrub")]
     Comparison,
 }

@@ -1,4 +1,4 @@
-//! Where else a client may read a stream: at its mirrors, and a mirror's reader at the others.
+//! Alternates: the origin and mirrors from which a client can read a stream.
 //!
 //! Upstream: `streamAlternates` in `server/jetstream_cluster.go`.
 
@@ -9,8 +9,8 @@ use core::cmp::Reverse;
 use super::assignments::Assignments;
 use crate::wire::{ClientInfo, StreamAlternate};
 
-/// The stream of this name and its mirrors, those in the asker's cluster first, then in the order
-/// of the clusters that it named. None when there is no choice.
+/// Returns the named stream and its mirrors: those in the client's cluster first, then in the order
+/// of the client's alternate clusters. Empty if there are fewer than two.
 pub fn stream_alternates(
     assignments: &Assignments,
     client: &ClientInfo,
@@ -18,7 +18,7 @@ pub fn stream_alternates(
     domain: &str,
 ) -> Vec<StreamAlternate> {
     let clusters: Vec<&String> = [&client.cluster].into_iter().chain(&client.alternates).collect();
-    // Of a cluster that is named twice the later place counts, as upstream has it.
+    // If a cluster is listed twice, its last position counts, as in nats-server.
     let weight = |cluster: &str| {
         let position = clusters.iter().rposition(|one| *one == cluster);
         position.map_or(0, |position| clusters.len() - position)
@@ -26,7 +26,7 @@ pub fn stream_alternates(
     let mut found: Vec<_> = assignments
         .of_account(client.service_account())
         .map(|(key, assigned)| (key, &assigned.assignment))
-        // What ours cannot be may still run on other servers.
+        // Skip only unsupported assignments: a stream that jetwake cannot run may run elsewhere.
         .filter(|(_, assignment)| assignment.unsupported.is_none())
         .filter(|(key, assignment)| {
             let mirror = assignment.config.mirror.as_ref();

@@ -1,7 +1,7 @@
-//! What clients ask the meta group's leader, as they say it: a subject of JetStream's API and JSON.
+//! Parses JetStream API requests to the meta leader from their subject and JSON payload.
 //!
-//! Upstream: the subjects `JSApi…` and the handlers `js…Request` in `server/jetstream_api.go`, as
-//! far as they check before a server decides.
+//! Upstream: the `JSApi…` subjects and the initial checks of the `js…Request` handlers in
+//! `server/jetstream_api.go`.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -21,99 +21,98 @@ use crate::wire::{
     read_json_beside,
 };
 
-/// What every subject of the API begins with.
+/// The prefix of every API subject.
 const PREFIX: &str = "$JS.API.";
 
-/// A wish or a question of a client.
+/// A client's JetStream API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ApiRequest {
     /// Create a stream.
     CreateStream {
-        /// How it should be.
+        /// The requested configuration.
         config: Box<StreamConfig>,
-        /// Whether to refuse where it would be changed.
+        /// Whether to reject the configuration instead of adjusting it.
         pedantic: bool,
     },
-    /// Change a stream.
+    /// Update a stream.
     UpdateStream {
-        /// How it should be.
+        /// The requested configuration.
         config: Box<StreamConfig>,
-        /// Whether to refuse where it would be changed.
+        /// Whether to reject the configuration instead of adjusting it.
         pedantic: bool,
     },
-    /// Remove a stream.
+    /// Delete a stream.
     DeleteStream(String),
-    /// Tell of a stream.
+    /// Get a stream's info.
     StreamInfo(String),
-    /// Name the streams.
+    /// List stream names.
     StreamNames(Part),
-    /// Tell of all streams.
+    /// List the info of all streams.
     StreamList(Part),
-    /// Create or change a consumer.
+    /// Create or update a consumer.
     CreateConsumer {
-        /// The stream.
+        /// The stream name.
         stream: String,
-        /// How it should be.
+        /// The requested configuration.
         config: Box<ConsumerConfig>,
-        /// Which of the two.
+        /// Whether to create, update, or do either.
         action: Action,
-        /// Whether to refuse where it would be changed.
+        /// Whether to reject the configuration instead of adjusting it.
         pedantic: bool,
     },
-    /// Let a consumer pause, or go on.
+    /// Pause or resume a consumer.
     PauseConsumer {
-        /// The stream.
+        /// The stream name.
         stream: String,
-        /// Its name.
+        /// The consumer name.
         consumer: String,
-        /// When it goes on; Go's zero time for now.
+        /// When the consumer resumes; Go's zero time resumes it now.
         until: GoTime,
     },
-    /// Remove a consumer.
+    /// Delete a consumer.
     DeleteConsumer {
-        /// The stream.
+        /// The stream name.
         stream: String,
-        /// Its name.
+        /// The consumer name.
         consumer: String,
     },
-    /// Tell of a consumer.
+    /// Get a consumer's info.
     ConsumerInfo {
-        /// The stream.
+        /// The stream name.
         stream: String,
-        /// Its name.
+        /// The consumer name.
         consumer: String,
     },
-    /// Name the consumers of a stream.
+    /// List the names of a stream's consumers.
     ConsumerNames(String, Part),
-    /// Tell of all consumers of a stream.
+    /// List the info of a stream's consumers.
     ConsumerList(String, Part),
 }
 
-/// Which part of a list is wanted.
+/// The paging offset and filter of a list request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 pub struct Part {
-    /// How many to pass over.
+    /// The number of items to skip.
     #[serde(deserialize_with = "null_as_default")]
     pub offset: u64,
-    /// Only streams that take messages of this subject; all if empty.
+    /// Lists only streams that capture this subject; all streams if empty.
     #[serde(deserialize_with = "null_as_default")]
     pub subject: String,
 }
 
-/// A request that is refused before anybody decides, with the type that its answer has; a subject
-/// that is not of the API has none.
+/// A request rejected during parsing, before the meta leader decides on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// What is answered.
+    /// The response type; `None` if the subject is not a known API subject.
     pub response_type: Option<ResponseType>,
-    /// Why.
+    /// The reason for the rejection.
     pub error: ApiError,
 }
 
 impl Refused {
-    /// The answer.
+    /// Encodes the error response.
     pub fn to_bytes(&self) -> Bytes {
         match self.response_type {
             Some(kind) => refusal(kind, self.error.clone()),
@@ -125,7 +124,7 @@ impl Refused {
     }
 }
 
-/// A refusal in the form that answers of this type have.
+/// Encodes an error response in the format of the given response type.
 pub fn refusal(kind: ResponseType, error: ApiError) -> Bytes {
     use ResponseType::{ConsumerCreate, ConsumerInfo, StreamCreate, StreamInfo, StreamUpdate};
     match kind {
@@ -139,10 +138,10 @@ pub fn refusal(kind: ResponseType, error: ApiError) -> Bytes {
 }
 
 impl ApiRequest {
-    /// Reads a request. Takes memory for what the document says.
+    /// Parses a request. Allocates in proportion to the content of the JSON document.
     ///
     /// # Errors
-    /// [`Refused`], with what upstream refuses it with.
+    /// [`Refused`], with the error that nats-server returns.
     pub fn parse(subject: &[u8], payload: &Bytes, limits: &Limits) -> Result<Self, Refused> {
         let unknown = || Refused { response_type: None, error: ApiError::BAD_REQUEST };
         let subject = core::str::from_utf8(subject).map_err(|_| unknown())?;
@@ -163,7 +162,7 @@ impl ApiRequest {
                 let parsed = empty(payload).map(|()| Self::DeleteStream(name.into()));
                 (ResponseType::StreamDelete, parsed)
             }
-            // What is asked for besides is not told.
+            // Request options are ignored; the extra details that they select are not returned.
             ["STREAM", "INFO", name] => {
                 (ResponseType::StreamInfo, Ok(Self::StreamInfo(name.into())))
             }
@@ -217,7 +216,7 @@ impl ApiRequest {
         parsed.map_err(|error| Refused { response_type: Some(response_type), error })
     }
 
-    /// The type of the answer to it.
+    /// The type of the response to this request.
     pub const fn response_type(&self) -> ResponseType {
         match self {
             Self::CreateStream { .. } => ResponseType::StreamCreate,
@@ -235,7 +234,8 @@ impl ApiRequest {
         }
     }
 
-    /// Whether it changes nothing.
+    /// Whether the request is read-only.
+    #[doc(alias = "is_read_only")]
     pub const fn is_question(&self) -> bool {
         !matches!(
             self,
@@ -253,12 +253,12 @@ fn invalid_json(error: &dyn core::fmt::Display) -> ApiError {
     ApiError::INVALID_JSON.with(&[("err", error)])
 }
 
-/// Reads what a client asks for: all of it has to be known, as it would not get the rest.
+/// Parses a payload. Unknown fields are rejected, because the server could not honour them.
 fn read<T: DeserializeOwned>(payload: &Bytes, limits: &Limits) -> Result<T, ApiError> {
     read_with_extra(payload, "", limits)
 }
 
-/// The same where one more field may stand beside it.
+/// Like [`read`], but allows one additional field named `extra`.
 fn read_with_extra<T: DeserializeOwned>(
     payload: &Bytes,
     extra: &str,
@@ -282,7 +282,7 @@ fn part(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
     if empty(payload).is_ok() { Ok(Part::default()) } else { read(payload, limits) }
 }
 
-/// Which part of a list of consumers is wanted.
+/// The paging offset of a consumer list request.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct ConsumerPage {
@@ -298,7 +298,7 @@ fn consumer_page(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
     Ok(Part { offset, ..Part::default() })
 }
 
-/// A wish for a pause.
+/// The payload of a pause request.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Pause {
@@ -313,7 +313,7 @@ fn pause(payload: &Bytes, limits: &Limits) -> Result<GoTime, ApiError> {
     read::<Pause>(payload, limits).map(|pause| pause.pause_until)
 }
 
-/// What stands in a request beside the configuration of a stream.
+/// The request fields that accompany a stream configuration.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct RequestOptions {
@@ -338,7 +338,7 @@ fn stream_config(
     Ok((Box::new(config), pedantic))
 }
 
-/// A wish for a consumer.
+/// The payload of a request to create or update a consumer.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Consumer {
@@ -351,14 +351,14 @@ struct Consumer {
     pedantic: bool,
 }
 
-/// What a subject says of a consumer.
+/// The consumer name that a request subject carries.
 #[derive(Clone, Copy)]
 enum NameInSubject<'a> {
-    /// Nothing: an ephemeral consumer, as old clients ask for it.
+    /// No name: the legacy subject for ephemeral consumers.
     Absent,
-    /// The name of a durable one, as old clients say it.
+    /// A durable name: the legacy subject for durable consumers.
     Durable(&'a str),
-    /// Its name, and perhaps what it filters.
+    /// A name and a filter subject, which may be empty.
     Present { name: &'a str, filter: &'a str },
 }
 

@@ -1,9 +1,8 @@
-//! The state of the meta group: every stream and consumer of the cluster, how it is meant to be,
-//! and on which servers.
+//! The meta group's state: the configuration and servers of every stream and consumer.
 //!
-//! The rule: an assignment leaves this room only by a removal that names it. One that we do not
-//! understand is kept and offline, and takes its stream offline with it: a stream that went on
-//! without one of its consumers might drop what that consumer is owed.
+//! Invariant: an assignment is removed only by a removal that names it. An unsupported assignment
+//! is kept offline. An unsupported consumer takes its stream offline too, because a stream that ran
+//! without it might drop messages that the consumer still needs.
 //!
 //! Upstream: `processStreamAssignment`, `processUpdateStreamAssignment`, `processStreamRemoval`,
 //! `processConsumerAssignment`, `processConsumerRemoval` and `applyMetaSnapshot` in
@@ -19,71 +18,71 @@ use crate::wire::{
     ClientInfo, ConsumerAssignment, LetGo, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment,
 };
 
-/// A stream's account and name: what tells it from all others of a cluster.
+/// A stream's account and name, which identify it within a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamKey {
-    /// The account that it belongs to; the global one, `$G`, where there are no others.
+    /// The owning account; the global account `$G` if no others exist.
     pub account: String,
-    /// Its name.
+    /// The stream name.
     pub name: String,
 }
 
 impl StreamKey {
-    /// The stream that an assignment is about.
+    /// The key of an assignment's stream.
     pub fn of_stream(stream: &StreamAssignment) -> Self {
         let account = ClientInfo::account_of(stream.client.as_ref());
         Self { account: account.into(), name: stream.config.name.clone() }
     }
 
-    /// The stream that a consumer's assignment belongs to.
+    /// The key of the stream that a consumer belongs to.
     pub fn of_consumer(consumer: &ConsumerAssignment) -> Self {
         let account = ClientInfo::account_of(consumer.client.as_ref());
         Self { account: account.into(), name: consumer.stream.clone() }
     }
 }
 
-/// A stream that is assigned, with its consumers.
+/// An assigned stream and its consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assigned {
-    /// How it is meant to be, and where.
+    /// The stream's configuration and group.
     pub assignment: StreamAssignment,
     /// Its consumers by name.
     consumers: BTreeMap<String, AssignedConsumer>,
     offline: Option<String>,
-    /// Bytes of it in a snapshot, without its consumers.
+    /// The stream's size in a snapshot, in bytes, excluding its consumers.
     pub(super) bytes: usize,
 }
 
-/// A consumer that is assigned.
+/// An assigned consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AssignedConsumer {
-    /// How it is meant to be, and where.
+    /// The consumer's configuration and group.
     pub assignment: ConsumerAssignment,
     offline: Option<String>,
-    /// Bytes of it in a snapshot.
+    /// The consumer's size in a snapshot, in bytes.
     pub(super) bytes: usize,
 }
 
 impl Assigned {
-    /// Why the stream must not run here, as clients are told; none if it may.
+    /// The reason, as reported to clients, why the stream must not run here; `None` if it may.
     ///
-    /// Once said it stays said, or is said anew, until the node starts anew: what was written
-    /// meanwhile is not known (upstream does the same).
+    /// The reason can change, but the stream stays offline until the node restarts, because the
+    /// writes that it missed are unknown. nats-server does the same.
     pub fn offline(&self) -> Option<&str> {
         self.offline.as_deref()
     }
 
-    /// The consumer of this name.
+    /// Looks up a consumer by name.
     pub fn consumer(&self, name: &str) -> Option<&AssignedConsumer> {
         self.consumers.get(name)
     }
 
-    /// The consumers, by name. Their number costs nothing.
+    /// The consumers in name order. Counting them is O(1).
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &AssignedConsumer> {
         self.consumers.values()
     }
 
-    /// The first consumer whose name is this one or behind it.
+    /// The first consumer name that is greater than or equal to `name`.
     pub(super) fn consumer_from(&self, name: &str) -> Option<&str> {
         let range = (Bound::Included(name), Bound::Unbounded);
         self.consumers.range::<str, _>(range).next().map(|(name, _)| name.as_str())
@@ -91,42 +90,42 @@ impl Assigned {
 }
 
 impl AssignedConsumer {
-    /// Why the consumer must not run here, as clients are told; none if it may.
+    /// The reason, as reported to clients, why the consumer must not run here; `None` if it may.
     pub fn offline(&self) -> Option<&str> {
         self.offline.as_deref()
     }
 }
 
-/// What a committed entry or a snapshot changed, for those who run streams and consumers.
+/// A change made by a committed entry or a snapshot, for the code that runs streams and consumers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Change {
-    /// A stream is new, or assigned anew under its name.
+    /// A stream was created, or assigned again under the same name.
     StreamAssigned(StreamKey),
-    /// A stream is meant to be otherwise, or elsewhere.
+    /// A stream's configuration or servers changed.
     StreamUpdated(StreamKey),
-    /// A stream and its consumers are gone.
+    /// A stream and its consumers were removed.
     StreamRemoved(StreamKey),
-    /// A consumer is new, or meant to be otherwise, or elsewhere.
+    /// A consumer was created, or its configuration or servers changed.
     ConsumerAssigned(StreamKey, String),
-    /// A consumer is gone.
+    /// A consumer was removed.
     ConsumerRemoved(StreamKey, String),
 }
 
-/// Every stream and consumer that the meta group assigned.
+/// Every stream and consumer that the meta group has assigned.
 ///
-/// Memory is that of the assignments; each change costs the logarithm of their number.
+/// Memory is proportional to the assignments; each change is O(log n) in their number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignments {
     streams: BTreeMap<StreamKey, Assigned>,
-    /// How many streams and consumers have a group of this name: one, unless somebody gave it twice.
+    /// The number of assignments that use each group name: one, unless a name was reused.
     groups: BTreeMap<String, usize>,
-    /// Bytes of all of them in a snapshot.
+    /// The total size of the assignments in a snapshot, in bytes.
     bytes: usize,
 }
 
 impl Assignments {
-    /// The stream of this account and name.
+    /// Looks up a stream by account and name.
     pub fn stream(&self, key: &StreamKey) -> Option<&Assigned> {
         self.streams.get(key)
     }
@@ -145,7 +144,7 @@ impl Assignments {
         self.streams.range(first..).take_while(move |(key, _)| key.account == account)
     }
 
-    /// Assigns a stream; one of its name keeps its consumers.
+    /// Assigns a stream. An existing stream of the same name keeps its consumers.
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key);
@@ -153,7 +152,7 @@ impl Assignments {
         Change::StreamAssigned(key)
     }
 
-    /// Changes a stream; nothing if there is none of its name.
+    /// Updates a stream; returns `None` if it does not exist.
     pub fn update_stream(&mut self, assignment: StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key)?;
@@ -169,7 +168,7 @@ impl Assignments {
         self.streams.insert(key, stream);
     }
 
-    /// Says that a stream must not run here, unless that was said before.
+    /// Marks a stream offline on this server. An earlier reason takes precedence.
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
         if let Some(stream) = self.streams.get_mut(key) {
             stream.offline.get_or_insert(why);
@@ -188,7 +187,7 @@ impl Assignments {
         Some(Change::StreamRemoved(key.clone()))
     }
 
-    /// Assigns a consumer, or changes it; nothing if its stream is not assigned.
+    /// Assigns or updates a consumer; returns `None` if its stream is not assigned.
     pub fn assign_consumer(&mut self, assignment: ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(&assignment);
         let stream = self.streams.get_mut(&key)?;
@@ -203,7 +202,7 @@ impl Assignments {
         if offline.is_some() && stream.offline.is_none() {
             stream.offline = Some(format!("stopped - unsupported consumer {name:?}"));
         }
-        // What it began with was for those who start it, once.
+        // The initial state is needed only once, to start the consumer, so it is not kept.
         let assignment = ConsumerAssignment { state: None, ..assignment };
         let bytes = assignment.len_in_snapshot();
         self.bytes += bytes;
@@ -212,8 +211,8 @@ impl Assignments {
         Some(Change::ConsumerAssigned(key, name))
     }
 
-    /// Removes a consumer, if it is still the one of that group: one that was made anew under
-    /// the same name has another.
+    /// Removes a consumer if its group name matches. A consumer recreated under the same name has a
+    /// different group, and stays.
     pub fn remove_consumer(&mut self, removal: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(removal);
         let stream = self.streams.get_mut(&key)?;
@@ -227,8 +226,8 @@ impl Assignments {
         Some(Change::ConsumerRemoved(key, removal.name.clone()))
     }
 
-    /// A stream's group has the members that it was to have. That leaves out those that were to go, unless
-    /// others are wanted since.
+    /// Completes the resize of a stream's group by dropping the outgoing peers. Does nothing if
+    /// another resize has been requested since.
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
         let existing = self.streams.get_mut(&key)?;
@@ -240,8 +239,8 @@ impl Assignments {
         Some(Change::StreamUpdated(key))
     }
 
-    /// A consumer's group has the members that it was to have. That leaves out those that were to go,
-    /// unless others are wanted since.
+    /// Completes the resize of a consumer's group by dropping the outgoing peers. Does nothing if
+    /// another resize has been requested since.
     pub fn resize_consumer(&mut self, resized: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(resized);
         let stream = self.streams.get_mut(&key)?;
@@ -275,13 +274,13 @@ impl Assignments {
         }
     }
 
-    /// Bytes that a snapshot of it unpacks to at most. Costs nothing.
+    /// An upper limit on the uncompressed size of a snapshot, in bytes. O(1).
     pub const fn snapshot_len(&self) -> usize {
-        // The list around all streams.
+        // The brackets of the list of streams.
         self.bytes + 2
     }
 
-    /// All of it, to be a snapshot of the meta group.
+    /// Copies all assignments into a meta snapshot.
     pub fn snapshot(&self) -> MetaSnapshot {
         let stream = |assigned: &Assigned| MetaStream {
             stream: assigned.assignment.clone(),
@@ -290,8 +289,8 @@ impl Assignments {
         MetaSnapshot { streams: self.streams.values().map(stream).collect() }
     }
 
-    /// Becomes what a snapshot says, by the changes that lead there: what is gone first, then
-    /// what is new, then what is otherwise.
+    /// Installs a snapshot and returns the resulting changes: removed streams first, then each
+    /// stream of the snapshot followed by its consumers.
     pub fn install(&mut self, snapshot: MetaSnapshot) -> Vec<Change> {
         let mut changes = Vec::new();
         let next = keyed(snapshot);
@@ -310,7 +309,7 @@ impl Assignments {
         changes
     }
 
-    /// Removes consumers that are gone, or were made anew in another group.
+    /// Removes consumers that were deleted, or recreated with a different group.
     fn remove_consumers_not_in(
         &mut self,
         key: &StreamKey,
@@ -327,24 +326,24 @@ impl Assignments {
     }
 }
 
-/// The streams of a snapshot by account and name; of two with one name the later counts.
+/// Indexes a snapshot's streams by account and name. Of two duplicates, the later wins.
 pub(super) fn keyed(snapshot: MetaSnapshot) -> BTreeMap<StreamKey, MetaStream> {
     let key = |stream: MetaStream| (StreamKey::of_stream(&stream.stream), stream);
     snapshot.streams.into_iter().map(key).collect()
 }
 
-/// What tells a consumer from another one of its name.
+/// The identity of a consumer: the group distinguishes it from others of the same name.
 pub(super) fn name_and_group(consumer: &ConsumerAssignment) -> (&str, &str) {
     (&consumer.name, &consumer.group.name)
 }
 
-/// The same of the consumers that a snapshot has of a stream.
+/// The identities of a stream's consumers in a snapshot.
 pub(super) fn names_and_groups(consumers: &[ConsumerAssignment]) -> BTreeSet<(&str, &str)> {
     consumers.iter().map(name_and_group).collect()
 }
 
-/// Leaves out of a group those who were to go, and notes that they were let go; whether that is news, and it is
-/// still that change.
+/// Drops a group's outgoing peers and records them as removed. Returns `false`, changing nothing,
+/// if `resized` is already applied or does not complete the current resize.
 pub(super) fn resize(existing: &mut RaftGroup, resized: &RaftGroup) -> bool {
     let same = (&existing.name, existing.resizes) == (&resized.name, resized.resizes);
     let at = |group: &RaftGroup| (group.let_go.term, group.let_go.index);
@@ -357,14 +356,14 @@ pub(super) fn resize(existing: &mut RaftGroup, resized: &RaftGroup) -> bool {
         peers.retain(|peer| !before.contains(peer));
         peers.extend(before.into_iter().filter(|peer| !resized.peers.contains(peer)));
         (*term, *index) = (resized.let_go.term, resized.let_go.index);
-        // It has begun: whoever has nothing of it lost that, or was let go.
+        // The group has started: a peer without its data has lost it or was removed.
         existing.founders.clear();
     }
     fits
 }
 
-/// A stream in the place of the one before it. What was said of that does not hold for another one that was created
-/// under its name.
+/// Builds the stream that replaces `before`. The offline reason is not carried over to a stream
+/// that was recreated under the same name.
 fn replace_stream(assignment: StreamAssignment, before: Option<Assigned>) -> Assigned {
     let (consumers, old_reason) = match before {
         Some(before) => {

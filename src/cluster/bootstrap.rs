@@ -1,12 +1,14 @@
-//! Groups that are new to this server's disk: nothing was ever promised here for them, so an empty disk is an empty
-//! log, and not a lost one.
+//! Tracks groups that are new to this server's disk. The server never voted or acknowledged in such
+//! a group, so an empty disk means an empty log rather than a lost one.
 //!
-//! The rule: a server opens a group only once its disk has the record of the meta group's log that names it. If that
-//! disk forgot nothing since an earlier record, then what a later one makes was never here. A group is made by the
-//! first record that names it, as no name is used twice; of one that was named before, or of which only a later wish
-//! is known, nobody can say that, and it asks the others as before. `docs/decisions.md` says what rests on it.
+//! Invariant: a server opens a group only after the meta log record that names it is on its disk.
+//! So if the disk has lost nothing since some record, a group created by a later record was never
+//! here. Group names are not reused, so the first record that names a group creates it. A group
+//! that was named earlier, or that is known only from a later update, may have been here, and
+//! recovers from its peers as usual. `docs/decisions.md` describes what depends on this.
 //!
-//! Upstream takes each group that it did not find on its disk for a new one (`initializing` in `server/raft.go`).
+//! Upstream: `initializing` in `server/raft.go`. nats-server treats every group that it does not
+//! find on disk as new.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -16,31 +18,32 @@ use super::meta::Meta;
 use crate::ids::{Index, PeerId};
 use crate::wire::{MetaOp, MetaSnapshot, RaftGroup};
 
-/// What was heard of groups since they were opened last.
+/// The groups named by the meta log since groups were last opened.
 #[derive(Debug, Default)]
 pub(super) struct NewGroups {
-    /// The last record that this disk may have forgotten; none while that is not known.
+    /// The last meta log record that this disk may have lost; `None` while unknown.
     lost_through: Option<Index>,
-    /// The members that a group begins with; none if it may have been here.
+    /// The initial members of each group; `None` if the group may have been on this disk.
     initial_members: BTreeMap<String, Option<Vec<PeerId>>>,
 }
 
 impl NewGroups {
-    /// All that was heard of is open, or was refused.
+    /// Resets the map once every group in it has been opened or rejected.
     pub(super) fn clear(&mut self) {
         self.initial_members.clear();
     }
 }
 
 impl Meta {
-    /// What this server's disk said of the meta group up to this record may be forgotten, and nothing that came later;
-    /// none while that is not known.
+    /// Records that this disk may have lost meta log records up to `through`, but none after it.
+    /// `None` means that the extent of any loss is not known yet.
     pub const fn may_have_forgotten(&mut self, through: Option<Index>) {
         self.new_groups.lost_through = through;
     }
 
-    /// The members that a group begins with, if nothing of it can ever have been on this server's disk. That is known
-    /// until the [changes](Self::take_changes) were taken with which it came.
+    /// The initial members of a group that can never have been on this server's disk. Available
+    /// until the [changes](Self::take_changes) that introduced the group have been taken.
+    #[doc(alias = "initial_members")]
     pub fn founders(&self, group: &str) -> Option<&[PeerId]> {
         self.new_groups.initial_members.get(group)?.as_deref()
     }
@@ -49,18 +52,18 @@ impl Meta {
         self.new_groups.lost_through.is_some_and(|lost_through| index > lost_through)
     }
 
-    /// A record of the log names groups.
+    /// Notes the group that a log entry creates.
     pub(super) fn note_entry_groups(&mut self, index: Index, op: &MetaOp) {
         let new = self.is_after_lost_records(index);
         match op {
             MetaOp::AssignStream(stream) => self.note_group(&stream.group, new),
             MetaOp::AssignConsumer(consumer) => self.note_group(&consumer.group, new),
-            // A wish for what was never made makes nothing.
+            // Other operations create no group, even if they refer to an unknown one.
             _ => {}
         }
     }
 
-    /// A leader's snapshot names groups, and takes the place of all that was applied.
+    /// Notes the groups in a leader's snapshot, which replaces all applied state.
     pub(super) fn note_snapshot_groups(&mut self, index: Index, snapshot: &MetaSnapshot) {
         let new = self.is_after_lost_records(index);
         for stream in &snapshot.streams {
@@ -69,14 +72,14 @@ impl Meta {
         }
     }
 
-    /// Whom it was made with is said until it has begun and has others.
+    /// Notes one group. Its assignment lists the initial members until its first resize completes.
     fn note_group(&mut self, group: &RaftGroup, new: bool) {
         let known =
             self.assignments.has_group(&group.name) || self.groups_on_disk.contains(&group.name);
         let initial_members = group.founded_by();
         let new = new && !known && initial_members.contains(&self.me);
         let initial_members = new.then(|| initial_members.to_vec());
-        // What is gathered is in no assignment yet.
+        // Staged groups are not in the assignments yet, so remember their first mention here.
         if initial_members.is_some() || self.replay.is_some() {
             self.new_groups.initial_members.entry(group.name.clone()).or_insert(initial_members);
         }

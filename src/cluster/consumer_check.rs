@@ -1,7 +1,7 @@
-//! What a consumer's configuration must hold to, and what stands in it that a client left out.
+//! Validation and defaults for consumer configurations.
 //!
 //! Upstream: `setConsumerConfigDefaults`, `checkConsumerCfg` and `checkNewConsumerConfig` in
-//! `server/consumer.go`, with their order, codes and texts.
+//! `server/consumer.go`, with the same order of checks, error codes and texts.
 
 use alloc::format;
 use alloc::string::String;
@@ -16,32 +16,33 @@ use crate::wire::{
 };
 
 const SECOND: i64 = 1_000_000_000;
-/// How long a consumer waits for an acknowledgement unless it says otherwise.
+/// The default time to wait for an acknowledgement, in nanoseconds.
 const DEFAULT_ACK_WAIT: i64 = 30 * SECOND;
-/// Messages that may wait for their acknowledgement unless it says otherwise.
+/// The default limit on unacknowledged messages.
 const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
-/// Requests that may wait unless it says otherwise.
+/// The default limit on waiting pull requests.
 const DEFAULT_MAX_WAITING: i64 = 512;
-/// How long a pinned client stays the one that is served.
+/// The default time for which a client stays pinned, in nanoseconds.
 const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
 const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
 const MAX_METADATA_LEN: usize = 128 * 1024;
 
-/// Bounds of the server or the account; zero for none.
+/// The server's or account's limits on consumers. Zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerBounds {
-    /// Messages of one consumer that may wait for their acknowledgement.
+    /// Maximum unacknowledged messages per consumer.
     pub max_ack_pending: i64,
-    /// Messages of one request.
+    /// Maximum messages per pull request.
     pub max_request_batch: i64,
-    /// Consumers of one stream.
+    /// Maximum consumers per stream.
     pub max_consumers: i64,
 }
 
-/// Fills in what a client left out. A pedantic client wants to be refused instead.
+/// Fills in defaults and corrects out-of-range values. In pedantic mode, corrections and values
+/// inherited from limits are errors instead.
 ///
 /// # Errors
-/// [`ApiError::PEDANTIC`], for a pedantic client whose configuration would be changed.
+/// [`ApiError::PEDANTIC`] if `pedantic` is set and the configuration would be adjusted.
 pub fn set_defaults(
     config: &mut ConsumerConfig,
     stream: &StreamConfig,
@@ -107,10 +108,10 @@ pub fn set_defaults(
     Ok(())
 }
 
-/// Checks a configuration for itself and against its stream's.
+/// Validates a configuration, on its own and against its stream's configuration.
 ///
 /// # Errors
-/// What upstream refuses it with.
+/// The error that nats-server returns.
 pub fn check(
     config: &ConsumerConfig,
     stream: &StreamConfig,
@@ -148,7 +149,7 @@ fn check_replicas(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), 
     let (own, of_stream) = (config.num_replicas, stream.num_replicas);
     ensure(own <= of_stream || own <= 0, &ApiError::CONSUMER_REPLICAS_EXCEEDS_STREAM)?;
     ensure(own >= 0, &ApiError::REPLICAS_COUNT_CANNOT_BE_NEGATIVE)?;
-    // Every server that drops messages must know what is acknowledged.
+    // Every server that removes acknowledged messages needs a replica of the consumer.
     let must_match = stream.retention != RetentionPolicy::Limits;
     let matches = own == 0 || own == of_stream;
     ensure(!must_match || matches, &ApiError::CONSUMER_REPLICAS_SHOULD_MATCH_STREAM)
@@ -166,7 +167,7 @@ fn check_acks(config: &ConsumerConfig) -> Result<(), ApiError> {
     ensure(short, &long)
 }
 
-/// There are no more waits than deliveries.
+/// Checks that there are no more backoff intervals than deliveries.
 fn check_backoff(config: &ConsumerConfig) -> Result<(), ApiError> {
     let waits = i64::try_from(config.backoff.len()).unwrap_or(i64::MAX);
     let fits = waits == 0 || config.max_deliver == -1 || waits <= config.max_deliver;
@@ -221,7 +222,7 @@ fn check_limits(
     ensure(max <= 0 || config.inactive_threshold <= max, &excess)
 }
 
-/// The subjects that a consumer delivers; none for all.
+/// A consumer's filter subjects; empty if it is unfiltered.
 pub fn filters(config: &ConsumerConfig) -> impl Iterator<Item = &str> {
     let one = Some(config.filter_subject.as_str()).filter(|filter| !filter.is_empty());
     config.filter_subjects.iter().map(String::as_str).chain(one)
@@ -244,13 +245,13 @@ fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Whether some message would be delivered by both.
+/// Whether some subject matches a filter of both consumers.
 pub fn filters_collide(one: &ConsumerConfig, other: &ConsumerConfig) -> bool {
     let collides = |a: &str| filters(other).any(|b| collide(a.as_bytes(), b.as_bytes()));
     filters(one).any(collides)
 }
 
-/// Where a consumer begins is said once, and as its policy wants it.
+/// Checks that the start options match the deliver policy.
 fn check_start(config: &ConsumerConfig) -> Result<(), ApiError> {
     let (sequence, time) = (config.opt_start_seq > 0, config.opt_start_time.is_some());
     let policy = |why: String| ApiError::CONSUMER_INVALID_POLICY.with(&[("err", &why)]);
@@ -302,8 +303,9 @@ fn check_rest(config: &ConsumerConfig) -> Result<(), ApiError> {
     check_priority(config)
 }
 
-/// A name that a client chose, also one that no subject says. Upstream checks these later, in `addConsumer`, and
-/// takes path separators there, and any length for a consumer that is not durable.
+/// Checks a client-chosen name, including one that is not in the request subject. nats-server
+/// checks these later, in `addConsumer`, where it accepts path separators, and any length for a
+/// consumer that is not durable.
 fn check_name(name: &str) -> Result<(), ApiError> {
     let paths = name.contains(['\\', '/']);
     ensure(!paths, &ApiError::CONSUMER_NAME_CONTAINS_PATH_SEPARATORS)?;
@@ -319,7 +321,7 @@ fn check_sampling(share: &str) -> Result<(), ApiError> {
     let number = share.strip_suffix('%').unwrap_or(share);
     match number.parse::<i64>() {
         Ok(0..) => Ok(()),
-        // Upstream's error is absent here, and Go writes that so.
+        // nats-server formats a nil error here, which Go prints like this.
         Ok(_) => Err(ApiError::CONSUMER_INVALID_SAMPLING.with(&[("err", &"%!s(<nil>)")])),
         Err(_) => {
             let why = format!("strconv.Atoi: parsing {number:?}: invalid syntax");
@@ -347,11 +349,11 @@ fn check_priority(config: &ConsumerConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// What of a consumer cannot be changed. `bound` tells whether a client listens where it delivers
-/// to.
+/// Rejects updates to immutable fields. `bound` is whether a client is subscribed to the consumer's
+/// deliver subject.
 ///
 /// # Errors
-/// [`ApiError::CONSUMER_CREATE`] with upstream's words, or the error that stands for itself.
+/// [`ApiError::CONSUMER_CREATE`] with nats-server's text, or a more specific error if one exists.
 pub fn check_update(
     before: &ConsumerConfig,
     next: &ConsumerConfig,
@@ -384,7 +386,7 @@ fn unchangeable(why: &str) -> ApiError {
     ApiError::CONSUMER_CREATE.with(&[("err", &why)])
 }
 
-/// Nanoseconds as Go writes a duration: `1h0m0.5s`, `1.5ms`.
+/// Formats nanoseconds as a Go duration: `1h0m0.5s`, `1.5ms`.
 fn go_duration(nanoseconds: i64) -> String {
     let nanoseconds = u64::try_from(nanoseconds).unwrap_or(0);
     let fraction = |unit: u64, name: &str| {

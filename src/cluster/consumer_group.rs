@@ -1,4 +1,4 @@
-//! Where a consumer's replicas go: on servers of its stream.
+//! Places a consumer's replicas on the servers of its stream.
 //!
 //! Upstream: `createGroupForConsumer` in `server/jetstream_cluster.go` and `replicas` in
 //! `server/consumer.go`.
@@ -14,8 +14,8 @@ use crate::wire::{
     ConsumerAssignment, ConsumerConfig, RaftGroup, RetentionPolicy, StorageType, StreamConfig,
 };
 
-/// How many replicas a consumer of a stream has: its own number, else its stream's. An ephemeral
-/// one that does not say has one, where no message waits for it.
+/// The replica count of a consumer: its own if set and within the stream's, otherwise the stream's.
+/// An ephemeral consumer of a stream with limits retention defaults to one.
 pub fn replicas(consumer: &ConsumerConfig, stream: &StreamConfig) -> i64 {
     let own = consumer.num_replicas;
     if own != 0 && own <= stream.num_replicas {
@@ -28,15 +28,15 @@ pub fn replicas(consumer: &ConsumerConfig, stream: &StreamConfig) -> i64 {
     stream.num_replicas
 }
 
-/// The servers that a consumer is to be on in the end: see [`RaftGroup::staying`].
+/// The servers that host the consumer once any resize completes; see [`RaftGroup::staying`].
 pub fn wanted_peers<'a>(consumer: &'a ConsumerAssignment, stream: &StreamConfig) -> &'a [PeerId] {
     consumer.group.staying(replicas(&consumer.config, stream))
 }
 
-/// Chooses a group for a consumer from the servers of its stream; none if too few are online.
+/// Selects a group for a consumer from its stream's servers; `None` if too few are online.
 ///
-/// With as many replicas as the stream, all of its servers are taken; with fewer, those that are
-/// online, drawn from the seed.
+/// A consumer with as many replicas as the stream uses all of its servers. One with fewer uses a
+/// seeded random selection of those that are online.
 pub fn create_group_for_consumer(
     consumer: &ConsumerConfig,
     stream: &StreamConfig,
@@ -71,7 +71,7 @@ pub fn create_group_for_consumer(
     Some(RaftGroup { name, peers, storage, ..RaftGroup::default() })
 }
 
-/// A new name for a group of a stream (`S`) or consumer (`C`), such as `C-R3F-x4Dz0aQ9`.
+/// Generates a group name for a stream (`S`) or consumer (`C`), such as `C-R3F-x4Dz0aQ9`.
 pub fn group_name(
     kind: &str,
     replicas: usize,

@@ -1,11 +1,11 @@
-//! Consumers follow their stream: once the servers of a stream were changed, the leader of the meta group
-//! proposes others for each of its consumers that has a replica elsewhere, or another number of them.
+//! Moves consumers after their stream. When a stream's servers change, the meta leader proposes new
+//! peers for each consumer that has a replica on another server or the wrong replica count.
 //!
-//! The rule: what is to be proposed follows from what is assigned, so a new leader goes on where the one
-//! before it stopped. Nobody is left out of an assignment here, as when clients want other replicas.
+//! Invariant: the proposals are derived from the assignments, so a new leader continues where the
+//! previous one stopped. As with a client's scaling request, no proposal drops a peer.
 //!
-//! Upstream: the end of `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`, which proposes
-//! them behind the stream's change, once.
+//! Upstream: the end of `jsClusteredStreamUpdateRequest` in `server/jetstream_cluster.go`, which
+//! proposes the remaps once, right after the stream update.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -20,31 +20,31 @@ use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StreamAssignment};
 
-/// How many proposals that no client waits for may be in flight when another consumer is to follow: whatever clients
-/// wish for meanwhile comes behind these.
+/// Remapping pauses while this many proposals without a waiting client are in flight, because new
+/// client requests queue after them.
 const MAX_INFLIGHT_REMAPS: usize = 256;
 
-/// Consumers that may have to follow their streams. Each is looked at once, however many there are.
+/// Consumers that may need remapping. Each is examined once, however many there are.
 #[derive(Debug, Default)]
 pub(super) struct RemapQueue {
-    /// Streams that were changed, and where in the names of their consumers to go on.
+    /// Changed streams, each with the consumer name at which to resume the scan.
     streams: BTreeMap<StreamKey, String>,
-    /// Consumers that were changed themselves.
+    /// Consumers whose own assignment changed.
     consumers: BTreeSet<(StreamKey, String)>,
 }
 
 impl RemapQueue {
-    /// A stream was changed, or its consumers were never looked at.
+    /// Queues all consumers of a stream that changed or has not been scanned yet.
     pub(super) fn stream(&mut self, key: StreamKey) {
         self.streams.insert(key, String::new());
     }
 
-    /// A consumer was changed.
+    /// Queues a consumer that changed.
     pub(super) fn consumer(&mut self, key: StreamKey, name: String) {
         self.consumers.insert((key, name));
     }
 
-    /// The next one, which stays the next until it was [`seen`](Self::seen).
+    /// Returns the next consumer, and the same one until [`mark_done`](Self::mark_done) is called.
     fn next(&mut self, assignments: &Assignments) -> Option<(StreamKey, String)> {
         while let Some(mut first) = self.streams.first_entry() {
             let stream = assignments.stream(first.key());
@@ -57,10 +57,10 @@ impl RemapQueue {
         self.consumers.first().cloned()
     }
 
-    /// A consumer is where it should be.
+    /// Dequeues a consumer that needs no remapping.
     fn mark_done(&mut self, key: StreamKey, mut name: String) {
         if let Some(next) = self.streams.get_mut(&key) {
-            // No name lies between the two.
+            // Appending NUL gives the smallest name after this one.
             name.push('\0');
             *next = name;
         } else {
@@ -69,7 +69,7 @@ impl RemapQueue {
     }
 }
 
-/// Where a consumer should be, if not where it is.
+/// The consumer's new assignment, or `None` if the current one fits its stream.
 fn remap(
     consumer: &ConsumerAssignment,
     stream: &StreamAssignment,
@@ -85,7 +85,7 @@ fn remap(
     if in_place && config == consumer.config {
         return None;
     }
-    // Those that have its state, and of them those that were to stay, go before others.
+    // Prefer peers that already hold the consumer's state, and among them those due to stay.
     let (mut stay, mut ordered): (Vec<PeerId>, Vec<PeerId>) =
         consumer.group.peers.iter().partition(|peer| of_stream.contains(peer));
     let surplus = stay.len().saturating_sub(count);
@@ -95,7 +95,7 @@ fn remap(
     random.shuffle(&mut more);
     ordered.extend(more.into_iter().take(count - stay.len()));
     ordered.append(&mut stay);
-    // A stream may be on fewer servers than it is to have.
+    // A stream may have fewer servers than its configured replica count.
     if ordered == consumer.group.peers && config == consumer.config {
         return None;
     }
@@ -107,15 +107,14 @@ fn remap(
 }
 
 impl Meta {
-    /// The next consumer that has to follow its stream; none if all are where they should be, or while many are on
-    /// their way.
+    /// The next consumer remap to propose; `None` if none is needed or too many are in flight.
     pub fn next_to_follow(&mut self, random: &mut Random) -> Option<Decided> {
         if self.waiting.len() - self.client_requests >= MAX_INFLIGHT_REMAPS {
             return None;
         }
         while let Some((key, name)) = self.remap_queue.as_mut()?.next(&self.assignments) {
             let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
-            // Of one that does not run nobody knows what its consumers are owed.
+            // Skip offline streams: what their consumers still need is unknown.
             let runs = self.assignments.stream(&key).is_some_and(|one| one.offline().is_none());
             let stream = foresight.stream(&key).filter(|_| runs);
             let next =
@@ -128,7 +127,7 @@ impl Meta {
         None
     }
 
-    /// It was proposed that a consumer follows its stream.
+    /// Records that a consumer remap was proposed.
     pub fn follows(&mut self, decided: Decided) {
         match decided {
             Decided::Consumer(_, consumer) => {

@@ -1,7 +1,7 @@
-//! What becomes of a client's wish to create or change a consumer: a proposal to the meta group,
-//! or a refusal.
+//! Turns a request to create or update a consumer into a meta group proposal or an error.
 //!
-//! Upstream: `jsClusteredConsumerRequest` in `server/jetstream_cluster.go`, in its order.
+//! Upstream: `jsClusteredConsumerRequest` in `server/jetstream_cluster.go`, with the same order of
+//! checks.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -20,62 +20,65 @@ use crate::wire::{
     RetentionPolicy, StreamAssignment, StreamConfig,
 };
 
-/// What a client wants.
+/// Whether a request creates a consumer, updates it, or does either.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Action {
-    /// A consumer like this, whether there is one or not.
+    /// Create the consumer, or update it if it exists.
     #[default]
     CreateOrUpdate,
-    /// A new consumer; the same one again is no error.
+    /// Create the consumer. Repeating an identical request succeeds.
     Create,
-    /// A change of a consumer that there is.
+    /// Update an existing consumer.
     Update,
 }
 
-/// A client's wish.
+/// A client's request to create or update a consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerRequest {
     /// The stream.
     pub stream: StreamKey,
-    /// How the consumer should be.
+    /// The requested configuration.
     pub config: ConsumerConfig,
-    /// Whether it is to be made or changed.
+    /// Whether to create or update the consumer.
     pub action: Action,
-    /// Whether the client wants to be refused where its configuration would be changed.
+    /// Whether to reject the configuration instead of adjusting it.
     pub pedantic: bool,
-    /// Who asks.
+    /// The requesting client.
     pub client: Option<ClientInfo>,
-    /// The subject that it asked on.
+    /// The request subject.
     pub subject: String,
-    /// Where it awaits the answer.
+    /// The reply subject.
     pub reply: String,
 }
 
-/// What a decision rests on.
+/// The cluster state and limits on which a decision is based.
 #[derive(Clone, Copy, Debug)]
 pub struct Grounds<'a> {
-    /// What is assigned, and in flight.
+    /// The assignments, including proposals in flight.
     pub foresight: Foresight<'a>,
     /// The servers.
     pub servers: &'a Servers,
-    /// Bounds of the server and the account.
+    /// The limits of the server and the account.
+    #[doc(alias = "limits")]
     pub bounds: ConsumerBounds,
-    /// Replicated assets of one server at most; zero for no bound.
+    /// Maximum replicated assets per server; zero means unlimited.
+    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
     pub most_replicated_assets: u64,
-    /// Who leads the consumer, if it exists and that is known.
+    /// The consumer's leader, if the consumer exists and its leader is known.
     pub leader: Option<PeerId>,
-    /// Whether a client listens where the existing consumer delivers to.
+    /// Whether a client is subscribed to the existing consumer's deliver subject.
     pub bound: bool,
-    /// Now.
+    /// The current time.
     pub now: GoTime,
 }
 
-/// Decides on a wish: the assignment to propose.
+/// Validates a request and returns the assignment to propose.
 ///
-/// Costs the number of the stream's consumers where that is bounded, or each message goes to one of them.
+/// Linear in the number of the stream's consumers if that number is limited or the stream is a work
+/// queue.
 ///
 /// # Errors
-/// What upstream refuses it with.
+/// The error that nats-server returns.
 pub fn decide(
     request: ConsumerRequest,
     grounds: Grounds<'_>,
@@ -105,7 +108,8 @@ pub fn decide(
     }
 }
 
-/// A consumer that is changed does not count anew, those that belong to a mirror not at all.
+/// Enforces the consumer limit. Updates skip this check, and direct consumers, which serve mirrors,
+/// are not counted.
 fn check_count(
     key: &StreamKey,
     stream: &StreamConfig,
@@ -132,7 +136,8 @@ fn create(
     grounds: Grounds<'_>,
     random: &mut Random,
 ) -> Result<ConsumerAssignment, ApiError> {
-    // Upstream leaves what a client said of it where an unnamed one is created, and cannot run that then.
+    // For an unnamed consumer nats-server keeps the client's API level, and may then be unable to
+    // run it.
     note_consumer_level(&mut config);
     let group =
         create_group_for_consumer(&config, &stream.config, &stream.group, grounds.servers, random)
@@ -161,7 +166,7 @@ fn create(
     })
 }
 
-/// A name for an ephemeral consumer that no other has.
+/// Generates an unused name for an ephemeral consumer.
 fn unused_name(key: &StreamKey, grounds: Grounds<'_>, random: &mut Random) -> String {
     loop {
         let name = token(random);
@@ -183,7 +188,7 @@ fn check_assets(group: &RaftGroup, grounds: Grounds<'_>) -> Result<(), ApiError>
     }
 }
 
-/// Each message of a work queue goes to one consumer.
+/// Checks that each message of a work queue goes to only one consumer.
 fn check_work_queue(
     key: &StreamKey,
     name: &str,
@@ -245,13 +250,13 @@ fn change(
     })
 }
 
-/// The group with as many members as the configuration wants. Nobody is left out here: those that are
-/// to go stand first, and go when the group itself has let them go (see
-/// [`wanted_peers`](super::consumer_group::wanted_peers)). Who is no server of the stream any more goes
-/// before others, then who is offline; who leads goes last.
+/// Returns the group scaled to the configured replica count. No peer is dropped here: outgoing
+/// peers are listed first, and leave once the group itself has removed them (see
+/// [`wanted_peers`](super::consumer_group::wanted_peers)). Peers that no longer host the stream
+/// leave first, then offline peers; the leader leaves last.
 ///
-/// Upstream leaves them out at once, whether or not those that stay have what they had; and it names
-/// a group anew when it grows from one member or shrinks to one, as its single members keep no log.
+/// nats-server drops peers at once, whether or not the remaining ones have caught up. It also
+/// renames a group that scales from or to one replica, because its single replicas keep no log.
 fn scaled(
     config: &ConsumerConfig,
     existing: &ConsumerAssignment,

@@ -1,10 +1,10 @@
-//! What a leader of the meta group proposed and nobody has applied yet.
+//! The meta leader's proposals that have not been applied yet.
 //!
-//! The rule: a decision sees it as if it were applied, so that two requests that arrive together
-//! do not both create the same name. It is dropped when leadership ends.
+//! Invariant: decisions treat these proposals as applied, so that two concurrent requests cannot
+//! both create the same name. They are discarded when leadership ends.
 //!
-//! Upstream: `trackInflightStreamProposal`, `trackInflightConsumerProposal` and those that read
-//! them in `server/jetstream_cluster.go`.
+//! Upstream: `trackInflightStreamProposal`, `trackInflightConsumerProposal` and their readers in
+//! `server/jetstream_cluster.go`.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
@@ -16,24 +16,25 @@ use crate::wire::{ConsumerAssignment, StreamAssignment};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Inflight {
     streams: BTreeMap<StreamKey, Proposed<StreamAssignment>>,
-    /// By their streams and names.
+    /// Consumer proposals, by stream and consumer name.
     consumers: BTreeMap<StreamKey, BTreeMap<String, Proposed<ConsumerAssignment>>>,
-    /// What each proposal is of, in their order, and its bytes in a snapshot.
+    /// The asset of each proposal and its size in a snapshot in bytes, in proposal order.
     order: VecDeque<(Asset, usize)>,
-    /// How many were applied before the first of them.
+    /// The number of proposals applied before the first one in `order`.
     applied: u64,
-    /// Bytes of all of them in a snapshot.
+    /// The total size of the proposals in a snapshot, in bytes.
     bytes: usize,
 }
 
-/// What was proposed last of a stream or consumer.
+/// The latest proposal for a stream or consumer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Proposed<T> {
-    /// How many proposals were before it.
+    /// The number of earlier proposals.
     number: u64,
-    /// None for its removal.
+    /// `None` for a removal.
     assignment: Option<T>,
-    /// Its last removal: until that is applied, what is applied is not of what comes now.
+    /// The number of the latest removal. Until it is applied, the applied state belongs to an
+    /// earlier stream of the same name.
     removal: Option<u64>,
 }
 
@@ -41,7 +42,7 @@ struct Proposed<T> {
 enum Asset {
     Stream(StreamKey),
     Consumer(StreamKey, String),
-    /// Nothing that a decision has to foresee.
+    /// A proposal that does not affect decisions.
     Other,
 }
 
@@ -52,7 +53,8 @@ impl Inflight {
         self.applied + self.order.len() as u64 - 1
     }
 
-    /// A stream was proposed, or its removal, with which go its consumers.
+    /// Records a proposed stream assignment, or with `None` the removal of the stream and its
+    /// consumers.
     pub fn stream_proposed(&mut self, key: StreamKey, assignment: Option<StreamAssignment>) {
         if assignment.is_none() {
             self.consumers.remove(&key);
@@ -64,7 +66,7 @@ impl Inflight {
         self.streams.insert(key, Proposed { number, assignment, removal });
     }
 
-    /// A consumer was proposed, or its removal.
+    /// Records a proposed consumer assignment, or with `None` the consumer's removal.
     pub fn consumer_proposed(
         &mut self,
         key: StreamKey,
@@ -77,12 +79,12 @@ impl Inflight {
         of_stream.insert(name, Proposed { number, assignment, removal: None });
     }
 
-    /// Something was proposed that no decision has to foresee.
+    /// Records a proposal that does not affect decisions.
     pub fn other_proposed(&mut self) {
         self.push(Asset::Other, 0);
     }
 
-    /// The first of the proposals is applied. What was proposed since of the same stream or consumer is still
+    /// Marks the oldest proposal as applied. Later proposals for the same stream or consumer stay
     /// in flight.
     pub fn first_applied(&mut self) {
         let Some((asset, bytes)) = self.order.pop_front() else { return };
@@ -108,34 +110,34 @@ impl Inflight {
         }
     }
 
-    /// Bytes that they add to a snapshot at most.
+    /// The maximum number of bytes that the proposals add to a snapshot.
     pub const fn snapshot_len(&self) -> usize {
         self.bytes
     }
 
-    /// Whether the removal of what is applied under this name is in flight.
+    /// Whether a removal of the applied stream with this key is in flight.
     fn removes(&self, key: &StreamKey) -> bool {
         let removal = self.streams.get(key).and_then(|proposed| proposed.removal);
         removal.is_some_and(|number| number >= self.applied)
     }
 
-    /// Leadership ended: what was proposed may or may not be committed by another.
+    /// Discards all proposals when leadership ends. The next leader may or may not commit them.
     pub fn clear(&mut self) {
         *self = Self::default();
     }
 }
 
-/// What is assigned, with what is in flight.
+/// A view of the assignments as they will be once all proposals in flight are applied.
 #[derive(Clone, Copy, Debug)]
 pub struct Foresight<'a> {
-    /// What is applied.
+    /// The applied assignments.
     pub assignments: &'a Assignments,
-    /// What is proposed.
+    /// The proposals in flight.
     pub inflight: &'a Inflight,
 }
 
 impl<'a> Foresight<'a> {
-    /// A stream.
+    /// Looks up a stream.
     pub fn stream(&self, key: &StreamKey) -> Option<&'a StreamAssignment> {
         match self.inflight.streams.get(key) {
             Some(proposed) => proposed.assignment.as_ref(),
@@ -143,7 +145,7 @@ impl<'a> Foresight<'a> {
         }
     }
 
-    /// The streams of an account, in no order that means anything.
+    /// The streams of an account, in unspecified order.
     pub fn streams(
         &self,
         account: &'a str,
@@ -158,7 +160,7 @@ impl<'a> Foresight<'a> {
         proposed.filter_map(|(_, proposed)| proposed.assignment.as_ref()).chain(applied)
     }
 
-    /// A consumer of a stream.
+    /// Looks up a consumer of a stream.
     pub fn consumer(&self, key: &StreamKey, name: &str) -> Option<&'a ConsumerAssignment> {
         match self.inflight.consumers.get(key).and_then(|of_stream| of_stream.get(name)) {
             Some(proposed) => proposed.assignment.as_ref(),
@@ -170,7 +172,7 @@ impl<'a> Foresight<'a> {
         }
     }
 
-    /// The consumers of a stream, in no order that means anything.
+    /// The consumers of a stream, in unspecified order.
     pub fn consumers(
         &self,
         key: &StreamKey,

@@ -1,4 +1,4 @@
-//! Who leads a group, and how far its replicas are, in upstream's words.
+//! Builds nats-server's `ClusterInfo`: a group's leader and the progress of its replicas.
 //!
 //! Upstream: `clusterInfo` and `checkClusterInfo` in `server/jetstream_cluster.go`.
 
@@ -14,14 +14,14 @@ use crate::stream::catchup::peers::CatchupPeers;
 use crate::time::{Duration, Time};
 use crate::wire::{ClusterInfo, GoTime, PeerInfo, RaftGroup};
 
-/// What one member knows of its cluster.
+/// One member's view of its group and cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct View<'a> {
     /// This member.
     pub me: PeerId,
-    /// The time now.
+    /// The current time.
     pub now: Time,
-    /// After this long without a word a peer is offline.
+    /// A peer counts as offline after this long without contact.
     pub lost_quorum: Duration,
     /// The names of servers by their ids.
     pub names: &'a BTreeMap<PeerId, String>,
@@ -29,14 +29,15 @@ pub struct View<'a> {
     pub cluster: &'a str,
     /// The group's name.
     pub group: &'a str,
-    /// How the group stands here.
+    /// The group's Raft status on this member.
     pub status: &'a Status,
     /// The followers whose streams this member is catching up.
     pub catchups: &'a CatchupPeers,
 }
 
-/// Describes a group: its leader and the other replicas, sorted by name; without a leader all of them. A
-/// replica whose name is not known is said to be unknown, with its id and without a lag, which would mislead.
+/// Describes a group: its leader and the other replicas sorted by name, or all replicas if it has
+/// no leader. A replica whose name is unknown gets a placeholder with its id, and no lag, which
+/// would be misleading.
 pub fn cluster_info(view: View<'_>) -> ClusterInfo {
     let leader = view.status.leader;
     let mut replicas: Vec<PeerInfo> = match leader {
@@ -55,7 +56,8 @@ pub fn cluster_info(view: View<'_>) -> ClusterInfo {
     }
 }
 
-/// A replica of a group that nobody leads: who lacks what is not known, and this member hears nobody.
+/// Describes a replica of a leaderless group. Its lag is unknown, and it counts as offline unless
+/// it is this member, which receives no heartbeats.
 fn leaderless_info(view: View<'_>, peer: PeerId) -> PeerInfo {
     let offline = peer != view.me;
     PeerInfo { name: name(view, peer), offline, peer: Some(peer), ..PeerInfo::default() }
@@ -72,7 +74,7 @@ fn unknown(peer: PeerId) -> String {
 fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
     let since_contact = peer.heard.map(|last_contact| view.now.since(last_contact));
     let log_lag = view.status.last.index.since(peer.last);
-    // Who lacks messages of its stream lacks more than its log says.
+    // During a stream catchup, the log lag understates how much the peer is missing.
     let lag = match view.catchups.lag(peer.peer) {
         0 => log_lag,
         missing => missing,
@@ -90,7 +92,7 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
     }
 }
 
-/// Describes a group that is assigned, and of which nothing else is known here but the names of servers.
+/// Describes a group from its assignment and the server names alone.
 pub fn assigned_cluster_info<'a>(
     group: &RaftGroup,
     name: impl Fn(&PeerId) -> Option<&'a str>,
@@ -110,7 +112,7 @@ pub fn assigned_cluster_info<'a>(
     }
 }
 
-/// Describes a group of which nobody answers: the servers that are known, all offline.
+/// Describes a group in which no replica responds: the known servers, all marked offline.
 ///
 /// Upstream: `offlineClusterInfo`.
 pub fn offline_cluster_info(cluster: &str, group: &RaftGroup, servers: &Servers) -> ClusterInfo {

@@ -1,10 +1,11 @@
-//! What clients want to know of streams and consumers, gathered from the servers that have them.
+//! Scatter-gather of stream and consumer info from the servers that host them.
 //!
-//! The rule: only who has a part in a stream or consumer tells how it is. Of what nobody told in time a list
-//! says that it is missing, and who asked for it alone hears that it is not available.
+//! Invariant: only a replica of a stream or consumer reports its state. If none responds in time, a
+//! list response names it as missing, and a single info request fails as unavailable.
 //!
 //! Upstream: `jsClusteredStreamListRequest` and `jsClusteredConsumerListRequest` in
-//! `server/jetstream_cluster.go`. There a client's question about one alone reaches its leader by itself.
+//! `server/jetstream_cluster.go`. In nats-server a single info request goes directly to the leader
+//! of the stream or consumer.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -27,34 +28,38 @@ use crate::wire::{
     StreamInfo, StreamInfoResponse, StreamList, Untold, WireError,
 };
 
-/// How long the servers may take (upstream: the same).
+/// The time that servers have to respond (the same as in nats-server).
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
-/// When those are asked again that told nothing: a leader may have been elected meanwhile.
+/// The interval at which unanswered requests are resent: a leader may have been elected since.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What one client wants to know.
+/// One client's info or list request, and the responses collected for it.
+#[doc(alias = "fanout")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Gathering {
-    /// Its request.
+    /// The client's request.
     pub request: RequestId,
     /// The client.
     pub client: ClientInfo,
-    /// What is answered.
+    /// The response type.
     pub kind: ResponseType,
-    /// Which part of a list.
+    /// The requested page of a list.
     pub page: Page,
-    /// What is known not to be told of.
+    /// The streams or consumers already known to be missing or offline.
+    #[doc(alias = "missing")]
     pub untold: Untold,
-    /// What was told.
+    /// The responses so far.
+    #[doc(alias = "responses")]
     pub told: Told,
 }
 
-/// What was told by now of each stream or consumer, by its name.
+/// The info received so far for each stream or consumer, by name.
+#[doc(alias = "responses")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Told {
-    /// Of streams.
+    /// Stream info.
     Streams(BTreeMap<String, Option<Box<StreamInfo>>>),
-    /// Of the consumers of a stream.
+    /// A stream name, and the info of its consumers.
     Consumers(String, BTreeMap<String, Option<Box<ConsumerInfo>>>),
 }
 
@@ -66,7 +71,7 @@ impl Told {
         }
     }
 
-    /// A server tells of one. What was not asked for, or is known, is passed over.
+    /// Records a response. Unrequested and duplicate responses are ignored.
     fn record(&mut self, payload: &Bytes, limits: &Limits) -> Result<(), WireError> {
         match self {
             Self::Streams(responses) => {
@@ -87,7 +92,7 @@ impl Told {
 }
 
 impl Gathering {
-    /// Where those are asked who told nothing yet.
+    /// The info subjects of the streams or consumers that have not responded yet.
     pub fn subjects(&self) -> Vec<Subject> {
         let account = self.client.service_account();
         match &self.told {
@@ -101,7 +106,7 @@ impl Gathering {
         }
     }
 
-    /// Whether nothing is left to be told.
+    /// Whether every response has arrived.
     pub fn is_complete(&self) -> bool {
         match &self.told {
             Told::Streams(responses) => unanswered(responses).next().is_none(),
@@ -109,7 +114,7 @@ impl Gathering {
         }
     }
 
-    /// The answer from what was told.
+    /// Builds the client's response from the info collected.
     pub fn answer(self, assignments: &Assignments) -> Bytes {
         let Self { client, kind, page, mut untold, told, .. } = self;
         let key =
@@ -167,12 +172,13 @@ impl Gathering {
     }
 }
 
-/// Of whom nothing was told yet.
+/// The names that have no response yet.
 fn unanswered<T>(responses: &BTreeMap<String, Option<T>>) -> impl Iterator<Item = &str> {
     responses.iter().filter(|(_, info)| info.is_none()).map(|(name, _)| name.as_str())
 }
 
-/// What was told; the names of the others go to those that are missing, but for those that are gone meanwhile.
+/// Returns the info received. Adds the other names to `untold` as missing, unless they have been
+/// deleted in the meantime.
 fn known<T>(
     responses: BTreeMap<String, Option<T>>,
     untold: &mut Untold,
@@ -189,38 +195,40 @@ fn known<T>(
     known
 }
 
-/// All that is gathered, by the inboxes of the answers.
+/// All scatter-gather requests in progress, by reply inbox.
 #[derive(Debug, Default)]
 pub struct Gatherings {
     open: BTreeMap<Subject, (Time, Gathering)>,
-    /// How many streams and consumers these are about.
+    /// The total number of streams and consumers that they cover.
     assets: usize,
-    /// When others are asked again, or given up.
+    /// The time of the next retry and timeout check.
     next: Option<Time>,
 }
 
 impl Gatherings {
-    /// Whether there is room for another one, if all together may be about `most` streams and consumers.
+    /// Whether another request fits, if all together may cover at most `max_assets` streams and
+    /// consumers. A request always fits if nothing else is pending.
+    #[doc(alias = "has_capacity")]
     pub fn have_room(&self, gathering: &Gathering, max_assets: usize) -> bool {
         self.assets == 0 || self.assets + gathering.told.len() <= max_assets
     }
 
-    /// The servers were asked to tell this inbox.
+    /// Starts tracking a request whose responses will arrive at `inbox`.
     pub fn begin(&mut self, now: Time, inbox: Subject, gathering: Gathering) {
         self.assets += gathering.told.len();
         self.next = self.next.or(Some(now + RETRY_INTERVAL));
         self.open.insert(inbox, (now + RESPONSE_TIMEOUT, gathering));
     }
 
-    /// Whether something is awaited there.
+    /// Whether responses are expected at `inbox`.
     pub fn await_at(&self, inbox: &Subject) -> bool {
         self.open.contains_key(inbox)
     }
 
-    /// A server tells something; whether all is known by that.
+    /// Records a server's response, and returns whether the request is now complete.
     ///
     /// # Errors
-    /// What it tells cannot be read.
+    /// The response cannot be decoded.
     pub fn hear(
         &mut self,
         inbox: &Subject,
@@ -232,7 +240,8 @@ impl Gatherings {
         Ok(gathering.is_complete())
     }
 
-    /// If it is time to ask again: the inboxes where others had their time and are not to be asked.
+    /// If a retry is due, returns the inboxes whose requests have timed out. The caller ends those
+    /// and resends the others.
     pub fn overdue(&mut self, now: Time) -> Option<Vec<Subject>> {
         self.next.filter(|next| *next <= now)?;
         self.next = Some(now + RETRY_INTERVAL);
@@ -240,7 +249,7 @@ impl Gatherings {
         Some(over.map(|(inbox, _)| inbox.clone()).collect())
     }
 
-    /// Nothing more is awaited there.
+    /// Stops tracking the request at `inbox`, and returns it.
     pub fn end(&mut self, inbox: &Subject) -> Option<Gathering> {
         let (_, gathering) = self.open.remove(inbox)?;
         self.assets -= gathering.told.len();
@@ -248,12 +257,12 @@ impl Gatherings {
         Some(gathering)
     }
 
-    /// All that go on.
+    /// The requests in progress.
     pub fn iter(&self) -> impl Iterator<Item = (&Subject, &Gathering)> {
         self.open.iter().map(|(inbox, (_, gathering))| (inbox, gathering))
     }
 
-    /// When to go on.
+    /// The time of the next retry and timeout check.
     pub const fn deadline(&self) -> Option<Time> {
         self.next
     }

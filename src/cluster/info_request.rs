@@ -1,7 +1,8 @@
-//! Where the members of a stream or consumer are asked about it, and who of them answers.
+//! The subjects of stream and consumer info requests, and which replica responds to them.
 //!
-//! The rule: who leads answers at once. While nobody leads, every member answers half a second later, so
-//! that a new leader comes first; not before it could have heard of one. All others are silent.
+//! Invariant: the leader responds at once. If there is no leader, every member responds after 500
+//! ms, so that a newly elected leader's response arrives first, but only if it has run long enough
+//! to have learned of a leader. Other members do not respond.
 //!
 //! Upstream: `handleClusterStreamInfoRequest`, `processClusterStreamInfoRequest` and
 //! `isGroupLeaderless` in `server/jetstream_cluster.go`.
@@ -14,24 +15,24 @@ use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
 use crate::wire::{ClientInfo, GoTime};
 
-/// How long who does not lead waits before it answers.
+/// The delay before a member of a leaderless group responds.
 const LEADERLESS_DELAY: Duration = Duration::from_millis(500);
 
-/// What the members of a group are asked about.
+/// The stream or consumer that an info request is about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topic {
     /// The account; empty if there is none.
     pub account: String,
     /// The stream.
     pub stream: String,
-    /// Its consumer, if that is what they replicate.
+    /// The consumer name, if the group replicates a consumer.
     pub consumer: Option<String>,
-    /// When it was created.
+    /// The creation time of the stream or consumer.
     pub created: GoTime,
 }
 
 impl Topic {
-    /// Where they are asked.
+    /// The subject of its info requests.
     pub fn subject(&self) -> Subject {
         match &self.consumer {
             Some(consumer) => consumer_info_subject(&self.account, &self.stream, consumer),
@@ -40,13 +41,13 @@ impl Topic {
     }
 }
 
-/// The subject on which the members of a stream are asked about it. Without an account it belongs to
-/// upstream's global one.
+/// The subject of info requests to a stream's replicas. An empty account means nats-server's global
+/// account.
 pub fn info_subject(account: &str, stream: &str) -> Subject {
     subject::stream_info(account_token(account), stream)
 }
 
-/// The subject on which the members of a consumer are asked about it.
+/// The subject of info requests to a consumer's replicas.
 pub fn consumer_info_subject(account: &str, stream: &str, consumer: &str) -> Subject {
     subject::consumer_info(account_token(account), stream, consumer)
 }
@@ -55,40 +56,40 @@ const fn account_token(account: &str) -> &str {
     if account.is_empty() { ClientInfo::GLOBAL_ACCOUNT } else { account }
 }
 
-/// How a member stands when it is asked.
+/// A member's state when an info request arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// This member.
     pub me: PeerId,
-    /// Who leads, as far as it knows.
+    /// The leader, as far as this member knows.
     pub leader: Option<PeerId>,
-    /// Whether it has known of anybody since it is a member.
+    /// Whether this member has known a leader since it opened the group.
     pub had_leader: bool,
-    /// Since when it is a member, in this run of its server.
+    /// When this member opened the group, in the current run of its server.
     pub opened: Time,
-    /// Since when its server runs.
+    /// When the server started.
     pub started: Time,
 }
 
 impl Standing {
-    /// Whether it is known that nobody leads. Upstream: `isGroupLeaderless`.
+    /// Whether the group is known to have no leader. Upstream: `isGroupLeaderless`.
     fn is_leaderless(&self, now: Time, lost_quorum: Duration) -> bool {
         let long = |since| now.since(since) > lost_quorum;
         self.leader.is_none() && (long(self.opened) || self.had_leader && long(self.started))
     }
 }
 
-/// Questions that wait for their answer.
+/// Info requests whose response is delayed.
 #[derive(Debug, Default)]
 pub struct InfoRequests {
     waiting: VecDeque<(Time, Subject)>,
 }
 
 impl InfoRequests {
-    /// A question came. Gives its inbox back if it is to be answered at once.
+    /// Handles an info request. Returns its reply subject if the response is due at once.
     ///
-    /// `lost_quorum` is how long a server has to run before it knows that it hears of no leader; at most
-    /// `most` questions wait, further ones are not answered.
+    /// A member must run for `lost_quorum` before it concludes that there is no leader. At most
+    /// `max_waiting` requests are queued; further ones get no response.
     pub fn asked(
         &mut self,
         now: Time,
@@ -109,12 +110,12 @@ impl InfoRequests {
         None
     }
 
-    /// A question whose time has come.
+    /// Takes the reply subject of the next request whose delay has elapsed.
     pub fn due(&mut self, now: Time) -> Option<Subject> {
         self.waiting.pop_front_if(|(due, _)| *due <= now).map(|(_, reply)| reply)
     }
 
-    /// When the next answer is due.
+    /// When the next response is due.
     pub fn deadline(&self) -> Option<Time> {
         self.waiting.front().map(|(due, _)| *due)
     }

@@ -1,4 +1,4 @@
-//! The API level that a configuration requires, kept in its metadata.
+//! The API level that a configuration requires, stored in its metadata.
 //!
 //! Upstream: `server/jetstream_versioning.go`.
 
@@ -8,18 +8,18 @@ use alloc::string::{String, ToString};
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
 use crate::wire::{ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
 
-/// The version of the server that answers, in the metadata of an answer. Nobody keeps it.
+/// The metadata key for the responding server's version. Set in responses, never stored.
 const VERSION: &str = "_nats.ver";
-/// The newest level that this server knows; there as well.
+/// The metadata key for the responding server's API level. Set in responses, never stored.
 const LEVEL: &str = "_nats.level";
 
-/// Adds to the metadata of an answer what the server that answers is.
+/// Adds this server's version and API level to the metadata of a response.
 pub fn add_version(metadata: &mut BTreeMap<String, String>) {
     metadata.insert(VERSION.into(), env!("CARGO_PKG_VERSION").into());
     metadata.insert(LEVEL.into(), API_LEVEL.to_string());
 }
 
-/// Notes the level that a consumer requires, as what its creator asks for began with.
+/// Records the API level that a consumer requires: the lowest that has all features it uses.
 pub fn note_consumer_level(config: &mut ConsumerConfig) {
     drop_dynamic(&mut config.metadata);
     let paused = config.pause_until.is_some_and(|until| !until.is_zero());
@@ -30,7 +30,7 @@ pub fn note_consumer_level(config: &mut ConsumerConfig) {
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 
-/// Takes the level over from the configuration before, so that the two can be compared.
+/// Copies the required level from the previous configuration, so that the two can be compared.
 pub fn keep_consumer_level(config: &mut ConsumerConfig, before: &ConsumerConfig) {
     drop_dynamic(&mut config.metadata);
     match before.metadata.get(REQUIRED_LEVEL) {
@@ -39,7 +39,7 @@ pub fn keep_consumer_level(config: &mut ConsumerConfig, before: &ConsumerConfig)
     };
 }
 
-/// Notes the level that a stream requires.
+/// Records the API level that a stream requires.
 pub fn note_stream_level(config: &mut StreamConfig) {
     drop_dynamic(&mut config.metadata);
     let uses_ttl = config.allow_msg_ttl || config.subject_delete_marker_ttl > 0;
@@ -51,7 +51,7 @@ pub fn note_stream_level(config: &mut StreamConfig) {
     config.metadata.insert(REQUIRED_LEVEL.into(), level.to_string());
 }
 
-/// Takes the level over from the configuration before, so that the two can be compared.
+/// Copies the required level from the previous configuration, so that the two can be compared.
 pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
     drop_dynamic(&mut config.metadata);
     match before.metadata.get(REQUIRED_LEVEL) {

@@ -1,8 +1,8 @@
-//! The machine of the meta group: what is assigned, and what of that is to be done here.
+//! The meta group's state machine: the assignments, and the work that they imply for this server.
 //!
-//! The rule: after a start nothing is done before the log was read as far as it is known to go; what
-//! is left then is done at once. From there on each committed entry is done as it comes. What is to
-//! be done comes out as [`Changes`]; who runs streams and consumers does it.
+//! Invariant: after a restart nothing takes effect until the log has been replayed to its known
+//! end; the net result then takes effect at once. After that, each committed entry takes effect as
+//! it is applied. The work is returned as [`Changes`] to the code that runs streams and consumers.
 //!
 //! Upstream: `monitorCluster`, `applyMetaEntries` and `applyMetaSnapshot` in
 //! `server/jetstream_cluster.go`.
@@ -31,24 +31,24 @@ use crate::wire::{
     MetaOp, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment, WireError, group_in,
 };
 
-/// What is to be done on this server.
+/// The assignment changes that this server has to act on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Changes {
-    /// What was changed, in order.
+    /// The changes, in order.
     pub changes: Vec<Change>,
-    /// Groups that this server had a copy of, and that are no more.
+    /// Groups that this server had a replica of, and that are no longer assigned to it.
     pub gone: Vec<String>,
 }
 
-/// What was gathered of the log since the start.
+/// The operations staged while the log is replayed after a restart.
 #[derive(Debug)]
 pub(super) struct StartupReplay {
     recovery: Recovery,
-    /// When it is done although nobody leads.
+    /// The time at which the replay ends even if there is no leader.
     until: Time,
 }
 
-/// One member's machine of the meta group.
+/// One member's instance of the meta group's state machine.
 #[derive(Debug)]
 pub struct Meta {
     pub(super) me: PeerId,
@@ -56,51 +56,51 @@ pub struct Meta {
     pub(super) assignments: Assignments,
     pub(super) replay: Option<StartupReplay>,
     was_current: bool,
-    /// Groups of this server that the disk's log and snapshot named, until it is known which of them are no
-    /// more: the run before may have left something of each.
+    /// This server's groups according to the log and snapshot on disk, kept until it is known which
+    /// of them were removed. The previous run may have left data for any of them.
     pub(super) groups_on_disk: BTreeSet<String>,
-    /// Which of the groups that are to be opened are new to this server's disk.
+    /// Tracks which of the groups to be opened are new to this server's disk.
     pub(super) new_groups: NewGroups,
-    /// The last record that lay on the disk.
+    /// The last record found on disk at startup.
     last_on_disk: Index,
     pub(super) inflight: Inflight,
-    /// One for each proposal of this leadership that is not committed, in order.
+    /// One element per uncommitted proposal of this leader's term, in order.
     pub(super) waiting: VecDeque<Option<Waiting>>,
-    /// How many of them are wishes of clients.
+    /// The number of proposals in `waiting` that are client requests.
     pub(super) client_requests: usize,
-    /// The names of servers that did not tell of themselves.
+    /// Fallback names for servers that have not reported about themselves.
     names: BTreeMap<PeerId, String>,
     reported: Servers,
-    /// Consumers that may have to follow their streams; none while another leads, who sees to that.
+    /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
     changes: Changes,
     applied: Index,
-    /// The last record whose entries are in the assignments.
+    /// The last record whose entries are reflected in the assignments.
     settled: Index,
 }
 
-/// An entry that cannot be applied: the group has to stand aside, as nobody knows what it would
-/// miss.
+/// An entry that cannot be applied. The member must halt, because the effect of skipping the entry
+/// is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MetaError {
-    /// It cannot be read.
+    /// The entry cannot be decoded.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// It is of a newer server, or of another group.
+    /// The operation comes from a newer server or belongs to another kind of group.
     #[error("an entry with the operation {0}, which no meta group of this version has")]
     Unknown(u8),
 }
 
-/// Tells whether a snapshot's data could be installed.
+/// Checks that a snapshot's data can be installed.
 ///
 /// # Errors
-/// As [`MetaSnapshot::decode`] says.
+/// See [`MetaSnapshot::decode`].
 pub fn check_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireError> {
     MetaSnapshot::decode(data, limits).map(|_| ())
 }
 
-/// Reads an entry.
+/// Decodes an entry.
 ///
 /// # Errors
 /// [`MetaError`]; such an entry must not be proposed.
@@ -112,7 +112,7 @@ pub fn decode(data: &Bytes, limits: &Limits) -> Result<MetaOp, MetaError> {
 }
 
 impl Meta {
-    /// A machine that knows of nothing.
+    /// Creates a state machine with no assignments.
     pub fn new(me: PeerId, config: MetaConfig) -> Self {
         Self {
             me,
@@ -135,26 +135,26 @@ impl Meta {
         }
     }
 
-    /// What it was told before it started.
+    /// The configuration given at startup.
     pub const fn config(&self) -> &MetaConfig {
         &self.config
     }
 
-    /// What is assigned.
+    /// The current assignments.
     pub const fn assignments(&self) -> &Assignments {
         &self.assignments
     }
 
-    /// The disk was opened: what the log holds is gathered before anything is done, until this
-    /// moment at most.
+    /// Starts the replay once the disk is open. Entries are staged instead of taking effect, until
+    /// `until` at the latest.
     pub fn open(&mut self, until: Time) {
         self.replay = Some(StartupReplay { recovery: Recovery::default(), until });
     }
 
-    /// An entry that lay on the disk, committed or not, and in which record.
+    /// Notes an entry found on disk in record `index`, whether committed or not.
     pub fn found(&mut self, index: Index, entry: &Bytes, limits: &Limits) {
         self.last_on_disk = index;
-        // One that cannot be read is spoken of when it is applied.
+        // An undecodable entry is reported when it is applied.
         if let Ok(Some(group)) = group_in(entry, limits)
             && group.may_be_on(self.me)
         {
@@ -162,13 +162,13 @@ impl Meta {
         }
     }
 
-    /// Whether a leader was heard since the start, and all of the log applied. Before, what is assigned may
-    /// be gone already.
+    /// Whether this member has caught up with a leader since startup. Until then, its assignments
+    /// may include some that were already removed.
     pub const fn was_current(&self) -> bool {
         self.was_current
     }
 
-    /// When what was gathered is done although nobody leads.
+    /// The time at which the replay ends even if there is no leader.
     pub fn deadline(&self) -> Option<Time> {
         self.replay.as_ref().map(|replay| replay.until)
     }
@@ -178,14 +178,14 @@ impl Meta {
         self.applied
     }
 
-    /// The last record that the assignments contain.
+    /// The last record that is reflected in the assignments.
     pub const fn settled(&self) -> Index {
         self.settled
     }
 
-    /// Does what was gathered if there is no more to come: everything was applied that the leader
-    /// has (`current`), or the moment has come. What is gone is known as soon as all was applied that
-    /// the disk had: no copy is newer.
+    /// Ends the replay if this member has applied all of the leader's log (`current`) or the
+    /// deadline has passed. Removed groups are known once everything on disk has been applied,
+    /// because no local replica is newer than that.
     pub fn settle(&mut self, now: Time, current: bool) {
         self.was_current |= current;
         if current || self.replay.as_ref().is_some_and(|replay| now >= replay.until) {
@@ -210,9 +210,9 @@ impl Meta {
         self.settled = self.applied;
     }
 
-    /// What is to be done since this was asked last.
+    /// Takes the changes accumulated since the last call.
     pub fn take_changes(&mut self) -> Option<Changes> {
-        // A name that somebody gave twice is not gone with one of the two.
+        // If two assignments share a group name, removing one does not remove the group.
         if self.changes.gone.iter().any(|name| self.assignments.has_group(name)) {
             let gone: BTreeSet<&str> = self.changes.gone.iter().map(String::as_str).collect();
             let reused = self.own_groups().filter(|name| gone.contains(name));
@@ -227,26 +227,27 @@ impl Meta {
         changes
     }
 
-    /// A stream that is assigned here cannot run, and why.
+    /// Marks a stream assigned to this server as offline, with the reason.
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
         self.assignments.stop_stream(key, why);
     }
 
-    /// All that is assigned, to be a snapshot; none while copies may be left here of groups that are no more: the
-    /// log names them, and nothing else would after a start.
+    /// Encodes the assignments as a snapshot. Returns `None` while replicas of removed groups may
+    /// remain on disk: only the log names them, so after a restart nothing else would.
     ///
     /// # Errors
-    /// As [`MetaSnapshot::encode`] says.
+    /// See [`MetaSnapshot::encode`].
     pub fn snapshot(&self) -> Option<Result<Bytes, WireError>> {
         let erased = self.groups_on_disk.is_empty() && self.changes.gone.is_empty();
         erased.then(|| self.assignments.snapshot().encode())
     }
 
-    /// A leader's snapshot takes the place of all that was applied, and is to take that of the log: what it
-    /// does not name is gone, whatever the log says. Its [`install`](Self::install) has nothing left to do.
+    /// Replaces all applied state with a leader's snapshot that is about to replace the log. Groups
+    /// that it does not name are removed, whatever the log contains. A later
+    /// [`install`](Self::install) of the same snapshot does nothing.
     ///
     /// # Errors
-    /// As [`MetaSnapshot::decode`] says; nothing is changed then.
+    /// See [`MetaSnapshot::decode`]. The state is unchanged on error.
     pub fn replace(
         &mut self,
         index: Index,
@@ -264,10 +265,10 @@ impl Meta {
         Ok(())
     }
 
-    /// A snapshot takes the place of all that was applied.
+    /// Replaces all applied state with a snapshot.
     ///
     /// # Errors
-    /// As [`MetaSnapshot::decode`] says; nothing is changed then.
+    /// See [`MetaSnapshot::decode`]. The state is unchanged on error.
     pub fn install(
         &mut self,
         index: Index,
@@ -284,7 +285,7 @@ impl Meta {
         self.applied = index;
         self.inflight.clear();
         if let Some(replay) = &mut self.replay {
-            // It says all that was gathered before, but for what is gone.
+            // The snapshot supersedes everything staged, but not the record of groups to erase.
             self.groups_on_disk.extend(own_groups_of(&snapshot, self.me));
             replay.recovery = Recovery::default();
             replay.recovery.stage_snapshot(&self.assignments, snapshot);
@@ -305,11 +306,11 @@ impl Meta {
         self.settled = index;
     }
 
-    /// Applies the entries of a record, and gives back who waited for them; `own` says whether this
-    /// leadership proposed it.
+    /// Applies the entries of a record and returns the clients that waited for them. `own` is
+    /// whether this node proposed the record in its current term as leader.
     ///
     /// # Errors
-    /// [`MetaError`]; the machine must not go on then.
+    /// [`MetaError`]; the state machine must then halt.
     pub fn apply(
         &mut self,
         index: Index,
@@ -338,7 +339,7 @@ impl Meta {
 
     fn apply_entry(&mut self, op: MetaOp) {
         if let Some(replay) = &mut self.replay {
-            // What is not the meta group's was refused when it was read.
+            // `decode` has already rejected operations that are not the meta group's.
             let _ = replay.recovery.stage(op);
             return;
         }
@@ -356,7 +357,7 @@ impl Meta {
                         format!("stopped - the servers of {name:?} can not be replaced at once");
                     self.assignments.stop_stream(&key, why);
                 }
-                // It may have been decided on before its stream was changed.
+                // The leader may have decided on this assignment before the stream changed.
                 self.note_changed(key, name);
                 change
             }
@@ -365,14 +366,14 @@ impl Meta {
                 self.note_gone(change.is_some().then(|| consumer.group.clone()), None);
                 change
             }
-            // What clients wish for, and is in flight, is still to come. Whether somebody's copy can be erased
-            // is for the copy to say.
+            // A resize leaves client requests in flight unaffected. Each removed replica determines
+            // for itself when it can be erased.
             MetaOp::StreamResized(stream) => {
                 self.changes.changes.extend(self.assignments.resize_stream(&stream));
                 None
             }
             MetaOp::ConsumerResized(consumer) => {
-                // It may tell of what was wanted before its stream changed once more.
+                // This may complete a resize that predates the stream's latest change.
                 self.note_changed(StreamKey::of_consumer(&consumer), consumer.name.clone());
                 self.changes.changes.extend(self.assignments.resize_consumer(&consumer));
                 None
@@ -423,7 +424,7 @@ impl Meta {
         Some(consumer.assignment.group.clone())
     }
 
-    /// A group took the place of another, or nothing did.
+    /// Notes that this server's replica of `before` is gone, unless `after` keeps it.
     fn note_gone(&mut self, before: Option<RaftGroup>, after: Option<&RaftGroup>) {
         let Some(before) = before.filter(|before| before.may_be_on(self.me)) else { return };
         let stays = |after: &RaftGroup| after.name == before.name && after.may_be_on(self.me);
@@ -432,7 +433,7 @@ impl Meta {
         }
     }
 
-    /// The names of the groups that this server is to have a copy of, or may still have one.
+    /// The names of the groups that this server hosts, or may still hold a replica of.
     fn own_groups(&self) -> impl Iterator<Item = &str> {
         let groups = self.assignments.streams().flat_map(|(_, stream)| {
             let consumers = stream.consumers().map(|consumer| &consumer.assignment.group);
@@ -441,7 +442,7 @@ impl Meta {
         groups.filter(|group| group.may_be_on(self.me)).map(|group| group.name.as_str())
     }
 
-    /// How the streams that a snapshot has are now.
+    /// The current assignments of the streams that appear in a snapshot.
     fn streams_of(&self, snapshot: &MetaSnapshot) -> BTreeMap<StreamKey, StreamAssignment> {
         let now = |stream: &MetaStream| {
             let key = StreamKey::of_stream(&stream.stream);
@@ -451,8 +452,8 @@ impl Meta {
         snapshot.streams.iter().filter_map(now).collect()
     }
 
-    /// A stream that ours cannot be is kept, offline. So is one whose group does not follow from the one
-    /// before.
+    /// Takes a stream offline, keeping its assignment, if jetwake does not support its
+    /// configuration or the update, or if its group is not a successor of the previous one.
     fn check_support(
         &mut self,
         change: &Change,
@@ -462,12 +463,12 @@ impl Meta {
         let (Change::StreamAssigned(key) | Change::StreamUpdated(key)) = change else { return };
         let Some(existing) = self.assignments.stream(key) else { return };
         let config = &existing.assignment.config;
-        // One that was created anew under the name is another.
+        // A stream recreated under the same name is a different stream.
         let old = previous.filter(|previous| previous.created == existing.assignment.created);
         let group = &existing.assignment.group;
         let replaced = old.filter(|old| !is_successor(&old.group, group));
         if let Some(old) = replaced {
-            // What it holds may be all that there is of it.
+            // Keep the old replica: it may be the only copy of the data.
             self.changes.gone.retain(|name| *name != old.group.name);
         }
         let why = match (check_config(config), old.and_then(|old| fixed(&old.config, config))) {
@@ -481,12 +482,14 @@ impl Meta {
         self.assignments.stop_stream(key, why);
     }
 
-    /// A member told of itself. The caller checks that it is one: what others say is not kept.
+    /// Records a server's report about itself. The caller must check that the server is a member,
+    /// so that reports from non-members are not stored.
+    #[doc(alias = "server_reported")]
     pub fn told(&mut self, peer: PeerId, server: Server) {
         self.reported.heard(peer, server);
     }
 
-    /// The servers are called so, until they tell of themselves.
+    /// Sets the names to use for servers until they report their own.
     pub fn name_servers(&mut self, names: BTreeMap<PeerId, String>) {
         self.names = names;
     }
@@ -497,7 +500,8 @@ impl Meta {
         reported.or_else(|| self.names.get(peer)).map(String::as_str)
     }
 
-    /// What is known of the servers, of which only these are online; those that are awaited may be.
+    /// Builds the placement view of `members`. Only those in `online` are online; those in
+    /// `awaited` have not had time to respond and may be.
     pub fn servers(
         &self,
         members: &[PeerId],
@@ -520,7 +524,7 @@ impl Meta {
         servers
     }
 
-    /// This node leads, and every entry of earlier leaders was applied.
+    /// Called when this node is the leader and has applied every entry of earlier terms.
     pub fn leadership_gained(&mut self, now: Time) {
         self.settle(now, true);
         self.inflight.clear();
@@ -529,7 +533,8 @@ impl Meta {
         self.remap_queue = Some(remap_queue);
     }
 
-    /// This node leads no longer: those who wait are to be told that nothing is known.
+    /// Called when this node loses leadership. Returns the waiting clients, which must be notified
+    /// that the outcome of their requests is unknown.
     pub fn leadership_lost(&mut self) -> Vec<Waiting> {
         self.inflight.clear();
         self.remap_queue = None;
@@ -537,27 +542,27 @@ impl Meta {
         self.waiting.drain(..).flatten().collect()
     }
 
-    /// An entry that another server made was proposed: nobody here waits for it.
+    /// Records the proposal of an entry that another server created. No local client waits for it.
     pub fn forwarded(&mut self) {
         self.inflight.other_proposed();
         self.waiting.push_back(None);
     }
 }
 
-/// Whether a group is still the same, and nobody was left out of it: its members may be the only ones
-/// that have what it has.
+/// Whether `after` is the same group with no peer dropped. A dropped peer could be the only one
+/// that holds the group's data.
 fn keeps_all_peers(before: &RaftGroup, after: &RaftGroup) -> bool {
     before.name == after.name && before.peers.iter().all(|peer| after.peers.contains(peer))
 }
 
-/// The same as a snapshot shows it, which has only the end of a change of the members: others than those of
-/// our kind do not count such changes.
+/// Like [`keeps_all_peers`], but for a snapshot, which shows only the result of a resize. Peers may
+/// be dropped if the resize was counted, which only jetwake nodes do.
 fn was_resized(before: &RaftGroup, after: &RaftGroup) -> bool {
     let counts = after.resizes > 0 && after.resizes >= before.resizes;
     keeps_all_peers(before, after) || before.name == after.name && counts
 }
 
-/// The groups of a snapshot that a server is to have a copy of, or may still have one.
+/// The groups in a snapshot that a server hosts, or may still hold a replica of.
 fn own_groups_of(snapshot: &MetaSnapshot, me: PeerId) -> BTreeSet<String> {
     let groups = snapshot.streams.iter().flat_map(|stream| {
         let consumers = stream.consumers.iter().map(|consumer| &consumer.group);

@@ -1,13 +1,16 @@
-//! The cluster: who holds which stream and consumer, and what clients are told of it.
+//! The meta group: the assignment of streams and consumers to servers, and the JetStream API
+//! requests that change or query it.
 //!
-//! The rooms: `assignments` is the state of the meta group, `founding` knows which groups are new to this disk,
-//! `recovery` what a restart gathers of its log before anything starts, `inflight` what its leader proposed;
-//! `servers` is what is known of servers, `placement` chooses among them for streams and `consumer_group` for
-//! consumers; `api` reads what clients ask, `stream_request` and `consumer_request` decide on it, by the rules of
-//! `stream_check`, `consumer_check` and `levels`; `meta` is the machine of the meta group, `wishes` what its leader
-//! makes of them, and `following` what it proposes for the consumers of a stream that was moved; `info` and
-//! `alternates` tell clients where a stream is, `info_request` who of its members does, and `gathering` waits for
-//! them.
+//! * State: `meta` is the state machine and `assignments` its state. `recovery` stages the log
+//!   after a restart, `bootstrap` tracks which groups are new to this disk, and `inflight` tracks
+//!   the leader's proposals.
+//! * Placement: `servers` describes the servers. `placement` selects among them for streams and
+//!   `consumer_group` for consumers; `consumer_remap` moves consumers after their stream.
+//! * Changes: `api` parses client requests and `requests` turns them into proposals.
+//!   `stream_request` and `consumer_request` decide on them, using the rules in `stream_check`,
+//!   `consumer_check` and `levels`.
+//! * Queries: `info` and `alternates` report where a stream is, `info_request` decides which
+//!   replica responds, and `info_fanout` collects the responses.
 
 pub mod alternates;
 pub mod api;

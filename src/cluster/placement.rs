@@ -1,8 +1,8 @@
-//! Where a stream's replicas go.
+//! Selects the servers for a stream's replicas.
 //!
-//! The rule: a server is asked for nothing it cannot do, those that are online come first, then
-//! those with the fewest replicated streams, then those with the most room; equals are drawn from
-//! the node's seed.
+//! Only servers that meet the stream's requirements are candidates. Online servers rank first, then
+//! those with the fewest replicated streams, then those with the most available storage. Ties are
+//! broken randomly, from the node's seed.
 //!
 //! Upstream: `selectPeerGroup` and `setPreferred` in `server/jetstream_cluster.go`.
 
@@ -19,43 +19,44 @@ use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{StorageType, StreamConfig};
 
-/// The tag of a server that takes no streams.
+/// The tag that excludes a server from placement.
 const EXCLUDED: &str = "!jetstream";
 
-/// What placement chooses from.
+/// The servers to choose from, and the cluster's placement rules.
 #[derive(Clone, Copy, Debug)]
 pub struct Field<'a> {
     /// The members of the meta group.
     pub members: &'a [PeerId],
-    /// What is known of them.
+    /// The state of those servers.
     pub servers: &'a Servers,
-    /// What they have already.
+    /// The existing assignments.
     pub assignments: &'a Assignments,
-    /// Two replicas must differ in the tag that begins so; empty for no such rule.
+    /// The prefix of a tag in which all replicas must differ; empty disables the rule.
     pub unique_tag: &'a str,
-    /// Replicated assets of one server at most; zero for no bound.
+    /// Maximum replicated assets per server; zero means unlimited.
+    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
     pub most_replicated_assets: u64,
 }
 
-/// What is to be placed.
+/// A placement request.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// How many replicas.
+    /// The number of replicas.
     pub replicas: usize,
-    /// In which cluster.
+    /// The target cluster.
     pub cluster: &'a str,
-    /// The stream.
+    /// The stream's configuration.
     pub config: &'a StreamConfig,
-    /// Servers that stay; they come first in the answer.
+    /// Servers to keep; they come first in the result.
     pub existing: &'a [PeerId],
-    /// How many of those that stay, from the first, do not count for the unique tag, as they go
-    /// when the others have what they have.
+    /// The number of leading `existing` servers to ignore for the unique tag, because they leave
+    /// once the others have caught up.
     pub replaced: usize,
     /// Servers that must not be chosen.
     pub ignored: &'a [PeerId],
 }
 
-/// Why there are not enough servers, as upstream tells clients.
+/// The reasons why placement failed. Displays as nats-server's error text.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NoPlace {
     offline: bool,
@@ -105,10 +106,10 @@ struct Candidate {
     streams: u64,
 }
 
-/// Chooses servers for a stream's replicas, those that stay first.
+/// Selects servers for a stream's replicas, with the existing ones first.
 ///
 /// # Errors
-/// [`NoPlace`] if there are too few, or too few of them online for a quorum.
+/// [`NoPlace`] if too few servers qualify, or too few of them are online for a quorum.
 pub fn select_peers(
     field: Field<'_>,
     wanted: Wanted<'_>,
@@ -146,7 +147,7 @@ fn candidates(
     why: &mut NoPlace,
 ) -> Vec<Candidate> {
     let tags = wanted.config.placement.as_ref().map_or(&[][..], |placement| &placement.tags);
-    // Whoever names such a tag wants all replicas there.
+    // A placement that names the unique tag explicitly overrides the uniqueness rule.
     let named = |tag: &String| tag.trim_start_matches('!').starts_with(field.unique_tag);
     let unique = if tags.iter().any(named) { "" } else { field.unique_tag };
     let mut taken: BTreeSet<&str> = wanted
@@ -200,7 +201,7 @@ fn candidates(
     found
 }
 
-/// Whether a server's tags allow the stream: all that are named, none that is excluded.
+/// Whether a server has every required tag and no excluded one.
 fn allows(server: &Server, tags: &[String], why: &mut NoPlace) -> bool {
     if has_tag(server, EXCLUDED) {
         why.excluded = true;
@@ -220,7 +221,7 @@ fn allows(server: &Server, tags: &[String], why: &mut NoPlace) -> bool {
     true
 }
 
-/// Tags are compared as upstream does: whatever their case.
+/// Compares tags case-insensitively, as nats-server does.
 fn has_tag(server: &Server, tag: &str) -> bool {
     server.tags.iter().any(|one| one.eq_ignore_ascii_case(tag))
 }
@@ -232,7 +233,7 @@ fn unique_tag<'a>(server: &'a Server, prefix: &str) -> Option<&'a str> {
     server.tags.iter().map(String::as_str).find(|tag| tag.starts_with(prefix))
 }
 
-/// How many streams each server has, and how many of them with replicas elsewhere.
+/// Counts each server's streams, and how many of them are replicated.
 fn load(assignments: &Assignments) -> BTreeMap<PeerId, (u64, u64)> {
     let mut load: BTreeMap<PeerId, (u64, u64)> = BTreeMap::new();
     for (_, stream) in assignments.streams().filter(|(_, stream)| stream.offline().is_none()) {
@@ -246,7 +247,7 @@ fn load(assignments: &Assignments) -> BTreeMap<PeerId, (u64, u64)> {
     load
 }
 
-/// Who should lead first: one that is online, drawn from the seed; any if none is.
+/// Picks the preferred first leader: a random online peer, or any peer if none is online.
 pub fn preferred(peers: &[PeerId], servers: &Servers, random: &mut Random) -> Option<PeerId> {
     let online: Vec<_> = peers.iter().filter(|peer| servers.is_online(peer)).collect();
     match (peers, &online[..]) {

@@ -1,8 +1,8 @@
-//! What a restart gathers from the meta group's log before any stream or consumer starts.
+//! Stages the meta group's log after a restart, before any stream or consumer starts.
 //!
-//! The rule: only what is left at the end is done. A stream that was created and removed again is
-//! never made; one that was removed and created anew is removed first, then made. What is meant for a
-//! stream that is not there at that place of the log means nothing, as it does to servers that run.
+//! Invariant: only the net result takes effect. A stream that was created and then removed is never
+//! started; one that was removed and recreated is removed first, then created. An operation on a
+//! stream that does not exist at that point of the log is ignored, as on a running server.
 //!
 //! Upstream: `recoveryUpdates` and `collectStreamAndConsumerChanges` in
 //! `server/jetstream_cluster.go`.
@@ -30,7 +30,7 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Stages one operation of the log; gives back one that is not the meta group's.
+    /// Stages one operation of the log. Returns it as the error if it is not a meta operation.
     pub fn stage(&mut self, op: MetaOp) -> Result<(), MetaOp> {
         match op {
             MetaOp::AssignStream(stream) => {
@@ -61,7 +61,7 @@ impl Recovery {
                 removed.entry(name).or_insert_with(|| replayed_consumer(*consumer));
             }
             MetaOp::StreamResized(stream) => {
-                // The last wish counts, be it an update or how a snapshot had it.
+                // Resize the latest staged assignment, whether from an update or a snapshot.
                 let key = StreamKey::of_stream(&stream);
                 let staged = self.updated_streams.get_mut(&key);
                 if let Some(existing) = staged.or_else(|| self.added_streams.get_mut(&key)) {
@@ -69,7 +69,7 @@ impl Recovery {
                 }
             }
             MetaOp::ConsumerResized(consumer) => {
-                // What a change began is staged as well, be it by an entry or by a snapshot.
+                // The assignment that began the resize is staged too, by an entry or a snapshot.
                 let staged = self.updated_consumers.get_mut(&StreamKey::of_consumer(&consumer));
                 if let Some(existing) = staged.and_then(|staged| staged.get_mut(&consumer.name)) {
                     resize(&mut existing.group, &consumer.group);
@@ -80,7 +80,7 @@ impl Recovery {
         Ok(())
     }
 
-    /// Whether there is such a stream by now, be it by an entry or by a snapshot.
+    /// Whether an entry or a snapshot has staged this stream so far.
     fn exists(&self, key: &StreamKey) -> bool {
         self.added_streams.contains_key(key) || self.updated_streams.contains_key(key)
     }
@@ -94,7 +94,7 @@ impl Recovery {
         updated.insert(consumer.name.clone(), replayed_consumer(consumer));
     }
 
-    /// Nothing of a removed stream is left of what was staged before.
+    /// Stages a stream's removal, and discards everything staged for it before.
     fn remove_stream(&mut self, stream: StreamAssignment) {
         let key = StreamKey::of_stream(&stream);
         self.added_streams.remove(&key);
@@ -104,7 +104,7 @@ impl Recovery {
         self.removed_streams.insert(key, stream);
     }
 
-    /// Stages a snapshot: the way from what there is to what it says.
+    /// Stages the difference between the existing assignments and a snapshot.
     pub fn stage_snapshot(&mut self, existing: &Assignments, snapshot: MetaSnapshot) {
         let next = keyed(snapshot);
         for (key, assigned) in existing.streams() {
@@ -134,8 +134,8 @@ impl Recovery {
         }
     }
 
-    /// Does what is left: consumers are removed first, then streams, then streams are made and
-    /// changed, and their consumers last.
+    /// Applies the net result in this order: consumer removals, stream removals, stream creations,
+    /// stream updates, consumer assignments.
     pub fn finish(self, assignments: &mut Assignments) -> Vec<Change> {
         let mut changes = Vec::new();
         for consumer in self.removed_consumers.into_values().flat_map(BTreeMap::into_values) {
@@ -161,12 +161,12 @@ impl Recovery {
         self.removed_streams.keys()
     }
 
-    /// Streams to be made.
+    /// Streams to be created.
     pub fn added_streams(&self) -> impl Iterator<Item = &StreamAssignment> {
         self.added_streams.values()
     }
 
-    /// Streams to be changed.
+    /// Streams to be updated.
     pub fn updated_streams(&self) -> impl Iterator<Item = &StreamAssignment> {
         self.updated_streams.values()
     }
@@ -176,13 +176,14 @@ impl Recovery {
         self.removed_consumers.get(key).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Consumers of a stream to be made or changed.
+    /// Consumers of a stream to be created or updated.
     pub fn updated_consumers(&self, key: &StreamKey) -> impl Iterator<Item = &ConsumerAssignment> {
         self.updated_consumers.get(key).into_iter().flat_map(BTreeMap::values)
     }
 }
 
-/// A stream that is not assigned for the first time: nothing is restored, nobody preferred.
+/// Strips what applies only to a first assignment: the restore state, the preferred leader and the
+/// scale-up flag.
 fn replayed_stream(stream: StreamAssignment) -> StreamAssignment {
     StreamAssignment { restore: None, group: replayed_group(&stream.group), ..stream }
 }

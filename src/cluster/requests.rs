@@ -1,5 +1,5 @@
-//! What the leader of the meta group makes of a client's wish: a decision, with what is in flight
-//! counted, and who waits for its commit.
+//! The meta leader's handling of client requests: it decides on a proposal, taking those in flight
+//! into account, and tracks the client that waits for the commit.
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -22,27 +22,28 @@ use crate::wire::{
     StreamAssignment, StreamChange, StreamConfig,
 };
 
-/// A proposal that a leader decided on.
+/// A proposal that the meta leader has decided on.
+#[doc(alias = "proposal")]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decided {
-    /// About a stream.
+    /// A stream operation.
     Stream(StreamChange, Box<StreamAssignment>),
-    /// About a consumer.
+    /// A consumer operation.
     Consumer(ConsumerChange, Box<ConsumerAssignment>),
 }
 
 impl Decided {
-    /// The entry to propose.
+    /// Encodes the entry to propose.
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Stream(change, stream) => stream.to_bytes(*change),
-            // Upstream compresses what it proposes for a new consumer.
+            // nats-server compresses consumer assignments.
             Self::Consumer(ConsumerChange::Assign, consumer) => consumer.encode_assign_compressed(),
             Self::Consumer(change, consumer) => consumer.to_bytes(*change),
         }
     }
 
-    /// Whether something is to be no more.
+    /// Whether the proposal removes a stream or consumer.
     pub const fn is_removal(&self) -> bool {
         matches!(
             self,
@@ -51,45 +52,45 @@ impl Decided {
     }
 }
 
-/// A client that waits for its wish to be committed.
+/// A client that waits for its request to be committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Waiting {
-    /// Its request.
+    /// The client's request.
     pub request: RequestId,
-    /// The type of its answer.
+    /// The response type.
     pub kind: ResponseType,
-    /// The stream that it is about.
+    /// The stream that the request is about.
     pub stream: StreamKey,
-    /// The consumer that it is about, if it is about one.
+    /// The consumer that the request is about, if any.
     pub consumer: Option<String>,
-    /// Whether what it wished for was not there before.
+    /// Whether the stream or consumer did not exist before the request.
     pub new: bool,
 }
 
-/// A request and what a decision on it rests on.
+/// The origin of a request, and the cluster state on which the decision is based.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a> {
     /// The request.
     pub request: RequestId,
-    /// Who asks.
+    /// The requesting client.
     pub client: &'a Option<ClientInfo>,
-    /// The subject that it asked on.
+    /// The request subject.
     pub subject: &'a str,
     /// The members of the meta group.
     pub members: &'a [PeerId],
     /// The servers.
     pub servers: &'a Servers,
-    /// Who leads the consumer that it is about, if there is one and that is known.
+    /// The leader of the consumer that the request is about, if any and if known.
     pub leader: Option<PeerId>,
-    /// Now.
+    /// The current time.
     pub now: GoTime,
 }
 
 impl Meta {
-    /// Decides on a wish: what to propose, and what its client waits for.
+    /// Decides on a request. Returns the proposal and the client that waits for it.
     ///
     /// # Errors
-    /// What upstream refuses it with.
+    /// The error that nats-server returns.
     pub fn decide(
         &self,
         request: ApiRequest,
@@ -198,14 +199,16 @@ impl Meta {
             bounds: self.config.consumers,
             most_replicated_assets: self.config.most_replicated_assets,
             leader: context.leader,
-            // Ours deliver to no subject yet.
+            // jetwake consumers do not push to a deliver subject yet.
             bound: false,
             now: context.now,
         }
     }
 
-    /// A consumer that pauses until then. Upstream: `jsConsumerPauseRequest` in
-    /// `server/jetstream_api.go`; it leaves requests unanswered for what is offline.
+    /// Returns the consumer's assignment, paused until `until`.
+    ///
+    /// Upstream: `jsConsumerPauseRequest` in `server/jetstream_api.go`, which does not respond if
+    /// the stream or consumer is offline.
     fn paused(
         &self,
         stream: &StreamKey,
@@ -218,7 +221,7 @@ impl Meta {
             return Err(ApiError::CONSUMER_OFFLINE_REASON.with(&[("err", &why)]));
         }
         self.check_online(stream)?;
-        // What was proposed since must not be taken back.
+        // Start from the latest proposal, so that this one does not undo it.
         let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
         let existing = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         let mut paused = existing.clone();
@@ -227,7 +230,7 @@ impl Meta {
         Ok(paused)
     }
 
-    /// A stream that is offline gets no consumers: nobody could start them.
+    /// Rejects consumer requests for an offline stream, because no server could start the consumer.
     fn check_online(&self, key: &StreamKey) -> Result<(), ApiError> {
         match self.assignments.stream(key).and_then(|stream| stream.offline()) {
             Some(why) => Err(ApiError::STREAM_OFFLINE_REASON.with(&[("err", &why)])),
@@ -235,8 +238,9 @@ impl Meta {
         }
     }
 
-    /// Whether a snapshot could have all that is assigned with this, and with what is in flight. What takes no more
-    /// than before always has room.
+    /// Whether a snapshot can hold the assignments, the proposals in flight and this proposal. A
+    /// proposal that does not grow its assignment always fits.
+    #[doc(alias = "has_capacity_for")]
     pub fn has_room_for(&self, decided: &Decided, limits: &Limits) -> bool {
         let (before, after) = match decided {
             Decided::Stream(_, stream) => {
@@ -251,16 +255,17 @@ impl Meta {
         };
         let more = after.saturating_sub(before.unwrap_or(0));
         let all = self.assignments.snapshot_len() + self.inflight.snapshot_len() + more;
-        // Consumers that follow their stream, and groups that change their servers, are refused nothing.
+        // Reserve 1/16 for consumer remaps and group resizes, which are never rejected.
         more == 0 || all as u64 <= limits.decompressed.get() / 16 * 15
     }
 
-    /// How many wishes of clients are proposed and not committed yet.
+    /// The number of client requests that are proposed but not yet committed.
+    #[doc(alias = "requests_in_flight")]
     pub const fn wishes_in_flight(&self) -> usize {
         self.client_requests
     }
 
-    /// What was decided was proposed.
+    /// Records that a decision was proposed.
     pub fn proposed(&mut self, decided: Decided, waiting: Waiting) {
         match decided {
             Decided::Stream(change, stream) => {
@@ -278,7 +283,7 @@ impl Meta {
     }
 }
 
-/// The removal of a consumer that is there, or soon will be.
+/// Builds the removal of a consumer that exists or whose creation is in flight.
 fn removed(
     foresight: Foresight<'_>,
     stream: &StreamKey,

@@ -1,4 +1,4 @@
-//! What a node knows of the cluster's servers.
+//! A node's view of the servers in its cluster.
 //!
 //! Upstream: `nodeInfo` in `server/jetstream_cluster.go` and `nodeToInfo` in `server/server.go`.
 
@@ -10,29 +10,29 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ByteCount, PeerId};
 
-/// One server of the cluster, as it told last.
+/// A server of the cluster, as it last reported itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Server {
-    /// Its name.
+    /// The server name.
     pub name: String,
-    /// Its cluster's name.
+    /// The name of the server's cluster.
     pub cluster: String,
-    /// Whether it was not heard lately.
+    /// Whether there has been no recent contact with the server.
     pub offline: bool,
-    /// Its tags, such as `cloud:aws`.
+    /// The server's tags, such as `cloud:aws`.
     pub tags: Vec<String>,
-    /// What it has for streams; none if it never told.
+    /// The resources available for streams; `None` if the server never reported them.
     pub resources: Option<Resources>,
 }
 
-/// What a server has for streams.
+/// A server's available capacity and current load, used for placement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resources {
-    /// Bytes of memory that are neither used nor promised.
+    /// Bytes of memory that are neither used nor reserved.
     pub memory: ByteCount,
-    /// Bytes of disk that are neither used nor promised.
+    /// Bytes of disk that are neither used nor reserved.
     pub disk: ByteCount,
-    /// Streams and consumers with more than one replica that it has part in.
+    /// The number of streams and consumers on the server that have more than one replica.
     pub replicated_assets: u64,
 }
 
@@ -40,46 +40,47 @@ pub struct Resources {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Servers {
     known: BTreeMap<PeerId, Server>,
-    /// Those that had no time yet to say anything to who asks now.
+    /// Servers that have not yet had time to respond to a newly elected leader.
     pub(super) awaited: BTreeSet<PeerId>,
 }
 
 impl Servers {
-    /// A server told of itself. One more than there are members of the meta group is never kept:
-    /// the caller checks who may tell.
+    /// Records a server's report about itself. The caller must accept reports only from members of
+    /// the meta group, which limits the size of the map.
     pub fn heard(&mut self, peer: PeerId, server: Server) {
         self.known.insert(peer, server);
     }
 
-    /// A server is not heard any more, or again.
+    /// Marks a known server offline or online.
     pub fn set_offline(&mut self, peer: PeerId, offline: bool) {
         if let Some(server) = self.known.get_mut(&peer) {
             server.offline = offline;
         }
     }
 
-    /// What is known of a server.
+    /// Looks up a server.
     pub fn get(&self, peer: &PeerId) -> Option<&Server> {
         self.known.get(peer)
     }
 
-    /// All that are known, by id.
+    /// All known servers, by id.
     pub fn iter(&self) -> impl Iterator<Item = (PeerId, &Server)> {
         self.known.iter().map(|(peer, server)| (*peer, server))
     }
 
-    /// Whether a server is known and was heard lately.
+    /// Whether a server is known and was in contact recently.
     pub fn is_online(&self, peer: &PeerId) -> bool {
         self.get(peer).is_some_and(|server| !server.offline)
     }
 
-    /// Whether a server is not online although it had the time to be heard. Others are chosen before one that
-    /// had not, but nothing is refused or taken back for it.
+    /// Whether a server is not online although it has had time to respond. A server that has not
+    /// had time yet ranks last in placement, but causes no request to be rejected or move
+    /// cancelled.
     pub fn is_lost(&self, peer: &PeerId) -> bool {
         !self.is_online(peer) && !self.awaited.contains(peer)
     }
 
-    /// Whether all of these are lost. Upstream: `allPeersOffline`.
+    /// Whether all of `peers` are lost. Upstream: `allPeersOffline`.
     pub fn all_offline(&self, peers: &[PeerId]) -> bool {
         peers.iter().all(|peer| self.is_lost(peer))
     }

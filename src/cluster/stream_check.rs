@@ -1,7 +1,8 @@
-//! What a stream's configuration must hold to, and what stands in it that a client left out.
+//! Validation and defaults for stream configurations.
 //!
-//! Upstream: `checkStreamCfg` and `configUpdateCheck` in `server/stream.go`, with their order, codes
-//! and texts. What our streams cannot do yet is refused behind that, by name.
+//! Upstream: `checkStreamCfg` and `configUpdateCheck` in `server/stream.go`, with the same order of
+//! checks, error codes and texts. Features that jetwake does not support yet are rejected after
+//! those checks, by field name.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -16,25 +17,26 @@ use crate::wire::{
 };
 
 const SECOND: i64 = 1_000_000_000;
-/// The shortest age and the shortest memory of message ids.
+/// The minimum `max_age` and `duplicate_window`, in nanoseconds.
 const MIN_DURATION: i64 = SECOND / 10;
-/// How long message ids are remembered unless the stream says otherwise.
+/// The default time for which message ids are remembered, in nanoseconds.
 const DEFAULT_DUPLICATE_WINDOW: i64 = 120 * SECOND;
 const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
 const MAX_METADATA_LEN: usize = 128 * 1024;
 const MAX_REPLICAS: i64 = 5;
 
-/// Whether a stream or consumer may be called so. Upstream: `isValidName`.
+/// Whether `name` is a valid stream or consumer name. Upstream: `isValidName`.
 pub fn is_valid_name(name: &str) -> bool {
     let bad = |c: char| matches!(c, ' ' | '\t' | '\r' | '\n' | '\x0c' | '.' | '*' | '>');
     !name.is_empty() && !name.contains(bad)
 }
 
-/// Checks a configuration for itself, and fills in what a client left out. A pedantic client wants
-/// to be refused instead.
+/// Validates a configuration on its own, and fills in defaults. In pedantic mode, a value that
+/// would be corrected is an error instead.
 ///
 /// # Errors
-/// What upstream refuses it with. What our streams cannot do yet is refused by [`check_supported`].
+/// The error that nats-server returns. Features that jetwake does not support yet are rejected
+/// separately, by [`check_supported`].
 pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     check_texts(config)?;
     set_limits(config, pedantic)?;
@@ -50,7 +52,7 @@ pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> 
     ensure(preferred.is_empty(), "preferred server not permitted in placement")
 }
 
-/// Checks that our streams can be so.
+/// Checks that jetwake supports the configuration.
 ///
 /// # Errors
 /// [`ApiError::STREAM_INVALID_CONFIG`], which names the field.
@@ -88,7 +90,7 @@ fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Numbers that mean "no bound" unless they are above zero.
+/// Checks the replica count, and normalizes non-positive limits to -1 (unlimited).
 fn set_limits(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     if config.num_replicas == 0 {
         config.num_replicas = 1;
@@ -256,7 +258,7 @@ fn check_transform(config: &StreamConfig) -> Result<(), ApiError> {
     })
 }
 
-/// A stream does not acknowledge into the subjects of the servers themselves.
+/// Rejects system subjects, on which a stream must not send acknowledgements.
 fn check_namespaces(subject: &[u8]) -> Result<(), ApiError> {
     let api = [&b"$JS.>"[..], b"$JSC.>", b"$NRG.>"].into_iter();
     let api = api.filter(|_| !is_subset(subject, b"$JS.EVENT.>"));
@@ -266,11 +268,11 @@ fn check_namespaces(subject: &[u8]) -> Result<(), ApiError> {
     ensure(!system, "subjects that overlap with system api require no-ack to be true")
 }
 
-/// Checks a change of a stream that there is; adjusts it where the stream is sealed.
+/// Validates an update of an existing stream, and adjusts the configuration if it is sealed.
 ///
 /// # Errors
-/// What upstream refuses it with; [`ApiError::STREAM_INVALID_CONFIG`] too for what our streams cannot
-/// change while they run.
+/// The error that nats-server returns, or [`ApiError::STREAM_INVALID_CONFIG`] for a field that
+/// jetwake cannot change on a running stream.
 pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), ApiError> {
     let name = new.name == old.name;
     ensure(name, "stream configuration name must match original")?;
@@ -311,8 +313,8 @@ pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Ap
     }
 }
 
-/// The field of a running stream that cannot be changed; none if all that differ can. Upstream refuses
-/// some of them too, and says so before this is asked.
+/// The first changed field that is immutable on a running stream, if any. nats-server rejects some
+/// of these changes too; [`check_update`] reports those first, with nats-server's errors.
 pub fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
     [
         ("retention", old.retention != new.retention),

@@ -1,9 +1,8 @@
-//! What becomes of a client's wish to create, change or remove a stream: a proposal to the meta
-//! group, or a refusal.
+//! Turns a request to create, update or delete a stream into a meta group proposal or an error.
 //!
 //! Upstream: `jsClusteredStreamRequest`, `jsClusteredStreamUpdateRequest`,
-//! `jsClusteredStreamDeleteRequest` and `createGroupForStream` in `server/jetstream_cluster.go`, in
-//! their order.
+//! `jsClusteredStreamDeleteRequest` and `createGroupForStream` in `server/jetstream_cluster.go`,
+//! with the same order of checks.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -24,37 +23,38 @@ use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StreamAssignment, StreamConfig,
 };
 
-/// A client's wish for a stream.
+/// A client's request to create or update a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamRequest {
     /// The account and name.
     pub key: StreamKey,
-    /// How the stream should be.
+    /// The requested configuration.
     pub config: StreamConfig,
-    /// Whether the client wants to be refused where its configuration would be changed.
+    /// Whether to reject the configuration instead of adjusting it.
     pub pedantic: bool,
-    /// Who asks.
+    /// The requesting client.
     pub client: Option<ClientInfo>,
-    /// The subject that it asked on.
+    /// The request subject.
     pub subject: String,
 }
 
-/// What a decision rests on.
+/// The cluster state and limits on which a decision is based.
 #[derive(Clone, Copy, Debug)]
 pub struct Grounds<'a> {
-    /// What is assigned, and in flight.
+    /// The assignments, including proposals in flight.
     pub foresight: Foresight<'a>,
     /// The members of the meta group.
     pub members: &'a [PeerId],
     /// The servers.
     pub servers: &'a Servers,
-    /// The cluster of clients that do not say theirs.
+    /// The default cluster, for clients that do not name one.
     pub cluster: &'a str,
-    /// Two replicas must differ in the tag that begins so; empty for no such rule.
+    /// The prefix of a tag in which all replicas must differ; empty disables the rule.
     pub unique_tag: &'a str,
-    /// Replicated assets of one server at most; zero for no bound.
+    /// Maximum replicated assets per server; zero means unlimited.
+    #[doc(alias("max_replicated_assets", "max_ha_assets"))]
     pub most_replicated_assets: u64,
-    /// Now.
+    /// The current time.
     pub now: GoTime,
 }
 
@@ -70,18 +70,18 @@ impl<'a> Grounds<'a> {
     }
 }
 
-/// How many replicas a stream is to have.
+/// The configured replica count, at least one.
 fn count(config: &StreamConfig) -> usize {
     usize::try_from(config.num_replicas).unwrap_or(1).max(1)
 }
 
-/// Decides on a wish for a new stream: the assignment to propose. The same stream again is no
-/// error.
+/// Validates a create request and returns the assignment to propose. Repeating an identical request
+/// succeeds.
 ///
-/// Costs the number of the account's streams.
+/// Linear in the number of the account's streams.
 ///
 /// # Errors
-/// What upstream refuses it with.
+/// The error that nats-server returns.
 pub fn create(
     request: StreamRequest,
     grounds: Grounds<'_>,
@@ -125,7 +125,7 @@ pub fn create(
     })
 }
 
-/// No two streams of an account take the same message.
+/// Checks that no other stream of the account has overlapping subjects.
 fn check_overlap(
     key: &StreamKey,
     config: &StreamConfig,
@@ -144,8 +144,8 @@ fn check_overlap(
     }
 }
 
-/// Chooses servers for a stream, in its own cluster or its client's, or in those that the client
-/// named.
+/// Selects servers for a stream: in its configured cluster if it has one, otherwise in the client's
+/// cluster or one of the client's alternates.
 fn create_group(
     config: &StreamConfig,
     client: Option<&ClientInfo>,
@@ -178,7 +178,7 @@ fn create_group(
                     ..RaftGroup::default()
                 });
             }
-            // The client's own cluster says best why.
+            // Report the first failure: the client's own cluster is the most relevant.
             Err(why) => refusal = refusal.or(Some(why)),
         }
     }
@@ -186,10 +186,10 @@ fn create_group(
     Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]))
 }
 
-/// Decides on a wish to change a stream: the assignment to propose.
+/// Validates an update request and returns the assignment to propose.
 ///
 /// # Errors
-/// What upstream refuses it with.
+/// The error that nats-server returns.
 pub fn update(
     request: StreamRequest,
     grounds: Grounds<'_>,
@@ -218,10 +218,10 @@ pub fn update(
     })
 }
 
-/// No consumer has more than its stream is to allow from now on.
+/// Checks that no consumer exceeds the stream's new consumer limits.
 ///
-/// Upstream: `updateWithAdvisory` in `server/stream.go`, which refuses also to lift a limit while a consumer has
-/// anything at all.
+/// Upstream: `updateWithAdvisory` in `server/stream.go`, which also refuses to remove a limit while
+/// any consumer has a positive value for it.
 fn check_consumers(
     key: &StreamKey,
     old: &StreamConfig,
@@ -247,12 +247,13 @@ fn check_consumers(
     Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]))
 }
 
-/// The group on the servers that the changed stream wants. Nobody is left out here: those that are to go
-/// stand first, and go when the group itself has let them go (see [`RaftGroup::staying`]).
+/// Returns the group with the servers that the updated stream needs. No peer is dropped here:
+/// outgoing peers are listed first, and leave once the group itself has removed them (see
+/// [`RaftGroup::staying`]).
 ///
-/// Upstream leaves them out at once when there are to be fewer replicas, whether or not those that stay have
-/// what they had, and keeps its leader, of which is asked. And it has requests of their own by which a move is
-/// taken back.
+/// When scaling down, nats-server drops peers at once, whether or not the remaining ones have
+/// caught up, and keeps the leader, which it finds by querying the group. It also has a separate
+/// request to cancel a move.
 fn replace(
     config: &StreamConfig,
     existing: &StreamAssignment,
@@ -263,7 +264,7 @@ fn replace(
     let mut group = RaftGroup { scale_up: false, preferred: None, ..existing.group.clone() };
     let scales = config.num_replicas != existing.config.num_replicas;
     let changing = group.peers.len() != count(&existing.config);
-    // One that waits for a server which may never come back can be taken back, or go elsewhere.
+    // A move that waits for a server that may never return can be cancelled or redirected.
     let mut stay = group.staying(existing.config.num_replicas).iter();
     let waits = changing && stay.any(|peer| grounds.servers.is_lost(peer));
     let moves = config.placement != existing.config.placement
@@ -294,8 +295,8 @@ fn replace(
     Ok(group)
 }
 
-/// Servers for a stream whose move waits for one that may never come back, and their cluster: those that have it
-/// for longest, and others of their cluster if they are too few.
+/// Selects the servers and cluster for a stream whose move waits for a lost server: those that have
+/// hosted it longest, plus others from their cluster if they are too few.
 fn cancel_move(
     config: &StreamConfig,
     group: &RaftGroup,
@@ -318,7 +319,7 @@ fn cancel_move(
             Wanted { replicas, cluster, config, existing: &existing, replaced: 0, ignored: &[] };
         match select_peers(grounds.field(), wanted, random) {
             Ok(peers) => return Ok((peers, cluster.clone())),
-            // Where it was says best why.
+            // Report the first failure: the stream's original cluster is the most relevant.
             Err(why) => refusal = refusal.or(Some(why)),
         }
     }
@@ -326,8 +327,8 @@ fn cancel_move(
     Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]))
 }
 
-/// As many servers as there are to be replicas, behind those that are to go. Who has the stream for longer
-/// stands behind others, and so do those that are online: they stay if there are to be fewer.
+/// Returns the peers for the new replica count, with outgoing peers first. Online peers and those
+/// that have hosted the stream longer come last, so they stay when the stream scales down.
 fn scale(
     config: &StreamConfig,
     group: &RaftGroup,
@@ -347,7 +348,7 @@ fn scale(
     Ok([new, current].concat())
 }
 
-/// Decides on a wish to remove a stream, supported or not: the removal to propose.
+/// Returns the removal to propose for a delete request, even if the stream is unsupported.
 ///
 /// # Errors
 /// [`ApiError::STREAM_NOT_FOUND`].

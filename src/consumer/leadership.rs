@@ -1,7 +1,7 @@
-//! What a consumer's leader decides on, and what it has proposed.
+//! The decisions of a consumer's leader, and its proposals in flight.
 //!
-//! Upstream: `updateDelivered`, `processAckMsg`, `updateSkipped` and `resetStartingSeq` in
-//! `server/consumer.go`, as far as they decide what is proposed.
+//! Upstream: the parts of `updateDelivered`, `processAckMsg`, `updateSkipped` and
+//! `resetStartingSeq` in `server/consumer.go` that decide what to propose.
 
 use alloc::collections::VecDeque;
 
@@ -13,50 +13,50 @@ use crate::limits::Limits;
 use crate::time::Time;
 use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, DeliverPolicy, SequencePair};
 
-/// What a leader has proposed.
+/// The leader's proposals in flight.
 #[derive(Debug)]
 pub(super) struct Leadership {
-    /// The state as it will be when all of it is committed.
+    /// The state as it will be once all proposals are committed.
     projected: ConsumerState,
-    /// One for each step that is not committed, in order.
+    /// One element per uncommitted step, in order.
     waiting: VecDeque<Option<Decided>>,
 }
 
-/// What who delivers asks of a consumer's leader.
+/// A request from the delivery layer to a consumer's leader: deliver, acknowledge, skip or reset.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[non_exhaustive]
 pub enum Wish {
-    /// Deliver a message, or deliver it again. It may be sent when this is answered, unless the answer
-    /// says that it was delivered as often as it may be, and waits no more.
+    /// Deliver or redeliver a message. It may be sent once the response arrives, unless the
+    /// response reports that the message has exhausted its deliveries and is no longer pending.
     Deliver {
-        /// Which.
+        /// The message's stream sequence.
         sequence: Sequence,
     },
-    /// A message was acknowledged, or never will be: it is not to be delivered again.
+    /// Acknowledge or terminate a message, so that it is not redelivered.
     Acknowledge {
-        /// Which.
+        /// The message's stream sequence.
         sequence: Sequence,
-        /// The number of the delivery that the client answers.
+        /// The consumer sequence of the delivery that the client acknowledges.
         delivery: Sequence,
     },
-    /// Messages are not wanted: go on with this one.
+    /// Skip messages that the consumer does not want.
     Skip {
-        /// The next to look at.
+        /// The next stream sequence to consider.
         sequence: Sequence,
     },
-    /// Start anew.
+    /// Reset the consumer's delivery state.
     Reset {
-        /// The next message to deliver; zero for the first that is not acknowledged.
+        /// The next stream sequence to deliver; zero means the first unacknowledged message.
         sequence: Sequence,
     },
 }
 
-/// A wish that is proposed, and what its client is told when it is committed.
+/// A proposed step, and the request to respond to when it is committed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decided {
-    /// Who waits.
+    /// The waiting request.
     pub request: RequestId,
-    /// What is committed.
+    /// The proposed step.
     pub step: ConsumerOp,
 }
 
@@ -67,25 +67,26 @@ impl Leadership {
 }
 
 impl Consumer {
-    /// This node leads, and every record of earlier leaders was applied here.
+    /// Called when this node is the leader and has applied every record of earlier terms.
     pub fn leadership_gained(&mut self) {
         let projected = self.state.clone();
         self.leadership = Some(Leadership { projected, waiting: VecDeque::new() });
     }
 
-    /// This node leads no longer: those who wait are to be told that nothing is known.
+    /// Called when this node loses leadership. Returns the waiting requests, whose clients must be
+    /// notified that the outcome is unknown.
     pub fn leadership_lost(&mut self) -> impl Iterator<Item = RequestId> + use<> {
         let waiting = self.leadership.take().map(|leadership| leadership.waiting);
         waiting.into_iter().flatten().flatten().map(|decided| decided.request)
     }
 
-    /// Decides on a wish: the step to propose; none if it means nothing to this consumer.
+    /// Returns the step to propose for a request; `None` if it does not apply to this consumer.
     ///
-    /// A step that changes nothing is proposed as well. Whoever leads no longer, and does not know it, may not
-    /// know of the delivery either: what is done is said by a quorum.
+    /// A step that changes nothing is still proposed. A deposed leader that has not noticed may be
+    /// unaware of a delivery, so only a quorum can confirm the outcome.
     ///
     /// # Errors
-    /// Why not, in upstream's words where it has such.
+    /// The reason for the rejection, as nats-server's error where one exists.
     pub fn decide(
         &self,
         now: Time,
@@ -134,12 +135,13 @@ impl Consumer {
             }
             1
         } else {
-            // Again, if it waits: as often as before and once more.
+            // Redeliver only a pending message. Count the first delivery, earlier redeliveries and
+            // this one.
             let waiting = projected.pending.get(&stream).ok_or(ApiError::BAD_REQUEST)?;
             let count =
                 projected.redelivered.get(&stream).map_or(2, |again| again.saturating_add(2));
             if self.exceeds(count) {
-                // It is no delivery, but the end of them.
+                // Not a delivery: reusing the first sequence marks the deliveries as exhausted.
                 at = (waiting.sequence, waiting.timestamp);
             }
             count
@@ -148,12 +150,13 @@ impl Consumer {
         Ok(ConsumerOp::Delivered { consumer, stream, count, timestamp })
     }
 
-    /// Whether a message was delivered as often as it may be before this delivery.
+    /// Whether delivery number `count` of a message exceeds `max_deliver`.
     pub fn exceeds(&self, count: u64) -> bool {
         self.rules.most_deliveries.is_some_and(|max| count > max)
     }
 
-    /// Acknowledgements of what neither waits nor was given up are nothing new.
+    /// The step for an acknowledgement; `None` if it changes nothing, as for a message that is
+    /// neither pending nor exhausted.
     fn acknowledge(
         &self,
         projected: &ConsumerState,
@@ -165,7 +168,7 @@ impl Consumer {
             (AckPolicy::None, _) => return None,
             (AckPolicy::Explicit, Some(waiting)) => waiting.sequence,
             (_, None) if !projected.redelivered.contains_key(&stream) => return None,
-            // The client says which delivery it was; more than there were is not believed.
+            // The client supplies the consumer sequence; cap it at the last delivery.
             _ => delivery.min(projected.delivered.consumer),
         };
         (consumer > projected.ack_floor.consumer).then_some(ConsumerOp::Acks { consumer, stream })
@@ -180,35 +183,36 @@ impl Consumer {
                 return Err(refused("below start seq"));
             }
             DeliverPolicy::ByStartSequence => stream,
-            // Of a start by time it is not known here where that lies.
+            // Includes a start time, whose stream sequence is not known here.
             _ => return Err(refused("not allowed")),
         };
         Ok(ConsumerOp::ResetSequence { stream, reply: Bytes::new() })
     }
 
-    /// Where a consumer goes on that is reset to its floor. Upstream's floor lies in front of where the consumer
-    /// begins; here it lies at zero until something is acknowledged.
+    /// The stream sequence at which a consumer resumes after a reset to its ack floor.
+    /// nats-server's floor starts just before the consumer's first message; here it is zero until
+    /// the first acknowledgement.
     fn floor(&self, projected: &ConsumerState) -> Sequence {
         if projected.ack_floor != SequencePair::default() {
             return projected.ack_floor.stream.next();
         }
-        // What was given up waits no more, and was not acknowledged either.
+        // Exhausted messages are no longer pending, but were not acknowledged either.
         let first =
             projected.pending.keys().next().into_iter().chain(projected.redelivered.keys().next());
         let first = first.min().copied().unwrap_or(projected.delivered.stream.next());
         first.max(Sequence::new(self.config.opt_start_seq))
     }
 
-    /// What was decided was proposed.
+    /// Records that a step was proposed.
     pub fn proposed(&mut self, request: RequestId, step: ConsumerOp) {
         let Some(leadership) = &mut self.leadership else { return };
-        // It was decided by this very state.
+        // Cannot fail: the step was decided on this same state.
         let _ = steps::apply(&mut leadership.projected, &self.rules, &step);
         leadership.waiting.push_back(Some(Decided { request, step }));
     }
 }
 
-/// Refuses what would bring a consumer to where no message can be: nobody could read its snapshots.
+/// Rejects stream sequences above `i64::MAX`, which would make the consumer's snapshots unreadable.
 const fn check_sequence(step: &ConsumerOp) -> Result<(), ApiError> {
     match step {
         ConsumerOp::Delivered { stream, .. }

@@ -1,15 +1,15 @@
-//! One replica of a consumer: what of its stream it has delivered, and what of that is acknowledged.
+//! One replica of a consumer: which messages of its stream are delivered and acknowledged.
 //!
-//! The rule: the state follows from the steps that its group committed, in their order, and from
-//! nothing else. Neither floor ever passes what was delivered, and none moves back but by a reset.
-//! Who leads decides on steps by the state as it will be when all that it proposed is committed.
+//! Invariant: the state depends only on the steps that the group committed, in order. Neither ack
+//! floor ever exceeds the last delivery, and neither decreases except by a reset. The leader
+//! decides on steps using the state as it will be once all its proposals are committed.
 //!
-//! Delivery to clients is not here: who delivers asks the leader for each step, and sends a message
-//! once the step is committed.
+//! This module does not deliver to clients. The delivery layer requests each step from the leader,
+//! and sends a message once its step is committed.
 //!
-//! Upstream: `ConsumerStore` as `consumerFileStore` in `server/filestore.go` and `consumerMemStore` in
-//! `server/memstore.go` have it, `applyConsumerEntries` in `server/jetstream_cluster.go`, and of
-//! `server/consumer.go` what proposes.
+//! Upstream: `ConsumerStore` as implemented by `consumerFileStore` in `server/filestore.go` and
+//! `consumerMemStore` in `server/memstore.go`, `applyConsumerEntries` in
+//! `server/jetstream_cluster.go`, and the proposing code in `server/consumer.go`.
 
 mod leadership;
 mod steps;
@@ -27,8 +27,8 @@ use leadership::Leadership;
 pub use leadership::{Decided, Wish};
 pub use steps::{Rules, StepError};
 
-/// One replica of a consumer. Memory is that of the messages that wait for their acknowledgement, and of some thousands
-/// that were given up.
+/// One replica of a consumer. Memory is proportional to the pending messages, plus about 10,000
+/// messages that have exhausted their deliveries.
 #[derive(Debug)]
 pub struct Consumer {
     config: ConsumerConfig,
@@ -38,43 +38,43 @@ pub struct Consumer {
     leadership: Option<Leadership>,
 }
 
-/// A committed step or snapshot that cannot be applied: the group has to stand aside.
+/// A committed step or snapshot that cannot be applied. The member must halt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConsumerError {
-    /// It cannot be read.
+    /// The data cannot be decoded.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// It is of a newer server.
+    /// The operation comes from a newer server.
     #[error("a step with the operation {0}, which no consumer of this version has")]
     Unknown(u8),
-    /// No consumer could have made it.
+    /// The step or state is impossible for a consumer.
     #[error(transparent)]
     Step(#[from] StepError),
 }
 
-/// Tells whether a snapshot's data could be installed.
+/// Checks that a snapshot's data can be decoded.
 ///
 /// # Errors
-/// As [`ConsumerState::decode`] says.
+/// See [`ConsumerState::decode`].
 pub fn check_snapshot(data: &Bytes) -> Result<(), WireError> {
     ConsumerState::decode(data).map(|_| ())
 }
 
 impl Consumer {
-    /// A consumer that has delivered nothing.
+    /// Creates a consumer that has delivered nothing.
     pub fn new(config: ConsumerConfig) -> Self {
         let rules = Rules::of(&config);
         let state = ConsumerState::default();
         Self { config, rules, state, applied: Index::ZERO, leadership: None }
     }
 
-    /// How it is meant to be.
+    /// The consumer's configuration.
     pub const fn config(&self) -> &ConsumerConfig {
         &self.config
     }
 
-    /// How far it is.
+    /// The applied delivery and acknowledgement state.
     pub const fn state(&self) -> &ConsumerState {
         &self.state
     }
@@ -84,24 +84,24 @@ impl Consumer {
         self.applied
     }
 
-    /// Until when it delivers nothing; none if it does not pause.
+    /// The time at which the consumer resumes; `None` if it is not paused.
     pub fn paused_until(&self, now: Time) -> Option<Time> {
         let until = self.config.pause_until?.unix_nanos()?;
         let until = Time::from_nanos(u64::try_from(until).ok()?);
         (until > now).then_some(until)
     }
 
-    /// It is meant to be otherwise from here on.
+    /// Replaces the configuration for subsequent steps.
     pub fn reconfigure(&mut self, config: ConsumerConfig) {
         self.rules = Rules::of(&config);
         self.config = config;
     }
 
-    /// Applies an entry; `own` says whether this leadership proposed it. Gives back who waited for
-    /// it.
+    /// Applies an entry and returns the request that waited for it. `own` is whether this node
+    /// proposed the entry in its current term as leader.
     ///
     /// # Errors
-    /// [`ConsumerError`]; the consumer must not go on then.
+    /// [`ConsumerError`]; the consumer must then halt.
     pub fn apply(&mut self, entry: &[u8], own: bool) -> Result<Option<Decided>, ConsumerError> {
         let step = ConsumerOp::decode_copied(entry)?;
         if let ConsumerOp::Unknown { op, .. } = step {
@@ -112,21 +112,21 @@ impl Consumer {
         Ok(leadership.and_then(Leadership::applied))
     }
 
-    /// Looks for a relation that does not hold, and says which.
+    /// Checks the state's invariants, and describes the first violation.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         steps::check(&self.state).map_err(|error| error.to_string())
     }
 
-    /// A record was applied to its end.
+    /// Marks record `index` as fully applied.
     pub const fn reached(&mut self, index: Index) {
         self.applied = index;
     }
 
-    /// A snapshot takes the place of all that was applied.
+    /// Replaces all applied state with a snapshot.
     ///
     /// # Errors
-    /// As [`ConsumerState::decode`] says, or if no consumer could be in that state; nothing is changed
-    /// then.
+    /// The snapshot cannot be decoded (see [`ConsumerState::decode`]) or holds an impossible state.
+    /// The state is unchanged on error.
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
         let (state, _) = ConsumerState::decode(data)?;
         steps::check(&state)?;
@@ -134,9 +134,9 @@ impl Consumer {
         Ok(())
     }
 
-    /// The state, to be a snapshot. The times of deliveries are cut to seconds in it, as upstream's.
+    /// Encodes the state as a snapshot. Delivery times are truncated to seconds, as in nats-server.
     pub fn snapshot(&self) -> Bytes {
-        // Distances from the first delivery are the shortest.
+        // Times are encoded as offsets; the earliest delivery as base keeps them short.
         let first = self.state.pending.values().map(|pending| pending.timestamp).min();
         self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000)
     }

@@ -1,4 +1,4 @@
-//! What each step does to the state of a consumer.
+//! The effect of each step on a consumer's state.
 //!
 //! Upstream: `UpdateDelivered`, `UpdateAcks`, `UpdateStarting`, `Reset` and `Update` of
 //! `consumerFileStore` in `server/filestore.go`.
@@ -6,25 +6,27 @@
 use crate::ids::Sequence;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Pending, SequencePair};
 
-/// How many messages that were given up are remembered at least until they are acknowledged after all, or the floor
-/// passes them. Of further ones nothing is kept: where clients acknowledge nothing there is no end to them. All
-/// replicas have to forget alike, so no server can set it.
+/// The state has space for at least this many messages that have exhausted their deliveries. Each
+/// is remembered until it is acknowledged or the ack floor passes it. Further ones are forgotten,
+/// because their number is unlimited if clients never acknowledge. Not configurable: all replicas
+/// must forget the same messages.
 const MAX_EXHAUSTED_DELIVERIES: usize = 10_000;
 
-/// What of a configuration decides on the state.
+/// The parts of a consumer's configuration that affect its state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// What has to be acknowledged.
+    /// The acknowledgement policy.
     pub acks: AckPolicy,
-    /// Deliveries of one message at most; none for no bound.
+    /// Maximum deliveries per message; `None` means unlimited.
+    #[doc(alias = "max_deliver")]
     pub most_deliveries: Option<u64>,
 }
 
 impl Rules {
-    /// Those of a configuration.
+    /// Extracts the rules from a configuration.
     pub fn of(config: &ConsumerConfig) -> Self {
         let max = u64::try_from(config.max_deliver).ok().filter(|max| *max > 0);
-        // Answers to flow control acknowledge all before them, too.
+        // A flow control response also acknowledges all earlier messages.
         let acks = match config.ack_policy {
             AckPolicy::FlowControl => AckPolicy::All,
             acks => acks,
@@ -33,33 +35,34 @@ impl Rules {
     }
 }
 
-/// A step that no consumer of these rules makes, or a state that none is in.
+/// A step or state that is impossible under a consumer's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum StepError {
-    /// Where nothing is acknowledged, nothing is delivered again.
+    /// A message is redelivered although the policy requires no acknowledgements.
+    #[doc(alias = "redelivered")]
     #[error("message {0} is delivered again, though nothing has to be acknowledged")]
     Again(Sequence),
-    /// A floor passes what was delivered.
+    /// An ack floor exceeds the last delivery.
     #[error("the floor {floor} passes what was delivered, {delivered}")]
     Floor {
-        /// The floor.
+        /// The ack floor.
         floor: Sequence,
         /// The last delivery.
         delivered: Sequence,
     },
-    /// A message waits that is acknowledged, or was never delivered.
+    /// A pending message is already acknowledged, or was never delivered.
     #[error("message {0} waits for its acknowledgement, but does not lie behind the floor")]
     Pending(Sequence),
 }
 
-/// Applies a step. Steps that a replay brings again change nothing.
+/// Applies a step. Replaying a step changes nothing.
 ///
-/// Costs the logarithm of the messages that wait; an acknowledgement of all before it, and a reset,
-/// besides what they let go.
+/// O(log n) in the pending messages. A cumulative acknowledgement or a reset is also linear in the
+/// messages that it releases.
 ///
 /// # Errors
-/// [`StepError`]; nothing is changed then.
+/// [`StepError`]. The state is unchanged on error.
 pub(super) fn apply(
     state: &mut ConsumerState,
     rules: &Rules,
@@ -78,9 +81,9 @@ pub(super) fn apply(
             let at = SequencePair { stream: stream.previous(), consumer: Sequence::ZERO };
             *state = ConsumerState { delivered: at, ack_floor: at, ..ConsumerState::default() };
         }
-        // These concern who delivers.
+        // These concern only the delivery layer.
         ConsumerOp::AddPendingRequest { .. } | ConsumerOp::RemovePendingRequest { .. } => {}
-        // Was refused when it was read.
+        // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}
     }
     Ok(())
@@ -96,9 +99,10 @@ fn delivered(
     if rules.acks == AckPolicy::None && count != 1 {
         return Err(StepError::Again(at.stream));
     }
-    // A delivery has a number of its own. With that of the first the leader says that there will be no more: by a
-    // bound that may be another one now. The floor may have passed that number where one acknowledgement counts for
-    // all before it.
+    // Each delivery has its own consumer sequence. The leader reuses that of the first delivery to
+    // mark a message as exhausted, so replicas need not consult `max_deliver`, which may have
+    // changed since. With cumulative acknowledgements the floor may already have passed that
+    // sequence.
     let first = state.pending.get(&at.stream).map(|waiting| waiting.sequence);
     let exhausted = count > 1 && first == Some(at.consumer);
     if at.consumer <= state.ack_floor.consumer && !exhausted {
@@ -114,7 +118,7 @@ fn delivered(
     if new {
         state.pending.insert(at.stream, Pending { sequence: at.consumer, timestamp });
     } else if let Some(pending) = state.pending.get_mut(&at.stream) {
-        // It keeps the number of its first delivery, by which the floor moves.
+        // Keep the first delivery's consumer sequence: the ack floor advances by it.
         pending.timestamp = timestamp;
     }
     if count > 1 {
@@ -126,7 +130,8 @@ fn delivered(
     Ok(())
 }
 
-/// Remembers how often a message was delivered again, unless it waits no more and too many are remembered.
+/// Records a message's redelivery count, unless the message is no longer pending and the limit on
+/// exhausted messages is reached.
 fn note_redelivery(state: &mut ConsumerState, stream: Sequence, times: u64) {
     let again = state.redelivered.entry(stream).or_default();
     *again = (*again).max(times);
@@ -145,7 +150,7 @@ fn acknowledged(state: &mut ConsumerState, rules: &Rules, at: SequencePair) {
         return;
     };
     if rules.acks == AckPolicy::All {
-        // A floor never passes what was delivered, whatever number a client made up.
+        // The floor never exceeds the last delivery, whatever sequence a client sends.
         let consumer = at.consumer.min(state.delivered.consumer);
         state.pending = state.pending.split_off(&at.stream.next());
         return floor_moved(state, SequencePair { consumer, stream: at.stream });
@@ -157,7 +162,7 @@ fn acknowledged(state: &mut ConsumerState, rules: &Rules, at: SequencePair) {
         floor_moved(state, state.delivered);
     } else if consumer == state.ack_floor.consumer.next() {
         let mut floor = SequencePair { consumer, stream: at.stream };
-        // All before the next message that waits is acknowledged.
+        // Everything before the next pending message is acknowledged.
         let next = state.pending.range(at.stream.next()..).next();
         if let Some((stream, waiting)) = next.filter(|_| state.delivered.consumer > consumer)
             && waiting.sequence > Sequence::ZERO
@@ -169,8 +174,8 @@ fn acknowledged(state: &mut ConsumerState, rules: &Rules, at: SequencePair) {
     }
 }
 
-/// What was delivered again is remembered no longer than it lies behind the floor. Upstream's `checkRedelivered`
-/// forgets it at a start.
+/// Sets the ack floor and drops the redelivery counts at or below it. nats-server drops them at
+/// startup, in `checkRedelivered`.
 fn floor_moved(state: &mut ConsumerState, floor: SequencePair) {
     state.ack_floor = floor;
     while state.redelivered.first_key_value().is_some_and(|(first, _)| *first <= floor.stream) {
@@ -187,10 +192,10 @@ fn skipped(state: &mut ConsumerState, rules: &Rules, last: Sequence) {
     }
 }
 
-/// Whether a consumer could be in this state.
+/// Checks that a state is possible for a consumer.
 ///
 /// # Errors
-/// [`StepError`] says why not.
+/// [`StepError`] names the violation.
 pub(super) fn check(state: &ConsumerState) -> Result<(), StepError> {
     let (floor, delivered) = (state.ack_floor, state.delivered);
     for (floor, delivered) in
