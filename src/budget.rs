@@ -130,7 +130,7 @@ impl Budget {
     pub fn release(&mut self, charge: &mut Charge, bytes: u64) {
         let bytes = bytes.min(charge.bytes);
         charge.bytes -= bytes;
-        assert!(self.in_flight >= bytes, "what is released was charged");
+        assert!(self.in_flight >= bytes, "released bytes were charged before");
         self.in_flight -= bytes;
         if let Some(share) = self.peers.get_mut(&charge.peer) {
             share.in_flight -= bytes;

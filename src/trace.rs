@@ -32,7 +32,7 @@ const HEAD: usize = MAGIC.len() + 2;
 const RECORD_HEAD: usize = 12;
 
 /// One step of a run.
-#[expect(clippy::large_enum_variant, reason = "there is one at a time")]
+#[expect(clippy::large_enum_variant, reason = "only one record exists at a time")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
     /// The configuration that the node started with.
@@ -182,14 +182,14 @@ impl Reader {
         let (length, checksum) =
             (u32::from_le_bytes(*length) as usize, u32::from_le_bytes(*checksum));
         if length > LARGEST_RECORD {
-            return Err(TraceError::Damaged { offset, what: "its length is beyond the bound" });
+            return Err(TraceError::Damaged { offset, what: "its length exceeds the limit" });
         }
         let Some(body) = body.get(..length) else { return Ok(None) };
         if crc32fast::hash(body) != checksum {
             return Err(TraceError::Damaged { offset, what: "its checksum does not match" });
         }
         let record = postcard::from_bytes(body)
-            .map_err(|_| TraceError::Damaged { offset, what: "it is not a record" })?;
+            .map_err(|_| TraceError::Damaged { offset, what: "its body cannot be decoded" })?;
         self.read += RECORD_HEAD + length;
         Ok(Some(record))
     }

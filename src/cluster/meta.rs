@@ -88,7 +88,7 @@ pub enum MetaError {
     #[error(transparent)]
     Wire(#[from] WireError),
     /// The operation comes from a newer server or belongs to another kind of group.
-    #[error("an entry with the operation {0}, which no meta group of this version has")]
+    #[error("unknown meta group operation {0}")]
     Unknown(u8),
 }
 

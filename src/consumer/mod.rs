@@ -46,7 +46,7 @@ pub enum ConsumerError {
     #[error(transparent)]
     Wire(#[from] WireError),
     /// The operation comes from a newer server.
-    #[error("a step with the operation {0}, which no consumer of this version has")]
+    #[error("unknown consumer operation {0}")]
     Unknown(u8),
     /// The step or state is impossible for a consumer.
     #[error(transparent)]

@@ -41,10 +41,10 @@ impl Rules {
 pub enum StepError {
     /// A message is redelivered although the policy requires no acknowledgements.
     #[doc(alias = "redelivered")]
-    #[error("message {0} is delivered again, though nothing has to be acknowledged")]
+    #[error("message {0} is redelivered although the ack policy is none")]
     Again(Sequence),
     /// An ack floor exceeds the last delivery.
-    #[error("the floor {floor} passes what was delivered, {delivered}")]
+    #[error("ack floor {floor} exceeds the last delivered sequence {delivered}")]
     Floor {
         /// The ack floor.
         floor: Sequence,
@@ -52,7 +52,7 @@ pub enum StepError {
         delivered: Sequence,
     },
     /// A pending message is already acknowledged, or was never delivered.
-    #[error("message {0} waits for its acknowledgement, but does not lie behind the floor")]
+    #[error("pending message {0} is not between the ack floor and the last delivery")]
     Pending(Sequence),
 }
 
