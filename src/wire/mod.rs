@@ -21,126 +21,82 @@
 //! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_shapes`, `go_time`, `newer_fields`, `peer_text`, `s2`,
 //!   `s2_stream`, `error`
 
-mod account_usage;
-mod api_error;
-mod api_error_table;
-pub mod api_level;
-mod api_list;
-mod append_entry;
-mod append_response;
-mod assignment;
-mod assignment_report;
-mod batch_message;
-mod buffer;
-mod catchup_note;
-mod catchup_state;
-mod client_info;
-mod cluster_info;
-mod comparison;
-mod configure_stream;
-mod consumer_config;
-mod consumer_info;
-mod consumer_ops;
-mod consumer_state;
-mod consumer_state_binary;
-mod delete_range;
-mod entry;
-mod envelope;
+mod api;
+mod codec;
+mod consumer;
 mod error;
-pub(crate) mod go_json;
-mod go_shapes;
-mod go_time;
-mod initial_state;
-mod legacy_stream_state;
-mod message_delete;
-mod meta_op;
-mod meta_snapshot;
-mod named_peer;
-mod newer_fields;
+mod ext;
+mod meta;
 mod op;
-mod peer_state;
-pub(crate) mod peer_text;
-mod publish_ack;
-mod purge;
-mod raft_group;
-mod raft_snapshot;
-mod raft_snapshot_parts;
-mod range_digest;
-mod reader;
-pub mod s2;
-pub mod s2_stream;
-mod sequence_set;
-mod snapshot_request;
-mod snapshot_transfer;
-mod source_states;
-mod stream_config;
-mod stream_info;
-mod stream_message;
-mod stream_state;
-mod sync_request;
-mod term_and_vote;
-mod varint;
-mod vote;
+mod raft;
+mod stream;
 
-pub use account_usage::{AccountUsage, TierUsage};
-pub use api_error::{ApiError, ApiResponse, ResponseType};
-pub use api_level::{API_LEVEL, Unsupported};
-pub use api_list::{ConsumerList, StreamList, Untold};
-pub use append_entry::{AppendEntry, AppendEntryBuilder, Entries, EntriesIter, Entry, EntryKind};
-pub use append_response::AppendResponse;
-pub(crate) use assignment::group_in;
-pub use assignment::{ConsumerAssignment, ConsumerChange, StreamAssignment, StreamChange};
-pub use assignment_report::AssignmentReport;
-pub use batch_message::{BatchMessage, BatchMessageView};
-pub use buffer::Buffer;
-pub use catchup_note::CatchupNote;
-pub use catchup_state::CatchupState;
-pub use client_info::ClientInfo;
-pub use cluster_info::{ClusterInfo, PeerInfo, StreamAlternate};
-pub use comparison::{Comparison, ComparisonSays};
-pub use configure_stream::ConfigureStream;
-pub use consumer_config::{AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy};
-pub use consumer_info::{
+pub use api::cluster_info::{ClusterInfo, PeerInfo, StreamAlternate};
+pub use api::consumer_config::{
+    AckPolicy, ConsumerConfig, DeliverPolicy, PriorityPolicy, ReplayPolicy,
+};
+pub use api::consumer_info::{
     ConsumerInfo, ConsumerInfoResponse, ConsumerPauseResponse, PriorityGroupState, SequenceActivity,
 };
-pub use consumer_ops::ConsumerOp;
-pub use consumer_state::{ConsumerState, Pending, SequencePair};
-pub use delete_range::DeleteRange;
-pub use entry::StreamOp;
-pub use error::{Fault, WireError};
-pub(crate) use go_json::{null_as_default, read_json, read_json_beside};
-pub use go_time::{BadTime, GoTime};
-pub use initial_state::InitialState;
-pub use legacy_stream_state::LegacyStreamState;
-pub use message_delete::MessageDelete;
-pub use meta_op::MetaOp;
-pub use meta_snapshot::{MetaSnapshot, MetaStream};
-pub use named_peer::NamedPeer;
-pub use newer_fields::NewerFields;
-pub use op::Op;
-pub use peer_state::{DomainState, PeerState};
-pub use publish_ack::{PublishAck, PublishAckResponse, PublishAckTemplate};
-pub use purge::{PurgeRequest, StreamPurge};
-pub use raft_group::{LetGo, RaftGroup};
-pub use raft_snapshot::RaftSnapshot;
-pub use raft_snapshot_parts::{SnapshotHash, SnapshotHead, SnapshotReader, SnapshotSeal};
-pub use range_digest::RangeDigest;
-pub use sequence_set::{Iter as SequenceSetIter, Runs as SequenceSetRuns, SequenceSet};
-pub use snapshot_request::SnapshotRequest;
-pub use snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferSays};
-pub use source_states::{SourceState, SourceStates};
-pub(crate) use stream_config::LONGEST_NAME;
-pub use stream_config::{
+pub use api::error::{ApiError, ApiResponse, ResponseType};
+pub use api::list::{ConsumerList, StreamList, Untold};
+pub use api::publish_ack::{PublishAck, PublishAckResponse, PublishAckTemplate};
+pub(crate) use api::stream_config::LONGEST_NAME;
+pub use api::stream_config::{
     DiscardPolicy, ExternalStream, PersistMode, Placement, Republish, RetentionPolicy, StorageType,
     StoreCompression, StreamConfig, StreamConsumerLimits, StreamSource, SubjectTransform,
 };
-pub use stream_info::{
+pub use api::stream_info::{
     LostMessages, Page, StreamInfo, StreamInfoResponse, StreamInfoState, StreamSourceInfo,
 };
-pub use stream_message::{StreamMessage, StreamMessageView};
-pub use stream_state::{
+pub use codec::buffer::Buffer;
+pub(crate) use codec::go_json::{null_as_default, read_json, read_json_beside};
+pub use codec::go_time::{BadTime, GoTime};
+pub use codec::newer_fields::NewerFields;
+pub(crate) use codec::{go_json, peer_text};
+pub use codec::{s2, s2_stream};
+pub use consumer::initial_state::InitialState;
+pub use consumer::ops::ConsumerOp;
+pub use consumer::state::{ConsumerState, Pending, SequencePair};
+pub use error::{Fault, WireError};
+pub use ext::catchup_state::CatchupState;
+pub use ext::comparison::{Comparison, ComparisonSays};
+pub use ext::configure_stream::ConfigureStream;
+pub use ext::range_digest::RangeDigest;
+pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferSays};
+pub use meta::account_usage::{AccountUsage, TierUsage};
+pub use meta::api_level;
+pub use meta::api_level::{API_LEVEL, Unsupported};
+pub(crate) use meta::assignment::group_in;
+pub use meta::assignment::{ConsumerAssignment, ConsumerChange, StreamAssignment, StreamChange};
+pub use meta::assignment_report::AssignmentReport;
+pub use meta::client_info::ClientInfo;
+pub use meta::entry::MetaOp;
+pub use meta::raft_group::{LetGo, RaftGroup};
+pub use meta::snapshot::{MetaSnapshot, MetaStream};
+pub use op::Op;
+pub use raft::append_entry::{
+    AppendEntry, AppendEntryBuilder, Entries, EntriesIter, Entry, EntryKind,
+};
+pub use raft::append_response::AppendResponse;
+pub use raft::named_peer::NamedPeer;
+pub use raft::peer_state::{DomainState, PeerState};
+pub use raft::snapshot::RaftSnapshot;
+pub use raft::snapshot_parts::{SnapshotHash, SnapshotHead, SnapshotReader, SnapshotSeal};
+pub use raft::snapshot_request::SnapshotRequest;
+pub use raft::term_and_vote::TermAndVote;
+pub use raft::vote::{VoteRequest, VoteResponse};
+pub use stream::batch_message::{BatchMessage, BatchMessageView};
+pub use stream::catchup_note::CatchupNote;
+pub use stream::delete_range::DeleteRange;
+pub use stream::entry::StreamOp;
+pub use stream::legacy_state::LegacyStreamState;
+pub use stream::message::{StreamMessage, StreamMessageView};
+pub use stream::message_delete::MessageDelete;
+pub use stream::purge::{PurgeRequest, StreamPurge};
+pub use stream::sequence_set::{Iter as SequenceSetIter, Runs as SequenceSetRuns, SequenceSet};
+pub use stream::source_states::{SourceState, SourceStates};
+pub use stream::state::{
     DeleteBlock, DeleteBlocks, DeleteBlocksBuilder, DeleteBlocksIter, StreamState,
 };
-pub use sync_request::SyncRequest;
-pub use term_and_vote::TermAndVote;
-pub use vote::{VoteRequest, VoteResponse};
+pub use stream::sync_request::SyncRequest;

@@ -2,8 +2,8 @@
 //!
 //! Upstream: `entryOp` in `server/jetstream_cluster.go`. Numbers are only ever added.
 
+use super::codec::reader::Reader;
 use super::error::WireError;
-use super::reader::Reader;
 
 /// What an entry asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,0 +1,180 @@
+//! Fields of a JSON object that only newer servers know, kept as they came.
+
+use alloc::borrow::ToOwned;
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::fmt;
+
+use serde::de::{DeserializeSeed, Deserializer, Error, IntoDeserializer, MapAccess, Visitor};
+use serde::ser::{Serialize, SerializeMap, Serializer};
+use serde_json::value::RawValue;
+
+use super::go_json::escaped_as_go_does;
+
+/// What an object says that its type has no place for, in the order that it came in. It is written again behind
+/// all else, as Go's types have their newer fields last.
+#[derive(Clone, Debug, Default)]
+pub struct NewerFields(Vec<(String, Box<RawValue>)>);
+
+impl NewerFields {
+    /// The names of the fields, and their values as JSON.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().map(|(name, value)| (name.as_str(), value.get()))
+    }
+
+    /// All but those of this name, whatever their case: Go reads them as the same.
+    pub(in crate::wire) fn without(&self, name: &str) -> Self {
+        let others = self.0.iter().filter(|(other, _)| !other.eq_ignore_ascii_case(name));
+        Self(others.cloned().collect())
+    }
+}
+
+impl PartialEq for NewerFields {
+    fn eq(&self, other: &Self) -> bool {
+        self.iter().eq(other.iter())
+    }
+}
+
+impl Eq for NewerFields {}
+
+/// For fields with `#[serde(flatten, skip_deserializing)]`.
+impl Serialize for NewerFields {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let mut map = serializer.serialize_map(Some(self.0.len()))?;
+        for (name, value) in &self.0 {
+            map.serialize_entry(name, value)?;
+        }
+        map.end()
+    }
+}
+
+/// A deserializer of an object that hands a type the fields that it knows, and keeps the others.
+pub(in crate::wire) struct Keeping<'a, D> {
+    inner: D,
+    newer: &'a mut NewerFields,
+}
+
+impl<'a, D> Keeping<'a, D> {
+    /// Of what `inner` has; what is not known goes to `newer`.
+    pub(in crate::wire) const fn new(inner: D, newer: &'a mut NewerFields) -> Self {
+        Self { inner, newer }
+    }
+}
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Keeping<'_, D> {
+    type Error = D::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
+        Err(D::Error::custom("expected the type of an object"))
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        known: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        let Self { inner, newer } = self;
+        inner.deserialize_struct(name, known, Object { known, newer, inner: visitor })
+    }
+
+    serde::forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option
+        unit unit_struct newtype_struct seq tuple tuple_struct map enum identifier ignored_any
+    }
+}
+
+/// Stands before the visitor of an object, and then before what it visits.
+struct Object<'a, T> {
+    known: &'static [&'static str],
+    newer: &'a mut NewerFields,
+    inner: T,
+}
+
+impl<'de, V: Visitor<'de>> Visitor<'de> for Object<'_, V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.expecting(f)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, map: A) -> Result<V::Value, A::Error> {
+        let Self { known, newer, inner: visitor } = self;
+        visitor.visit_map(Object { known, newer, inner: map })
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Object<'_, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<K: DeserializeSeed<'de>>(
+        &mut self,
+        seed: K,
+    ) -> Result<Option<K::Value>, A::Error> {
+        while let Some(name) = self.inner.next_key_seed(Name(self.known))? {
+            match name {
+                Ok(known) => return seed.deserialize(known.into_deserializer()).map(Some),
+                Err(newer) => {
+                    let value: Box<RawValue> = self.inner.next_value()?;
+                    self.newer.0.push((newer, escaped_as_go_does(value)));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, A::Error> {
+        self.inner.next_value_seed(seed)
+    }
+}
+
+/// Reads the name of a field: one of these, or else a newer one. Takes memory for newer ones only.
+struct Name(&'static [&'static str]);
+
+impl<'de> DeserializeSeed<'de> for Name {
+    type Value = Result<&'static str, String>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_identifier(self)
+    }
+}
+
+impl Visitor<'_> for Name {
+    type Value = Result<&'static str, String>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("the name of a field")
+    }
+
+    fn visit_str<E: Error>(self, name: &str) -> Result<Self::Value, E> {
+        let known = self.0.iter().find(|known| **known == name);
+        Ok(known.copied().ok_or_else(|| name.to_owned()))
+    }
+}
+
+/// Gives a type with a field `newer` both of serde's traits, so that it keeps what only newer servers know.
+///
+/// The type derives them with `#[serde(remote = "Self")]`, and has `newer` last, with
+/// `#[serde(flatten, skip_deserializing)]`.
+macro_rules! keeps_newer_fields {
+    ($type:ident $(<$part:ident>)?) => {
+        impl $(<$part: serde::Serialize>)? serde::Serialize for $type $(<$part>)? {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                Self::serialize(self, serializer)
+            }
+        }
+
+        impl<'de $(, $part: serde::Deserialize<'de>)?> serde::Deserialize<'de>
+            for $type $(<$part>)?
+        {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let mut newer = $crate::wire::NewerFields::default();
+                let inner = $crate::wire::codec::newer_fields::Keeping::new(deserializer, &mut newer);
+                let value = Self::deserialize(inner)?;
+                Ok(Self { newer, ..value })
+            }
+        }
+    };
+}
+pub(in crate::wire) use keeps_newer_fields;

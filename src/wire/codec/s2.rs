@@ -1,0 +1,102 @@
+//! S2, the compression of messages, in one block.
+//!
+//! The claimed size is checked against a limit before memory is taken. Compressed bytes are not
+//! the same from one compressor to the next; only what they unpack to is.
+
+use alloc::vec::Vec;
+
+use super::varint;
+use crate::wire::error::{Fault, WireError};
+
+const FORMAT: &str = "s2_block";
+/// Bytes that are packed at once: the compressor writes a wrong length for a repetition of many more.
+const PIECE: usize = 16 << 20;
+
+/// Unpacks a block. Takes as much memory as it claims to unpack to, `limit` bytes at most.
+///
+/// # Errors
+/// [`WireError`] if the block claims more than `limit` bytes, or is corrupt.
+pub fn decode_block(block: &[u8], limit: u64) -> Result<Vec<u8>, WireError> {
+    let mut unpacked = Vec::new();
+    decode_block_into(block, limit, &mut unpacked)?;
+    Ok(unpacked)
+}
+
+/// Unpacks a block in place of what `unpacked` holds, which grows to what the block claims to
+/// unpack to, `limit` bytes at most. After an error it holds anything.
+///
+/// # Errors
+/// As [`decode_block`].
+pub fn decode_block_into(
+    block: &[u8],
+    limit: u64,
+    unpacked: &mut Vec<u8>,
+) -> Result<(), WireError> {
+    let error = |field, offset, fault| WireError { format: FORMAT, field, offset, fault };
+    let corrupt = |_| error("block", 0, Fault::Compression);
+    let (length, _) = minlz::decode_len(block).map_err(corrupt)?;
+    if length as u64 > limit {
+        let fault = Fault::TooLarge { limit, found: length as u64 };
+        return Err(error("length", 0, fault));
+    }
+    if unpacked.capacity() < length {
+        // Memory that comes zeroed is cheaper than memory that has to be.
+        *unpacked = alloc::vec![0; length];
+    }
+    unpacked.resize(length, 0);
+    let written = minlz::decode_into(unpacked, block).map_err(corrupt)?;
+    unpacked.truncate(written);
+    Ok(())
+}
+
+/// Packs a block. Takes as much memory as [`encoded_len_max`] says, and 64 KiB for the time of the call.
+///
+/// # Errors
+/// As [`encoded_len_max`].
+pub fn encode_block(contents: &[u8]) -> Result<Vec<u8>, WireError> {
+    encoded_len_max(contents.len())?;
+    if contents.len() <= PIECE {
+        return Ok(minlz::encode(contents));
+    }
+    let mut block = Vec::new();
+    varint::put(&mut block, contents.len() as u64);
+    for piece in contents.chunks(PIECE) {
+        let packed = minlz::encode(piece);
+        // Behind its length a piece begins with bytes as they are, and refers to none before them.
+        let length = varint::len(piece.len() as u64);
+        block.extend_from_slice(&packed[length..]);
+    }
+    Ok(block)
+}
+
+/// How many bytes the block of so many has at most: a thirtieth more, about.
+///
+/// # Errors
+/// [`WireError`] if that could pass 4 GiB, which the format cannot say.
+pub fn encoded_len_max(contents: usize) -> Result<usize, WireError> {
+    let most = |bytes| {
+        minlz::max_encoded_len(bytes).map_err(|_| {
+            let fault = Fault::TooLarge { limit: u64::from(u32::MAX), found: contents as u64 };
+            WireError { format: FORMAT, field: "contents", offset: 0, fault }
+        })
+    };
+    let whole = most(contents)?;
+    let pieces = most(PIECE)? * (contents / PIECE) + most(contents % PIECE)?;
+    Ok(whole.max(pieces))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Red when the compressor is handed what it panics at.
+    #[test]
+    fn what_could_pass_four_gib_is_refused() {
+        let most = encoded_len_max(4_000_000_000).expect("it fits");
+        assert!(most > 4_000_000_000 && u32::try_from(most).is_ok());
+        for contents in [u32::MAX as usize - 1000, u32::MAX as usize, usize::MAX] {
+            let error = encoded_len_max(contents).expect_err("too long");
+            assert!(matches!(error.fault, Fault::TooLarge { .. }), "{error}");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! How a stream is from an entry of its log on: operation 253 of that log, which NATS does not have.
+//!
+//! JSON on one line, so that the entry can stand before other bytes: a snapshot
+//! of a stream whose log has such an entry begins with the last one, and the state follows. There it has one field
+//! more: the schedules whose messages are left, and which send nothing any more.
+
+use alloc::vec::Vec;
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use crate::ids::Sequence;
+use crate::limits::Limits;
+use crate::wire::api::stream_config::StreamConfig;
+use crate::wire::codec::go_json::{self, Framing, json_encoders};
+use crate::wire::error::WireError;
+
+/// The name of the format.
+const FORMAT: &str = "configure_stream";
+/// Counted from the end, where upstream's numbers will not soon be.
+const OP: u8 = 253;
+const FRAMING: Framing = Framing::Operation(OP);
+
+/// The configuration that a stream has from here on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigureStream {
+    /// How it is.
+    pub config: StreamConfig,
+    /// How often it was changed before, and so: whether another is older. Zero where no meta group says how the
+    /// stream is to be.
+    #[serde(default)]
+    pub updates: u64,
+}
+
+/// The entry as a snapshot begins with it.
+#[derive(Serialize)]
+struct BeforeState<'a> {
+    config: &'a StreamConfig,
+    updates: u64,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    ended_schedules: &'a [Sequence],
+}
+
+/// What only a snapshot says.
+#[derive(Deserialize)]
+struct InSnapshot {
+    #[serde(default)]
+    ended_schedules: Vec<Sequence>,
+}
+
+impl ConfigureStream {
+    /// Reads an entry, its operation's byte included.
+    ///
+    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// length, for lists of very small elements (see [`Limits::json`]).
+    ///
+    /// # Errors
+    /// A document that is too long, too deep or not this format.
+    pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
+        go_json::decode(FORMAT, FRAMING, bytes, limits)
+    }
+
+    /// Appends the entry as a snapshot begins with it, with as many schedules that have ended as `most` bytes have room
+    /// for.
+    pub(crate) fn encode_before_state(
+        &self,
+        ended_schedules: impl Iterator<Item = Sequence>,
+        most: u64,
+        buffer: &mut BytesMut,
+    ) {
+        let Self { config, updates } = self;
+        // The name of the field with what is around it, and the longest number with a comma.
+        let room = most.saturating_sub(self.encoded_len() as u64 + 21) / 21;
+        let room = usize::try_from(room).unwrap_or(usize::MAX);
+        let ended_schedules: Vec<_> = ended_schedules.take(room).collect();
+        let entry = BeforeState { config, updates: *updates, ended_schedules: &ended_schedules };
+        go_json::encode(FRAMING, &entry, buffer);
+    }
+
+    /// The schedules that have ended, as the entry in front of a snapshot's state says them.
+    ///
+    /// # Errors
+    /// As [`decode`](Self::decode).
+    pub(crate) fn ended_schedules(
+        entry: &Bytes,
+        limits: &Limits,
+    ) -> Result<Vec<Sequence>, WireError> {
+        let read: InSnapshot = go_json::decode(FORMAT, FRAMING, entry, limits)?;
+        Ok(read.ended_schedules)
+    }
+
+    /// Takes a snapshot apart: the entry that it begins with, if it does, and the state. One pass over
+    /// the entry, no memory.
+    pub fn split(snapshot: &Bytes) -> (Option<Bytes>, Bytes) {
+        if snapshot.first() != Some(&OP) {
+            return (None, snapshot.clone());
+        }
+        let end = snapshot.iter().position(|byte| *byte == b'\n');
+        let end = end.map_or(snapshot.len(), |newline| newline + 1);
+        (Some(snapshot.slice(..end)), snapshot.slice(end..))
+    }
+}
+
+json_encoders!(ConfigureStream, FRAMING);
+
+#[cfg(test)]
+mod tests {
+    use alloc::string::ToString;
+
+    use super::*;
+
+    fn entry() -> ConfigureStream {
+        let mut config = StreamConfig::new("S", ["a.>".to_string()]);
+        config.description = "two\nlines".to_string();
+        config.max_msgs = 7;
+        ConfigureStream { config, updates: 3 }
+    }
+
+    #[test]
+    fn an_entry_is_a_byte_and_a_line() {
+        let bytes = entry().to_bytes();
+        assert_eq!((bytes[0], bytes.iter().filter(|byte| **byte == b'\n').count()), (253, 1));
+        assert_eq!(bytes.last(), Some(&b'\n'));
+        assert_eq!(ConfigureStream::decode(&bytes, &Limits::default()), Ok(entry()));
+        let wrong = ConfigureStream::decode(&Bytes::from_static(b"\x06{}\n"), &Limits::default());
+        assert_eq!(wrong.map_err(|error| (error.format, error.field)), Err((FORMAT, "operation")));
+    }
+
+    #[test]
+    fn a_snapshot_names_as_many_schedules_as_there_is_room_for() {
+        let (all, length) = ([u64::MAX, 7, 5].map(Sequence::new), entry().encoded_len() as u64);
+        for (more, named) in [(0, 0), (41, 0), (42, 1), (84, 3), (1 << 20, 3)] {
+            let mut bytes = BytesMut::new();
+            entry().encode_before_state(all.into_iter(), length + more, &mut bytes);
+            let bytes = bytes.freeze();
+            assert!(bytes.len() as u64 <= length + more);
+            let read = ConfigureStream::ended_schedules(&bytes, &Limits::default());
+            assert_eq!(read.as_deref(), Ok(&all[..named]), "{more} bytes more");
+            assert_eq!(ConfigureStream::decode(&bytes, &Limits::default()), Ok(entry()));
+            assert_eq!(bytes == entry().to_bytes(), named == 0);
+        }
+    }
+
+    /// Or a stream would go on without its bounds.
+    #[test]
+    fn an_entry_without_a_configuration_is_refused() {
+        for json in [&b"{}"[..], b"{\"name\":\"S\",\"max_msgs\":7}", b"{\"updates\":3}"] {
+            let bytes = Bytes::from([&[OP], json, b"\n"].concat());
+            let error = ConfigureStream::decode(&bytes, &Limits::default()).expect_err("no config");
+            assert!(error.to_string().contains("config"), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_snapshot_begins_with_one_or_not() {
+        let state = Bytes::from_static(b"\x2a\x01\n\x64\x03\x05\x01\0");
+        assert_eq!(ConfigureStream::split(&state), (None, state.clone()));
+        let bytes = entry().to_bytes();
+        let both = Bytes::from([&bytes[..], &state].concat());
+        assert_eq!(ConfigureStream::split(&both), (Some(bytes.clone()), state));
+        let cut = bytes.slice(..9);
+        assert_eq!(ConfigureStream::split(&cut), (Some(cut.clone()), Bytes::new()));
+    }
+}

@@ -1,0 +1,8 @@
+//! Formats that only jetwake has. nats-server neither sends nor understands them.
+
+pub(super) mod catchup_state;
+pub(super) mod comparison;
+pub(super) mod configure_stream;
+mod envelope;
+pub(super) mod range_digest;
+pub(super) mod snapshot_transfer;
