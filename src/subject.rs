@@ -277,7 +277,7 @@ impl<'a> Kind<&'a str, &'a str> {
             return token(rest).map(Self::SyncReply).or_else(|| Self::api_reply(rest));
         }
         let report = Report::ALL.into_iter().find(|report| report.as_str() == text);
-        report.map(Self::Report).or_else(|| Self::about_an_account(text))
+        report.map(Self::Report).or_else(|| Self::account_subject(text))
     }
 
     /// What stands behind the beginning that all inboxes of JetStream have.
@@ -289,12 +289,12 @@ impl<'a> Kind<&'a str, &'a str> {
         let mut next = || names.next();
         let (domain, account) = (next()?, token(next()?)?);
         let (stream, consumer, token) = (next()?, next()?, token(next()?)?);
-        let whole = next().is_none();
-        whole.then_some(Self::ApiReply { domain, account, stream, consumer, token })
+        let at_end = next().is_none();
+        at_end.then_some(Self::ApiReply { domain, account, stream, consumer, token })
     }
 
     /// A subject that names an account. Of all names only that may have dots.
-    fn about_an_account(text: &'a str) -> Option<Self> {
+    fn account_subject(text: &'a str) -> Option<Self> {
         if !is_valid_publish(text.as_bytes()) {
             return None;
         }
@@ -467,9 +467,9 @@ fn sync_ack(token: Token, last: &[u8]) -> Subject {
 }
 
 /// The number's digits, written from the back of the room given.
-fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
-    let mut start = room.len();
-    for digit in room.iter_mut().rev() {
+fn decimal(mut number: u64, buffer: &mut [u8; 20]) -> &[u8] {
+    let mut start = buffer.len();
+    for digit in buffer.iter_mut().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
         start -= 1;
@@ -477,7 +477,7 @@ fn decimal(mut number: u64, room: &mut [u8; 20]) -> &[u8] {
             break;
         }
     }
-    &room[start..]
+    &buffer[start..]
 }
 
 /// Whether a client may publish to the subject: tokens between dots, none empty, none a
@@ -509,14 +509,14 @@ fn is_plain(token: &[u8]) -> bool {
 /// Whether a valid filter takes a valid subject. `*` stands for one token, a last `>` for one
 /// or more.
 pub fn matches(filter: &[u8], subject: &[u8]) -> bool {
-    let mut wanted = filter.split(|byte| *byte == b'.');
-    let mut given = subject.split(|byte| *byte == b'.');
+    let mut expected = filter.split(|byte| *byte == b'.');
+    let mut actual = subject.split(|byte| *byte == b'.');
     loop {
-        match (wanted.next(), given.next()) {
+        match (expected.next(), actual.next()) {
             (None, None) => return true,
             (Some(b">"), Some(_)) => return true,
             (Some(b"*"), Some(_)) => {}
-            (Some(wanted), Some(given)) if wanted == given => {}
+            (Some(expected), Some(actual)) if expected == actual => {}
             _ => return false,
         }
     }

@@ -68,11 +68,11 @@ pub enum TokenError {
 
 /// A transformed subject that is longer than 65,535 bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[error("the transformed subject is longer than {LONGEST} bytes")]
+#[error("the transformed subject is longer than {MAX_SUBJECT_LEN} bytes")]
 pub struct TooLong;
 
 /// Bytes of a subject at most, as messages carry it.
-const LONGEST: usize = u16::MAX as usize;
+const MAX_SUBJECT_LEN: usize = u16::MAX as usize;
 
 /// A transform that can be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ pub struct Transform {
 enum Piece {
     Text(String),
     /// What is made of tokens of the subject, by their places.
-    Made(Function),
+    Function(Function),
 }
 
 impl Transform {
@@ -113,7 +113,7 @@ impl Transform {
             return Err(TransformError::Subject);
         }
         let wildcards: Vec<usize> =
-            (0..tokens.len()).filter(|place| tokens.get(*place) == Some(&"*")).collect();
+            (0..tokens.len()).filter(|position| tokens.get(*position) == Some(&"*")).collect();
         let literal = wildcards.is_empty() && !rest;
         let pieces = destination.split('.').filter(|token| *token != ">");
         let pieces = pieces.map(|token| piece(token, &wildcards, literal));
@@ -124,7 +124,7 @@ impl Transform {
 
     /// Whether something in it is random.
     pub fn is_random(&self) -> bool {
-        self.pieces.iter().any(|piece| matches!(piece, Piece::Made(Function::Random { .. })))
+        self.pieces.iter().any(|piece| matches!(piece, Piece::Function(Function::Random { .. })))
     }
 
     /// What becomes of a subject; none if it stays as it is. What is random follows from `number`.
@@ -141,21 +141,21 @@ impl Transform {
         for piece in &self.pieces {
             match piece {
                 Piece::Text(text) => out.extend_from_slice(text.as_bytes()),
-                Piece::Made(function) => function.write(&tokens, subject, number, &mut out),
+                Piece::Function(function) => function.write(&tokens, subject, number, &mut out),
             }
-            if out.len() > LONGEST {
+            if out.len() > MAX_SUBJECT_LEN {
                 return Err(TooLong);
             }
             out.push(b'.');
         }
-        let rest = self.rest.and_then(|place| tokens.get(place..)).unwrap_or_default();
+        let rest = self.rest.and_then(|position| tokens.get(position..)).unwrap_or_default();
         for token in rest {
             out.extend_from_slice(token);
             out.push(b'.');
         }
         // The dot behind the last one.
         out.pop();
-        if out.len() > LONGEST { Err(TooLong) } else { Ok(Some(out)) }
+        if out.len() > MAX_SUBJECT_LEN { Err(TooLong) } else { Ok(Some(out)) }
     }
 }
 
@@ -164,8 +164,9 @@ fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, Trans
     let Some(mut function) = parse::function(token)? else {
         return Ok(Piece::Text(token.into()));
     };
-    let wrong = |token: String| TransformError::Token { token, kind: TokenError::IndexOutOfRange };
-    let whole = match &mut function {
+    let out_of_range =
+        |token: String| TransformError::Token { token, kind: TokenError::IndexOutOfRange };
+    let needs_no_wildcard = match &mut function {
         Function::Random { .. } => true,
         Function::Partition { tokens, .. } => {
             if literal {
@@ -176,39 +177,39 @@ fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, Trans
         }
         _ => false,
     };
-    if literal && !whole {
-        return Err(wrong(token.into()));
+    if literal && !needs_no_wildcard {
+        return Err(out_of_range(token.into()));
     }
     for index in function.indexes() {
         *index = match usize::try_from(*index) {
             Ok(found) if found > wildcards.len() => {
-                return Err(wrong(alloc::format!("{token}: [{index}]")));
+                return Err(out_of_range(alloc::format!("{token}: [{index}]")));
             }
             // As upstream has it, what is below one stands for the subject's first token.
             found => {
                 let found = found.ok().and_then(|found| found.checked_sub(1));
-                let place = found.and_then(|found| wildcards.get(found)).copied();
-                i64::try_from(place.unwrap_or(0)).unwrap_or(0)
+                let position = found.and_then(|found| wildcards.get(found)).copied();
+                i64::try_from(position.unwrap_or(0)).unwrap_or(0)
             }
         };
     }
-    Ok(Piece::Made(function))
+    Ok(Piece::Function(function))
 }
 
 impl Function {
     /// Writes what it makes of the tokens of a subject.
     fn write(&self, tokens: &[&[u8]], subject: &[u8], number: u64, out: &mut Vec<u8>) {
-        let token = |place: &i64| {
-            let place = usize::try_from(*place).ok();
-            place.and_then(|place| tokens.get(place)).copied().unwrap_or_default()
+        let token = |position: &i64| {
+            let position = usize::try_from(*position).ok();
+            position.and_then(|position| tokens.get(position)).copied().unwrap_or_default()
         };
         match self {
-            Self::Wildcard(place) => out.extend_from_slice(token(place)),
+            Self::Wildcard(position) => out.extend_from_slice(token(position)),
             Self::Partition { buckets, tokens } => {
                 let mut hash = Fnv32a::default();
                 match tokens.is_empty() {
                     true => hash.write(subject),
-                    false => tokens.iter().for_each(|place| hash.write(token(place))),
+                    false => tokens.iter().for_each(|position| hash.write(token(position))),
                 }
                 // A number below zero is a large one, as upstream has it.
                 write_number(hash.0.checked_rem(*buckets as u32).unwrap_or(0), out);
@@ -217,9 +218,9 @@ impl Function {
                 let drawn = (Random::new(number).bits() >> 33) as u32;
                 write_number(drawn.checked_rem(below.unsigned_abs()).unwrap_or(0), out);
             }
-            Self::Split { token: place, delimiter } => split(token(place), delimiter, out),
-            Self::Cut { cut, token: place, size } => {
-                let token = token(place);
+            Self::Split { token: position, delimiter } => split(token(position), delimiter, out),
+            Self::Cut { cut, token: position, size } => {
+                let token = token(position);
                 match usize::try_from(*size).ok().filter(|size| (1..token.len()).contains(size)) {
                     Some(size) => cut.write(token, size, out),
                     None => out.extend_from_slice(token),
@@ -254,8 +255,8 @@ impl parse::Cut {
 }
 
 fn join<'a>(parts: impl IntoIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
-    for (place, part) in parts.into_iter().enumerate() {
-        if place > 0 {
+    for (position, part) in parts.into_iter().enumerate() {
+        if position > 0 {
             out.push(b'.');
         }
         out.extend_from_slice(part);
@@ -265,10 +266,10 @@ fn join<'a>(parts: impl IntoIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
 /// What lies between the delimiters of a token, as tokens; of nothing there is none.
 fn split(token: &[u8], delimiter: &str, out: &mut Vec<u8>) {
     let parts = between(token, delimiter.as_bytes());
-    for (place, part) in parts.iter().enumerate() {
+    for (position, part) in parts.iter().enumerate() {
         out.extend_from_slice(part);
-        let more = parts.get(place + 1).is_some_and(|next| !next.is_empty());
-        if more && !(place == 0 && part.is_empty()) {
+        let more = parts.get(position + 1).is_some_and(|next| !next.is_empty());
+        if more && !(position == 0 && part.is_empty()) {
             out.push(b'.');
         }
     }

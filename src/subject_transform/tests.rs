@@ -153,7 +153,7 @@ fn what_cannot_be_applied_is_refused_in_upstreams_words() {
 
 #[test]
 fn no_subject_grows_without_bound() {
-    let long = "a".repeat(LONGEST);
+    let long = "a".repeat(MAX_SUBJECT_LEN);
     assert_eq!(transform("*", "$1").apply(long.as_bytes(), 0), Ok(Some(long.clone().into())));
     assert_eq!(transform("*", "$1.b").apply(long.as_bytes(), 0), Err(TooLong));
     let many = vec!["$1"; 20_000].join(".");

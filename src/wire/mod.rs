@@ -60,10 +60,14 @@ pub use consumer::ops::ConsumerOp;
 pub use consumer::state::{ConsumerState, Pending, SequencePair};
 pub use error::{Fault, WireError};
 pub use ext::catchup_state::CatchupState;
-pub use ext::comparison::{Comparison, ComparisonSays};
+#[doc(hidden)]
+pub use ext::comparison::ComparisonMessage as ComparisonSays;
+pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 pub use ext::range_digest::RangeDigest;
-pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferSays};
+#[doc(hidden)]
+pub use ext::snapshot_transfer::TransferMessage as TransferSays;
+pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
 pub use meta::account_usage::{AccountUsage, TierUsage};
 pub use meta::api_level;
 pub use meta::api_level::{API_LEVEL, Unsupported};

@@ -16,7 +16,7 @@ use super::consumer_config::ConsumerConfig;
 use super::error::{ApiError, ResponseType, required_type, unknown_in_error};
 use crate::limits::Limits;
 use crate::wire::codec::go_json::{
-    self, Framing, answer_encoders, is_zero, json_encoders, null_as_default,
+    self, Framing, is_zero, json_encoders, null_as_default, response_encoders,
 };
 use crate::wire::codec::go_time::GoTime;
 use crate::wire::error::WireError;
@@ -119,7 +119,7 @@ impl ConsumerInfo {
     }
 }
 
-answer_encoders!(ConsumerInfo, Framing::Bare);
+response_encoders!(ConsumerInfo, Framing::Bare);
 
 /// An answer to a client about a consumer: created, updated or asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -170,7 +170,7 @@ impl ConsumerInfoResponse {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let (head, mut unknown): (Head, _) = go_json::parse_all(FORMAT, document, &[])?;
         if head.error.is_none() && head.name.is_none() {
-            return Err(go_json::neither(FORMAT));
+            return Err(go_json::no_result_or_error(FORMAT));
         }
         let mut info = None;
         if head.name.is_some() {
@@ -187,7 +187,7 @@ impl ConsumerInfoResponse {
     }
 }
 
-answer_encoders!(ConsumerInfoResponse, Framing::Bare);
+response_encoders!(ConsumerInfoResponse, Framing::Bare);
 
 /// An answer to a client that wants a consumer to pause, or to go on.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]

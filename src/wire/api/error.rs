@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use thiserror::Error;
 
 use crate::limits::Limits;
-use crate::wire::codec::go_json::{self, Framing, answer_encoders, is_zero};
+use crate::wire::codec::go_json::{self, Framing, is_zero, response_encoders};
 use crate::wire::error::WireError;
 
 /// A refusal of JetStream's API.
@@ -214,11 +214,11 @@ pub(super) fn required_type<'de, D: Deserializer<'de>>(
 /// The first field of an answer's error that [`ApiError`] has no place for.
 pub(super) fn unknown_in_error(document: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
-    struct Answer<'a> {
+    struct Response<'a> {
         #[serde(borrow)]
         error: &'a RawValue,
     }
-    let Answer { error } = go_json::from_slice(document).ok()?;
+    let Response { error } = go_json::from_slice(document).ok()?;
     go_json::parse_strictly::<ApiError>(error.get().as_bytes(), &[]).ok()?.1
 }
 
@@ -253,15 +253,15 @@ impl ApiResponse {
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "api_response";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
-        let (mut answer, unknown): (Self, _) = go_json::parse_all(FORMAT, document, &[])?;
-        if unknown.is_some() || answer.response_type.is_none() {
-            answer.whole = Some(bytes.clone());
+        let (mut response, unknown): (Self, _) = go_json::parse_all(FORMAT, document, &[])?;
+        if unknown.is_some() || response.response_type.is_none() {
+            response.whole = Some(bytes.clone());
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-answer_encoders!(ApiResponse, Framing::Bare);
+response_encoders!(ApiResponse, Framing::Bare);
 
 #[cfg(test)]
 mod tests {
@@ -299,8 +299,8 @@ mod tests {
             ("system_response", r#","error":{"code":503,"new":true}"#),
             ("weather_response", r#", "success": true"#),
         ] {
-            let answer = alloc::format!(r#"{{"type":"io.nats.jetstream.api.v1.{name}"{more}}}"#);
-            let bytes = Bytes::from(answer);
+            let response = alloc::format!(r#"{{"type":"io.nats.jetstream.api.v1.{name}"{more}}}"#);
+            let bytes = Bytes::from(response);
             let read = ApiResponse::decode(&bytes, &Limits::default());
             assert_eq!(read.map(|read| read.to_bytes()), Ok(bytes));
         }

@@ -28,8 +28,8 @@ impl Untold {
     /// One more, which is offline if a reason is given.
     pub fn add(&mut self, name: &str, offline: Option<&str>) {
         self.missing.push(name.into());
-        if let Some(why) = offline {
-            self.offline.insert(name.into(), why.into());
+        if let Some(reason) = offline {
+            self.offline.insert(name.into(), reason.into());
         }
     }
 }
@@ -49,7 +49,7 @@ pub struct StreamList<T> {
 
 /// A list of streams as it is written.
 #[derive(Serialize)]
-struct WrittenStreams<'a, T> {
+struct StreamListJson<'a, T> {
     #[serde(rename = "type")]
     response_type: ResponseType,
     #[serde(flatten)]
@@ -82,7 +82,7 @@ impl<T: Serialize> Serialize for StreamList<T> {
         let none = *response_type == ResponseType::StreamNames && page.total == 0;
         let streams = (!none).then_some(&streams[..]);
         let (response_type, page) = (*response_type, *page);
-        WrittenStreams { response_type, page, streams, untold }.serialize(serializer)
+        StreamListJson { response_type, page, streams, untold }.serialize(serializer)
     }
 }
 

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::error::ApiError;
 use crate::ids::Sequence;
 use crate::limits::Limits;
-use crate::wire::codec::go_json::{self, Framing, answer_encoders, is_zero};
+use crate::wire::codec::go_json::{self, Framing, is_zero, response_encoders};
 use crate::wire::error::WireError;
 
 /// The name of the format.
@@ -85,15 +85,15 @@ impl PublishAckResponse {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let head: Head = go_json::parse(FORMAT, Framing::Bare, document)?;
         let ack = head.stream.map(|_| go_json::parse(FORMAT, Framing::Bare, document));
-        let mut answer = Self { error: head.error, ack: ack.transpose()?, whole: None };
-        if answer.to_bytes() != bytes {
-            answer.whole = Some(bytes.clone());
+        let mut response = Self { error: head.error, ack: ack.transpose()?, whole: None };
+        if response.to_bytes() != bytes {
+            response.whole = Some(bytes.clone());
         }
-        Ok(answer)
+        Ok(response)
     }
 }
 
-answer_encoders!(PublishAckResponse, Framing::Bare);
+response_encoders!(PublishAckResponse, Framing::Bare);
 
 /// Writes the acknowledgements of one stream, byte for byte as upstream does when all went well.
 ///
@@ -105,7 +105,7 @@ pub struct PublishAckTemplate {
     /// `{"stream":"S","domain":"D","seq":`, the domain only where there is one.
     prefix: Bytes,
     /// `"stream":"S","seq":0}`, as a refusal ends.
-    refused: Bytes,
+    error_suffix: Bytes,
 }
 
 impl PublishAckTemplate {
@@ -118,8 +118,8 @@ impl PublishAckTemplate {
             quote(domain, |piece| prefix.extend_from_slice(piece));
         }
         prefix.extend_from_slice(b",\"seq\":");
-        let refused = alloc::format!("\"stream\":{},\"seq\":0}}", go_json::to_string(&stream));
-        Self { prefix: Bytes::from(prefix), refused: Bytes::from(refused) }
+        let suffix = alloc::format!("\"stream\":{},\"seq\":0}}", go_json::to_string(&stream));
+        Self { prefix: Bytes::from(prefix), error_suffix: Bytes::from(suffix) }
     }
 
     /// Appends that a message was stored at `sequence`. Takes [`success_len`](Self::success_len)
@@ -189,12 +189,12 @@ impl PublishAckTemplate {
         out.put_slice(ERROR);
         go_json::encode(Framing::Bare, error, out);
         out.put_u8(b',');
-        out.put_slice(&self.refused);
+        out.put_slice(&self.error_suffix);
     }
 
     /// The exact size of [`error`](Self::error). Costs what that costs.
     pub fn error_len(&self, error: &ApiError) -> usize {
-        ERROR.len() + go_json::encoded_len(Framing::Bare, error) + 1 + self.refused.len()
+        ERROR.len() + go_json::encoded_len(Framing::Bare, error) + 1 + self.error_suffix.len()
     }
 
     /// Appends all up to the sequence, and makes room for `more` bytes behind it.
@@ -219,10 +219,10 @@ const DECIMAL_LEN: usize = 20;
 /// The digits of a number, at the end of `buffer`.
 fn decimal(mut number: u64, buffer: &mut [u8; DECIMAL_LEN]) -> &[u8] {
     let mut start = buffer.len();
-    for (place, digit) in buffer.iter_mut().enumerate().rev() {
+    for (position, digit) in buffer.iter_mut().enumerate().rev() {
         *digit = b'0' + (number % 10) as u8;
         number /= 10;
-        start = place;
+        start = position;
         if number == 0 {
             break;
         }

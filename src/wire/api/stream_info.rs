@@ -18,7 +18,7 @@ use super::error::{ApiError, ResponseType, required_type, unknown_in_error};
 use super::stream_config::{ExternalStream, StreamConfig, SubjectTransform};
 use crate::limits::Limits;
 use crate::wire::codec::go_json::{
-    self, Framing, answer_encoders, empty_as_null, is_zero, null_as_default,
+    self, Framing, empty_as_null, is_zero, null_as_default, response_encoders,
 };
 use crate::wire::codec::go_time::GoTime;
 use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
@@ -161,7 +161,7 @@ impl StreamInfo {
     }
 }
 
-answer_encoders!(StreamInfo, Framing::Bare);
+response_encoders!(StreamInfo, Framing::Bare);
 
 /// An answer to a client about a stream: created, updated or asked for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -242,7 +242,7 @@ impl StreamInfoResponse {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let (head, mut unknown): (Head, _) = go_json::parse_all(FORMAT, document, &[])?;
         if head.error.is_none() && head.config.is_none() {
-            return Err(go_json::neither(FORMAT));
+            return Err(go_json::no_result_or_error(FORMAT));
         }
         let mut info = None;
         if head.config.is_some() {
@@ -269,7 +269,7 @@ impl StreamInfoResponse {
     }
 }
 
-answer_encoders!(StreamInfoResponse, Framing::Bare);
+response_encoders!(StreamInfoResponse, Framing::Bare);
 
 /// Only answers to a question have pages.
 fn page_of(response_type: ResponseType) -> Option<Page> {

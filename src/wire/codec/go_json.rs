@@ -99,7 +99,7 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(
 ) -> Result<T, WireError> {
     from_slice(document)
         .map_err(|error| error_of(format, framing, document, &error))
-        .map_err(|error| in_field::<T>(document, error))
+        .map_err(|error| with_field_path::<T>(document, error))
 }
 
 /// As [`parse`], with the error as it comes.
@@ -117,22 +117,22 @@ pub(crate) fn from_slice<'a, T: Deserialize<'a>>(
 pub(crate) fn parse_all<'a, T: Deserialize<'a>>(
     format: &'static str,
     document: &'a [u8],
-    besides: &[&str],
+    allowed: &[&str],
 ) -> Result<(T, Option<String>), WireError> {
-    parse_strictly(document, besides)
+    parse_strictly(document, allowed)
         .map_err(|error| error_of(format, Framing::Bare, document, &error))
-        .map_err(|error| in_field::<T>(document, error))
+        .map_err(|error| with_field_path::<T>(document, error))
 }
 
 /// As [`parse_all`], with the error as it comes.
 pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
     document: &'a [u8],
-    besides: &[&str],
+    allowed: &[&str],
 ) -> Result<(T, Option<String>), serde_json::Error> {
     let mut unknown = None;
     let mut deserializer = serde_json::Deserializer::from_slice(document);
     let value = serde_ignored::deserialize(GoShapes(&mut deserializer), |path| {
-        if unknown.is_none() && !besides.contains(&path.to_string().as_str()) {
+        if unknown.is_none() && !allowed.contains(&path.to_string().as_str()) {
             unknown = Some(match path {
                 Path::Map { key, .. } => key,
                 other => other.to_string(),
@@ -147,22 +147,22 @@ pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
 pub(crate) fn read_json_beside<T: DeserializeOwned>(
     format: &'static str,
     bytes: &Bytes,
-    beside: &str,
+    allowed: &str,
     limits: &Limits,
 ) -> Result<(T, Option<String>), WireError> {
-    parse_all(format, open(format, Framing::Bare, bytes, limits)?, &[beside])
+    parse_all(format, open(format, Framing::Bare, bytes, limits)?, &[allowed])
 }
 
 /// Says in which field of a document an error lies. The document is read again for that, as readers that keep count
 /// of where they are cost all others something.
-fn in_field<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> WireError {
-    let mut again = serde_json::Deserializer::from_slice(document);
-    let Err(found) = serde_path_to_error::deserialize::<_, T>(GoShapes(&mut again)) else {
+fn with_field_path<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> WireError {
+    let mut deserializer = serde_json::Deserializer::from_slice(document);
+    let Err(found) = serde_path_to_error::deserialize::<_, T>(GoShapes(&mut deserializer)) else {
         return error;
     };
     let path = found.path().to_string();
     // A question mark stands for what has no name, such as what should be one.
-    let path = shortened(path.trim_end_matches('?').trim_end_matches('.'));
+    let path = abbreviate(path.trim_end_matches('?').trim_end_matches('.'));
     match error.fault {
         Fault::Json(text) if !path.is_empty() => {
             WireError { fault: Fault::Json(alloc::format!("{path}: {text}")), ..error }
@@ -188,7 +188,7 @@ pub(in crate::wire) fn error_of(
 }
 
 /// The error of an answer that neither tells nor refuses.
-pub(crate) fn neither(format: &'static str) -> WireError {
+pub(crate) fn no_result_or_error(format: &'static str) -> WireError {
     let fault = Fault::Text("a result or an error");
     WireError { format, field: "document", offset: 0, fault }
 }
@@ -239,11 +239,11 @@ pub(crate) fn structure(document: &[u8]) -> impl Iterator<Item = u8> {
 /// What was wrong, without the place, which the offset tells.
 pub(crate) fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
-    shortened(text.rsplit_once(" at line ").map_or(&text, |(what, _place)| what))
+    abbreviate(text.rsplit_once(" at line ").map_or(&text, |(message, _position)| message))
 }
 
 /// A text that quotes the input, without its middle if it is long: it ends in logs, and in answers to clients.
-fn shortened(text: &str) -> String {
+fn abbreviate(text: &str) -> String {
     /// Bytes that are kept at each end.
     const KEPT: usize = 160;
     if text.len() <= 2 * KEPT {
@@ -301,7 +301,7 @@ pub(in crate::wire) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
 }
 
 /// The same JSON with the characters escaped that Go escapes. Takes memory only where there are any.
-pub(in crate::wire) fn escaped_as_go_does(value: Box<RawValue>) -> Box<RawValue> {
+pub(in crate::wire) fn escape_like_go(value: Box<RawValue>) -> Box<RawValue> {
     if next_special(value.get().as_bytes()).is_none() {
         return value;
     }
@@ -341,8 +341,8 @@ fn next_special(document: &[u8]) -> Option<usize> {
 fn len(framing: Framing, document: &[u8]) -> usize {
     let mut length = document.len() + framing.operation().map_or(0, |_| 2);
     let mut rest = document;
-    while let Some(place) = next_special(rest) {
-        let found = &rest[place..];
+    while let Some(position) = next_special(rest) {
+        let found = &rest[position..];
         let (escape, escaped) = escape(found).map_or((1, 1), |(to, from)| (to.len(), from));
         length += escape - escaped;
         rest = found.get(escaped..).unwrap_or_default();
@@ -357,8 +357,8 @@ fn put(framing: Framing, document: &[u8], out: &mut impl Buffer) {
         out.put_u8(operation);
     }
     let mut rest = document;
-    while let Some(place) = next_special(rest) {
-        let (before, found) = rest.split_at(place);
+    while let Some(position) = next_special(rest) {
+        let (before, found) = rest.split_at(position);
         out.put_slice(before);
         let length = match escape(found) {
             Some((escape, length)) => {
@@ -412,7 +412,7 @@ pub(crate) use json_encoders;
 
 /// The same for an answer that may say more than its type, or say it otherwise. Its field `whole` has the bytes that it
 /// came as then, and they are written again.
-macro_rules! answer_encoders {
+macro_rules! response_encoders {
     ($type:ty, $framing:expr) => {
         impl $type {
             /// How many bytes [`encode`](Self::encode) appends. Costs what that costs.
@@ -440,7 +440,7 @@ macro_rules! answer_encoders {
         }
     };
 }
-pub(crate) use answer_encoders;
+pub(crate) use response_encoders;
 
 /// Whether Go would omit a field: the zero of its type.
 pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {

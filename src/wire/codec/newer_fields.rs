@@ -10,7 +10,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IntoDeserializer, MapAcces
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::value::RawValue;
 
-use super::go_json::escaped_as_go_does;
+use super::go_json::escape_like_go;
 
 /// What an object says that its type has no place for, in the order that it came in. It is written again behind
 /// all else, as Go's types have their newer fields last.
@@ -50,19 +50,19 @@ impl Serialize for NewerFields {
 }
 
 /// A deserializer of an object that hands a type the fields that it knows, and keeps the others.
-pub(in crate::wire) struct Keeping<'a, D> {
+pub(in crate::wire) struct NewerFieldsDeserializer<'a, D> {
     inner: D,
     newer: &'a mut NewerFields,
 }
 
-impl<'a, D> Keeping<'a, D> {
+impl<'a, D> NewerFieldsDeserializer<'a, D> {
     /// Of what `inner` has; what is not known goes to `newer`.
     pub(in crate::wire) const fn new(inner: D, newer: &'a mut NewerFields) -> Self {
         Self { inner, newer }
     }
 }
 
-impl<'de, D: Deserializer<'de>> Deserializer<'de> for Keeping<'_, D> {
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for NewerFieldsDeserializer<'_, D> {
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
@@ -117,7 +117,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Object<'_, A> {
                 Ok(known) => return seed.deserialize(known.into_deserializer()).map(Some),
                 Err(newer) => {
                     let value: Box<RawValue> = self.inner.next_value()?;
-                    self.newer.0.push((newer, escaped_as_go_does(value)));
+                    self.newer.0.push((newer, escape_like_go(value)));
                 }
             }
         }
@@ -170,7 +170,10 @@ macro_rules! keeps_newer_fields {
         {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
                 let mut newer = $crate::wire::NewerFields::default();
-                let inner = $crate::wire::codec::newer_fields::Keeping::new(deserializer, &mut newer);
+                let inner = $crate::wire::codec::newer_fields::NewerFieldsDeserializer::new(
+                    deserializer,
+                    &mut newer,
+                );
                 let value = Self::deserialize(inner)?;
                 Ok(Self { newer, ..value })
             }

@@ -87,7 +87,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
     }
 
     /// Eight bytes of a peer id where nobody will not do.
-    pub(crate) fn somebody(&mut self, field: &'static str) -> Result<PeerId, WireError> {
+    pub(crate) fn required_peer(&mut self, field: &'static str) -> Result<PeerId, WireError> {
         let start = self.offset;
         self.peer(field)?.ok_or(WireError {
             format: self.format,

@@ -17,9 +17,9 @@ const PIECE: usize = 16 << 20;
 /// # Errors
 /// [`WireError`] if the block claims more than `limit` bytes, or is corrupt.
 pub fn decode_block(block: &[u8], limit: u64) -> Result<Vec<u8>, WireError> {
-    let mut unpacked = Vec::new();
-    decode_block_into(block, limit, &mut unpacked)?;
-    Ok(unpacked)
+    let mut decompressed = Vec::new();
+    decode_block_into(block, limit, &mut decompressed)?;
+    Ok(decompressed)
 }
 
 /// Unpacks a block in place of what `unpacked` holds, which grows to what the block claims to
@@ -30,7 +30,7 @@ pub fn decode_block(block: &[u8], limit: u64) -> Result<Vec<u8>, WireError> {
 pub fn decode_block_into(
     block: &[u8],
     limit: u64,
-    unpacked: &mut Vec<u8>,
+    decompressed: &mut Vec<u8>,
 ) -> Result<(), WireError> {
     let error = |field, offset, fault| WireError { format: FORMAT, field, offset, fault };
     let corrupt = |_| error("block", 0, Fault::Compression);
@@ -39,13 +39,13 @@ pub fn decode_block_into(
         let fault = Fault::TooLarge { limit, found: length as u64 };
         return Err(error("length", 0, fault));
     }
-    if unpacked.capacity() < length {
+    if decompressed.capacity() < length {
         // Memory that comes zeroed is cheaper than memory that has to be.
-        *unpacked = alloc::vec![0; length];
+        *decompressed = alloc::vec![0; length];
     }
-    unpacked.resize(length, 0);
-    let written = minlz::decode_into(unpacked, block).map_err(corrupt)?;
-    unpacked.truncate(written);
+    decompressed.resize(length, 0);
+    let written = minlz::decode_into(decompressed, block).map_err(corrupt)?;
+    decompressed.truncate(written);
     Ok(())
 }
 
@@ -61,10 +61,10 @@ pub fn encode_block(contents: &[u8]) -> Result<Vec<u8>, WireError> {
     let mut block = Vec::new();
     varint::put(&mut block, contents.len() as u64);
     for piece in contents.chunks(PIECE) {
-        let packed = minlz::encode(piece);
+        let compressed = minlz::encode(piece);
         // Behind its length a piece begins with bytes as they are, and refers to none before them.
         let length = varint::len(piece.len() as u64);
-        block.extend_from_slice(&packed[length..]);
+        block.extend_from_slice(&compressed[length..]);
     }
     Ok(block)
 }
@@ -74,15 +74,15 @@ pub fn encode_block(contents: &[u8]) -> Result<Vec<u8>, WireError> {
 /// # Errors
 /// [`WireError`] if that could pass 4 GiB, which the format cannot say.
 pub fn encoded_len_max(contents: usize) -> Result<usize, WireError> {
-    let most = |bytes| {
+    let max_len = |bytes| {
         minlz::max_encoded_len(bytes).map_err(|_| {
             let fault = Fault::TooLarge { limit: u64::from(u32::MAX), found: contents as u64 };
             WireError { format: FORMAT, field: "contents", offset: 0, fault }
         })
     };
-    let whole = most(contents)?;
-    let pieces = most(PIECE)? * (contents / PIECE) + most(contents % PIECE)?;
-    Ok(whole.max(pieces))
+    let single = max_len(contents)?;
+    let pieces = max_len(PIECE)? * (contents / PIECE) + max_len(contents % PIECE)?;
+    Ok(single.max(pieces))
 }
 
 #[cfg(test)]
@@ -92,8 +92,8 @@ mod tests {
     /// Red when the compressor is handed what it panics at.
     #[test]
     fn what_could_pass_four_gib_is_refused() {
-        let most = encoded_len_max(4_000_000_000).expect("it fits");
-        assert!(most > 4_000_000_000 && u32::try_from(most).is_ok());
+        let max_len = encoded_len_max(4_000_000_000).expect("it fits");
+        assert!(max_len > 4_000_000_000 && u32::try_from(max_len).is_ok());
         for contents in [u32::MAX as usize - 1000, u32::MAX as usize, usize::MAX] {
             let error = encoded_len_max(contents).expect_err("too long");
             assert!(matches!(error.fault, Fault::TooLarge { .. }), "{error}");

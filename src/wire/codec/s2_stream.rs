@@ -49,9 +49,9 @@ pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
         }
         Ok(())
     })?;
-    let mut unpacked = Vec::with_capacity(found as usize);
-    for_each_chunk(stream, |reader, chunk| chunk.unpack(reader, &mut unpacked))?;
-    Ok(unpacked)
+    let mut decompressed = Vec::with_capacity(found as usize);
+    for_each_chunk(stream, |reader, chunk| chunk.decompress(reader, &mut decompressed))?;
+    Ok(decompressed)
 }
 
 /// Hands over the chunks that have contents, in order, each with the reader behind it. Takes no memory.
@@ -88,7 +88,7 @@ fn for_each_chunk(
 struct Chunk<'a> {
     kind: u8,
     checksum: u32,
-    packed: &'a [u8],
+    compressed: &'a [u8],
     /// Bytes that it claims to unpack to, [`CHUNK_MAX`] at most.
     length: usize,
 }
@@ -97,32 +97,32 @@ impl<'a> Chunk<'a> {
     /// Of the body that the reader has just passed.
     fn new(reader: &Reader<'_>, kind: u8, body: &'a [u8]) -> Result<Self, WireError> {
         let short = Fault::Short { expected: CHECKSUM as u64, found: body.len() };
-        let (checksum, packed) =
+        let (checksum, compressed) =
             body.split_first_chunk::<CHECKSUM>().ok_or_else(|| reader.error("checksum", short))?;
         let corrupt = |_| reader.error("chunk", Fault::Compression);
         let length = match kind {
-            COMPRESSED => minlz::decode_len(packed).map_err(corrupt)?.0,
-            _ => packed.len(),
+            COMPRESSED => minlz::decode_len(compressed).map_err(corrupt)?.0,
+            _ => compressed.len(),
         };
         if length as u64 > CHUNK_MAX {
             let fault = Fault::TooLarge { limit: CHUNK_MAX, found: length as u64 };
             return Err(reader.error("chunk", fault));
         }
-        Ok(Self { kind, checksum: u32::from_le_bytes(*checksum), packed, length })
+        Ok(Self { kind, checksum: u32::from_le_bytes(*checksum), compressed, length })
     }
 
     /// Appends what it holds.
-    fn unpack(&self, reader: &Reader<'_>, unpacked: &mut Vec<u8>) -> Result<(), WireError> {
-        let start = unpacked.len();
+    fn decompress(&self, reader: &Reader<'_>, decompressed: &mut Vec<u8>) -> Result<(), WireError> {
+        let start = decompressed.len();
         if self.kind == COMPRESSED {
-            unpacked.resize(start + self.length, 0);
-            let written = minlz::decode_into(&mut unpacked[start..], self.packed)
+            decompressed.resize(start + self.length, 0);
+            let written = minlz::decode_into(&mut decompressed[start..], self.compressed)
                 .map_err(|_| reader.error("chunk", Fault::Compression))?;
-            unpacked.truncate(start + written);
+            decompressed.truncate(start + written);
         } else {
-            unpacked.extend_from_slice(self.packed);
+            decompressed.extend_from_slice(self.compressed);
         }
-        if minlz::crc::crc(&unpacked[start..]) != self.checksum {
+        if minlz::crc::crc(&decompressed[start..]) != self.checksum {
             return Err(reader.error("checksum", Fault::Checksum));
         }
         Ok(())
@@ -143,9 +143,12 @@ pub fn encode_stream(contents: &[u8], out: &mut impl Buffer) {
             put_head(IDENTIFIER, IDENTIFIERS[0].len(), out);
             out.put_slice(IDENTIFIERS[0]);
         }
-        let packed = minlz::encode(raw);
-        let (kind, body) =
-            if packed.len() < raw.len() { (COMPRESSED, &packed[..]) } else { (UNCOMPRESSED, raw) };
+        let compressed = minlz::encode(raw);
+        let (kind, body) = if compressed.len() < raw.len() {
+            (COMPRESSED, &compressed[..])
+        } else {
+            (UNCOMPRESSED, raw)
+        };
         put_head(kind, CHECKSUM + body.len(), out);
         out.put_u32_le(minlz::crc::crc(raw));
         out.put_slice(body);
@@ -164,7 +167,7 @@ mod tests {
 
     use super::*;
 
-    fn packed(contents: &[u8]) -> BytesMut {
+    fn compressed(contents: &[u8]) -> BytesMut {
         let mut out = BytesMut::new();
         encode_stream(contents, &mut out);
         out
@@ -185,21 +188,21 @@ mod tests {
         let contents =
             [Vec::new(), alloc::vec![7; 10], alloc::vec![7; 3 * CHUNK + 1], noise(CHUNK + 1)];
         for contents in contents {
-            let stream = packed(&contents).freeze();
-            let unpacked = decode_stream(&stream, contents.len() as u64).expect("just packed");
-            assert!(unpacked == contents, "{} bytes", contents.len());
+            let stream = compressed(&contents).freeze();
+            let decompressed = decode_stream(&stream, contents.len() as u64).expect("just packed");
+            assert!(decompressed == contents, "{} bytes", contents.len());
         }
-        assert!(packed(b"").is_empty());
-        assert!(packed(&alloc::vec![7; 3 * CHUNK]).len() < CHUNK);
+        assert!(compressed(b"").is_empty());
+        assert!(compressed(&alloc::vec![7; 3 * CHUNK]).len() < CHUNK);
     }
 
     #[test]
     fn a_limit_holds_before_memory_is_taken() {
-        let stream = packed(&alloc::vec![0; 1000]).freeze();
+        let stream = compressed(&alloc::vec![0; 1000]).freeze();
         let error = decode_stream(&stream, 999).map_err(|error| error.fault);
         assert_eq!(error, Err(Fault::TooLarge { limit: 999, found: 1000 }));
         // A block that claims 4 GiB.
-        let mut claims = packed(b"");
+        let mut claims = compressed(b"");
         put_head(IDENTIFIER, 6, &mut claims);
         claims.put_slice(b"S2sTwO");
         put_head(COMPRESSED, 9, &mut claims);
@@ -210,7 +213,7 @@ mod tests {
 
     #[test]
     fn damage_is_seen() {
-        let stream = packed(b"a short one that is not compressed");
+        let stream = compressed(b"a short one that is not compressed");
         let decode = |bytes: BytesMut| decode_stream(&bytes.freeze(), 1 << 20);
         for place in 0..stream.len() {
             let mut damaged = stream.clone();
@@ -225,10 +228,10 @@ mod tests {
 
     #[test]
     fn padding_and_later_identifiers_are_passed_over() {
-        let mut stream = packed(b"one ");
+        let mut stream = compressed(b"one ");
         put_head(0xfe, 3, &mut stream);
         stream.put_slice(b"pad");
-        stream.extend_from_slice(&packed(b"two"));
+        stream.extend_from_slice(&compressed(b"two"));
         assert_eq!(decode_stream(&stream.clone().freeze(), 100), Ok(b"one two".to_vec()));
         put_head(0x7f, 0, &mut stream);
         assert!(decode_stream(&stream.freeze(), 100).is_err());

@@ -23,7 +23,7 @@ pub struct InitialState {
     /// Few assignments have one, so it takes no room in the others.
     known: Box<ConsumerState>,
     /// It as it came, if it says more. A place for newer fields in each pending message would burden every consumer.
-    whole: Option<Box<RawValue>>,
+    original: Option<Box<RawValue>>,
 }
 
 impl InitialState {
@@ -42,28 +42,28 @@ impl InitialState {
         let start = go_json::offset_within(framing, document, state);
         let (known, unknown) = go_json::parse_all(format, state.get().as_bytes(), &[])
             .map_err(|error| WireError { field: "state", offset: start + error.offset, ..error })?;
-        Ok(Self { known, whole: unknown.map(|_| go_json::escaped_as_go_does(state.to_owned())) })
+        Ok(Self { known, original: unknown.map(|_| go_json::escape_like_go(state.to_owned())) })
     }
 
     /// As it came where it says more than we know, else anew.
     pub(in crate::wire) fn to_raw(&self) -> Box<RawValue> {
-        self.whole.clone().unwrap_or_else(|| go_json::to_raw(&self.known))
+        self.original.clone().unwrap_or_else(|| go_json::to_raw(&self.known))
     }
 
-    fn whole(&self) -> Option<&str> {
-        self.whole.as_deref().map(RawValue::get)
+    fn original(&self) -> Option<&str> {
+        self.original.as_deref().map(RawValue::get)
     }
 }
 
 impl From<ConsumerState> for InitialState {
     fn from(state: ConsumerState) -> Self {
-        Self { known: Box::new(state), whole: None }
+        Self { known: Box::new(state), original: None }
     }
 }
 
 impl PartialEq for InitialState {
     fn eq(&self, other: &Self) -> bool {
-        self.known == other.known && self.whole() == other.whole()
+        self.known == other.known && self.original() == other.original()
     }
 }
 

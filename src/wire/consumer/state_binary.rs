@@ -77,9 +77,12 @@ impl ConsumerState {
             } else {
                 above(self.ack_floor.consumer, reader.uvarint("pending consumer")?)
             };
-            let away = varint::unzigzag(reader.uvarint("pending time")?);
-            let seconds =
-                if old { base_seconds.wrapping_add(away) } else { base_seconds.wrapping_sub(away) };
+            let delta = varint::unzigzag(reader.uvarint("pending time")?);
+            let seconds = if old {
+                base_seconds.wrapping_add(delta)
+            } else {
+                base_seconds.wrapping_sub(delta)
+            };
             let timestamp = seconds.checked_mul(SECOND).ok_or_else(|| {
                 reader.error("pending time", Fault::Text("nanoseconds of 64 bits"))
             })?;

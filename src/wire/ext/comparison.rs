@@ -11,8 +11,11 @@ use crate::ids::{Index, PeerId, Sequence};
 use crate::wire::codec::buffer::Buffer;
 use crate::wire::error::WireError;
 
-const ENVELOPE: Envelope =
-    Envelope { format: "comparison", magic: *b"\xfdjtc", what: "a message that compares replicas" };
+const ENVELOPE: Envelope = Envelope {
+    format: "comparison",
+    magic: *b"\xfdjtc",
+    description: "a message that compares replicas",
+};
 
 /// A message about some sequences of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,12 +27,12 @@ pub struct Comparison {
     /// The last one.
     pub last: Sequence,
     /// What it says.
-    pub says: ComparisonSays,
+    pub says: ComparisonMessage,
 }
 
 /// What a message says that compares replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum ComparisonSays {
+pub enum ComparisonMessage {
     /// A leader: what have you there, once you have applied this record?
     Asks {
         /// The record.
@@ -54,7 +57,7 @@ pub enum ComparisonSays {
 impl Comparison {
     /// Whether these bytes are such a message, or a damaged one.
     pub fn is_one(bytes: &[u8]) -> bool {
-        ENVELOPE.is_around(bytes)
+        ENVELOPE.has_magic(bytes)
     }
 
     /// How many bytes [`encode`](Self::encode) appends. The message is written to be counted.
@@ -94,9 +97,9 @@ mod tests {
     fn messages() -> [Comparison; 3] {
         let digest = RangeDigest { messages: 4096, sum: u64::MAX };
         [
-            ComparisonSays::Asks { applied: Index::new(1 << 40) },
-            ComparisonSays::Has { digest, applied: Index::new(7) },
-            ComparisonSays::Differs { of: PeerId::from_name("n2"), more: true },
+            ComparisonMessage::Asks { applied: Index::new(1 << 40) },
+            ComparisonMessage::Has { digest, applied: Index::new(7) },
+            ComparisonMessage::Differs { of: PeerId::from_name("n2"), more: true },
         ]
         .map(|says| {
             let (first, last) = (Sequence::new(5), Sequence::MAX);

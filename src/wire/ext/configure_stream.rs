@@ -65,14 +65,14 @@ impl ConfigureStream {
     pub(crate) fn encode_before_state(
         &self,
         ended_schedules: impl Iterator<Item = Sequence>,
-        most: u64,
+        max_bytes: u64,
         buffer: &mut BytesMut,
     ) {
         let Self { config, updates } = self;
         // The name of the field with what is around it, and the longest number with a comma.
-        let room = most.saturating_sub(self.encoded_len() as u64 + 21) / 21;
-        let room = usize::try_from(room).unwrap_or(usize::MAX);
-        let ended_schedules: Vec<_> = ended_schedules.take(room).collect();
+        let max_count = max_bytes.saturating_sub(self.encoded_len() as u64 + 21) / 21;
+        let max_count = usize::try_from(max_count).unwrap_or(usize::MAX);
+        let ended_schedules: Vec<_> = ended_schedules.take(max_count).collect();
         let entry = BeforeState { config, updates: *updates, ended_schedules: &ended_schedules };
         go_json::encode(FRAMING, &entry, buffer);
     }

@@ -23,7 +23,7 @@ pub(super) struct Envelope {
     /// The first bytes of every message of it.
     pub(super) magic: [u8; 4],
     /// What a message of it is, in words.
-    pub(super) what: &'static str,
+    pub(super) description: &'static str,
 }
 
 impl Envelope {
@@ -31,7 +31,7 @@ impl Envelope {
     const VERSION: u8 = 1;
 
     /// Whether these bytes are such a message, or a damaged one.
-    pub(super) fn is_around(&self, bytes: &[u8]) -> bool {
+    pub(super) fn has_magic(&self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.magic)
     }
 
@@ -41,7 +41,7 @@ impl Envelope {
     /// # Panics
     /// If both are longer than 4 GiB.
     pub(super) fn seal(&self, head: &impl Serialize, rest: &[u8], buffer: &mut impl Buffer) {
-        let head = written(head);
+        let head = serialize(head);
         let length = u32::try_from(head.len() + rest.len()).expect("a body fits into a message");
         buffer.reserve(HEADER + head.len() + rest.len());
         buffer.put_slice(&self.magic);
@@ -54,7 +54,7 @@ impl Envelope {
 
     /// How many bytes [`seal`](Self::seal) appends. The value is written to be counted.
     pub(super) fn sealed_len(head: &impl Serialize, rest: &[u8]) -> usize {
-        HEADER + written(head).len() + rest.len()
+        HEADER + serialize(head).len() + rest.len()
     }
 
     /// The value in a message, and the bytes behind it, which are a slice of it. Takes no memory but
@@ -73,7 +73,7 @@ impl Envelope {
             return Err(self.error("header", 0, fault));
         };
         if [*a, *b, *c, *d] != self.magic {
-            return Err(self.error("magic", 0, Fault::Text(self.what)));
+            return Err(self.error("magic", 0, Fault::Text(self.description)));
         }
         if *version != Self::VERSION {
             let fault = Fault::Value { expected: "version 1", found: u64::from(*version) };
@@ -103,7 +103,7 @@ impl Envelope {
 }
 
 /// A value as it stands in a message.
-fn written(head: &impl Serialize) -> Vec<u8> {
+fn serialize(head: &impl Serialize) -> Vec<u8> {
     // Vectors grow and none of our types can fail to serialize: no error is left.
     postcard::to_allocvec(head).unwrap_or_default()
 }

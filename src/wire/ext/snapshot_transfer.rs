@@ -14,7 +14,7 @@ use crate::wire::raft::snapshot_parts::SnapshotSeal;
 const ENVELOPE: Envelope = Envelope {
     format: "snapshot_transfer",
     magic: *b"\xffjts",
-    what: "a message about a snapshot",
+    description: "a message about a snapshot",
 };
 
 /// Which snapshot file: one that is told from any other by what it ends with.
@@ -40,12 +40,12 @@ pub struct SnapshotTransfer {
     /// Of which file it speaks.
     pub snapshot: SnapshotId,
     /// What it says.
-    pub says: TransferSays,
+    pub says: TransferMessage,
 }
 
 /// What a message about a snapshot says.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TransferSays {
+pub enum TransferMessage {
     /// A leader: this is what you lack; ask for parts of so many bytes at most.
     Offer {
         /// Bytes.
@@ -73,11 +73,11 @@ struct Head {
     sender: PeerId,
     term: Term,
     snapshot: SnapshotId,
-    says: Says,
+    says: HeadKind,
 }
 
 #[derive(Serialize, Deserialize)]
-enum Says {
+enum HeadKind {
     Offer {
         part: u64,
     },
@@ -94,7 +94,7 @@ enum Says {
 impl SnapshotTransfer {
     /// Whether these bytes are such a message, or a damaged one.
     pub fn is_one(bytes: &[u8]) -> bool {
-        ENVELOPE.is_around(bytes)
+        ENVELOPE.has_magic(bytes)
     }
 
     /// How many bytes [`encode`](Self::encode) appends. The message is written to be counted, without its part.
@@ -125,11 +125,13 @@ impl SnapshotTransfer {
     /// What is written as a value, and the bytes behind it.
     fn pieces(&self) -> (Head, &[u8]) {
         let (says, part) = match &self.says {
-            TransferSays::Offer { part } => (Says::Offer { part: *part }, None),
-            TransferSays::Ask { offset, bytes } => {
-                (Says::Ask { offset: *offset, bytes: *bytes }, None)
+            TransferMessage::Offer { part } => (HeadKind::Offer { part: *part }, None),
+            TransferMessage::Ask { offset, bytes } => {
+                (HeadKind::Ask { offset: *offset, bytes: *bytes }, None)
             }
-            TransferSays::Part { offset, bytes } => (Says::Part { offset: *offset }, Some(bytes)),
+            TransferMessage::Part { offset, bytes } => {
+                (HeadKind::Part { offset: *offset }, Some(bytes))
+            }
         };
         let Self { sender, term, snapshot, .. } = *self;
         (Head { sender, term, snapshot, says }, part.map_or(&[][..], |part| part))
@@ -142,10 +144,10 @@ impl SnapshotTransfer {
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let (Head { sender, term, snapshot, says }, part) = ENVELOPE.open(message)?;
         let says = match says {
-            Says::Part { offset } => TransferSays::Part { offset, bytes: part },
+            HeadKind::Part { offset } => TransferMessage::Part { offset, bytes: part },
             _ if !part.is_empty() => return Err(ENVELOPE.trailing(message, &part)),
-            Says::Offer { part } => TransferSays::Offer { part },
-            Says::Ask { offset, bytes } => TransferSays::Ask { offset, bytes },
+            HeadKind::Offer { part } => TransferMessage::Offer { part },
+            HeadKind::Ask { offset, bytes } => TransferMessage::Ask { offset, bytes },
         };
         Ok(Self { sender, term, snapshot, says })
     }
@@ -163,9 +165,9 @@ mod tests {
             seal: *b"12345678",
         };
         [
-            TransferSays::Offer { part: 1 << 20 },
-            TransferSays::Ask { offset: 5 << 30, bytes: 1 << 20 },
-            TransferSays::Part { offset: 5 << 30, bytes: Bytes::from_static(b"some bytes") },
+            TransferMessage::Offer { part: 1 << 20 },
+            TransferMessage::Ask { offset: 5 << 30, bytes: 1 << 20 },
+            TransferMessage::Part { offset: 5 << 30, bytes: Bytes::from_static(b"some bytes") },
         ]
         .map(|says| {
             let sender = PeerId::from_name("n1");

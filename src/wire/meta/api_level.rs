@@ -38,7 +38,7 @@ pub(crate) trait Configuration: Default + DeserializeOwned {
     /// What is known of one that cannot be read.
     fn unreadable(name: String, metadata: BTreeMap<String, String>) -> Self;
     /// What it wants that can be read and not be done, if anything.
-    fn beyond_us(&self) -> Option<&'static str>;
+    fn unsupported_feature(&self) -> Option<&'static str>;
 }
 
 impl Configuration for StreamConfig {
@@ -50,7 +50,7 @@ impl Configuration for StreamConfig {
         Self { name, metadata, ..Self::default() }
     }
 
-    fn beyond_us(&self) -> Option<&'static str> {
+    fn unsupported_feature(&self) -> Option<&'static str> {
         None
     }
 }
@@ -64,7 +64,7 @@ impl Configuration for ConsumerConfig {
         Self { name, metadata, ..Self::default() }
     }
 
-    fn beyond_us(&self) -> Option<&'static str> {
+    fn unsupported_feature(&self) -> Option<&'static str> {
         (self.ack_policy == AckPolicy::FlowControl).then_some("ack policy \"flow_control\"")
     }
 }
@@ -95,7 +95,10 @@ pub(crate) fn read<C: Configuration>(
                     Some(alloc::format!("unsupported - config error: unknown field {field:?}"))
                 }
                 None => level_reason(config.metadata()).or_else(|| {
-                    Some(alloc::format!("unsupported - config error: {}", config.beyond_us()?))
+                    Some(alloc::format!(
+                        "unsupported - config error: {}",
+                        config.unsupported_feature()?
+                    ))
                 }),
             };
             (config, reason)
@@ -105,8 +108,8 @@ pub(crate) fn read<C: Configuration>(
                 return Err(error);
             };
             let config = C::unreadable(outline.name, outline.metadata);
-            let why = go_json::describe(&error);
-            (config, Some(alloc::format!("unsupported - config error: {why}")))
+            let cause = go_json::describe(&error);
+            (config, Some(alloc::format!("unsupported - config error: {cause}")))
         }
     };
     let unsupported = reason.map(|reason| Unsupported {

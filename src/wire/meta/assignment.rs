@@ -374,7 +374,7 @@ const CONSUMER_OPS: [Op; 4] =
 
 /// Where a stream or consumer is; all else of its assignment is passed over.
 #[derive(Deserialize)]
-struct Place {
+struct GroupOnly {
     #[serde(default, deserialize_with = "group_or_null::deserialize")]
     group: RaftGroup,
 }
@@ -386,7 +386,7 @@ struct Place {
 /// As [`StreamAssignment::decode`] and [`ConsumerAssignment::decode`], but for what is wrong beside the group.
 pub(crate) fn group_in(bytes: &Bytes, limits: &Limits) -> Result<Option<RaftGroup>, WireError> {
     let op = Op::of(bytes)?;
-    let place: Place = match op {
+    let assignment: GroupOnly = match op {
         _ if STREAM_OPS.contains(&op) => {
             Document::open(STREAM, &STREAM_OPS, bytes, limits)?.read()?
         }
@@ -395,7 +395,7 @@ pub(crate) fn group_in(bytes: &Bytes, limits: &Limits) -> Result<Option<RaftGrou
         }
         _ => return Ok(None),
     };
-    Ok(Some(place.group))
+    Ok(Some(assignment.group))
 }
 
 /// The JSON of an entry, unpacked where it came compressed.
@@ -468,10 +468,10 @@ pub(super) fn raw_config<C: Serialize>(
     config: &C,
     unsupported: Option<&Unsupported>,
 ) -> Box<RawValue> {
-    let as_it_came = unsupported.and_then(|unsupported| {
+    let original = unsupported.and_then(|unsupported| {
         RawValue::from_string(core::str::from_utf8(&unsupported.config).ok()?.to_owned()).ok()
     });
-    as_it_came.unwrap_or_else(|| go_json::to_raw(config))
+    original.unwrap_or_else(|| go_json::to_raw(config))
 }
 
 /// A configuration, and why it cannot be acted on if so.

@@ -77,10 +77,10 @@ impl AssignmentReport {
 
     /// Why the server cannot have the stream or consumer, if that is what it says.
     pub fn error(&self) -> Option<ApiError> {
-        let answers = ["create_response", "restore_response", "response"];
+        let responses = ["create_response", "restore_response", "response"];
         let mut fields = self.newer.iter();
-        let (_, answer) = fields.find(|(name, _)| answers.contains(name))?;
-        go_json::from_slice::<Response>(answer.as_bytes()).ok()?.error
+        let (_, response) = fields.find(|(name, _)| responses.contains(name))?;
+        go_json::from_slice::<Response>(response.as_bytes()).ok()?.error
     }
 }
 
@@ -115,10 +115,10 @@ mod tests {
             assert_eq!(report.consumer.as_deref(), consumer);
             assert_eq!(report.error().is_some(), refused, "{text}");
             assert_eq!(report.to_bytes(), bytes);
-            let mut packed = bytes::BytesMut::from(&[COMPRESSED][..]);
-            s2_stream::encode_stream(text.as_bytes(), &mut packed);
-            let unpacked = AssignmentReport::decode(&packed.freeze(), &Limits::default());
-            assert_eq!(unpacked, Ok(report));
+            let mut compressed = bytes::BytesMut::from(&[COMPRESSED][..]);
+            s2_stream::encode_stream(text.as_bytes(), &mut compressed);
+            let decompressed = AssignmentReport::decode(&compressed.freeze(), &Limits::default());
+            assert_eq!(decompressed, Ok(report));
         }
     }
 }

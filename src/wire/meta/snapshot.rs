@@ -32,7 +32,7 @@ const FORMAT: &str = "meta_snapshot";
 /// Bytes of memory that the lists of a snapshot may take, for each that it may unpack to. A stream or consumer
 /// is counted with less for each that is written of it, however little it says. A list that grows takes three
 /// times its size for a moment, which leaves room within the 32 that are stated.
-const MEMORY: u64 = 10;
+const MEMORY_FACTOR: u64 = 10;
 
 /// Every stream that is assigned, with its consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -53,7 +53,7 @@ pub struct MetaStream {
 /// A stream as the snapshot has it. Its configuration is borrowed when read and owned when written.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
-struct WrittenStream<C> {
+struct StreamJson<C> {
     #[serde(default)]
     client: ClientInfo,
     #[serde(default)]
@@ -66,7 +66,7 @@ struct WrittenStream<C> {
     sync: String,
     // Named, as the derived code would want a default of `C` too.
     #[serde(rename = "Consumers", default = "Vec::new", deserialize_with = "null_as_default")]
-    consumers: Vec<WrittenConsumer<C>>,
+    consumers: Vec<ConsumerJson<C>>,
     #[serde(flatten, skip_deserializing)]
     newer: NewerFields,
 }
@@ -74,7 +74,7 @@ struct WrittenStream<C> {
 /// A consumer as the snapshot has it.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
-struct WrittenConsumer<C> {
+struct ConsumerJson<C> {
     #[serde(default)]
     client: ClientInfo,
     #[serde(default)]
@@ -93,8 +93,8 @@ struct WrittenConsumer<C> {
     newer: NewerFields,
 }
 
-keeps_newer_fields!(WrittenStream<C>);
-keeps_newer_fields!(WrittenConsumer<C>);
+keeps_newer_fields!(StreamJson<C>);
+keeps_newer_fields!(ConsumerJson<C>);
 
 impl MetaSnapshot {
     /// Reads a snapshot. Takes memory for what the block unpacks to, [`Limits::decompressed`] at most, and up to
@@ -113,8 +113,7 @@ impl MetaSnapshot {
         check_lists(&document, limits)?;
         let limits = Limits { json: limits.decompressed, ..limits.clone() };
         let document = go_json::open(FORMAT, Framing::Bare, &document, &limits)?;
-        let written: Vec<WrittenStream<&RawValue>> =
-            go_json::parse(FORMAT, Framing::Bare, document)?;
+        let written: Vec<StreamJson<&RawValue>> = go_json::parse(FORMAT, Framing::Bare, document)?;
         let mut streams = Vec::with_capacity(written.len());
         for stream in written {
             streams.push(read_stream(document, stream)?);
@@ -178,7 +177,7 @@ impl ConsumerAssignment {
 /// Refuses a document whose lists would take too much memory, before any is taken for them: of a few bytes an
 /// element may have, it becomes hundreds or thousands.
 fn check_lists(document: &[u8], limits: &Limits) -> Result<(), WireError> {
-    let limit = limits.decompressed.get().saturating_mul(MEMORY);
+    let limit = limits.decompressed.get().saturating_mul(MEMORY_FACTOR);
     let found = memory_of_lists(document);
     if found > limit {
         let fault = Fault::TooLarge { limit, found };
@@ -215,10 +214,7 @@ fn memory_of_lists(document: &[u8]) -> u64 {
     bytes
 }
 
-fn read_stream(
-    document: &[u8],
-    written: WrittenStream<&RawValue>,
-) -> Result<MetaStream, WireError> {
+fn read_stream(document: &[u8], written: StreamJson<&RawValue>) -> Result<MetaStream, WireError> {
     let (config, unsupported) = read_stream_config(written.config)
         .map_err(|error| config_error(FORMAT, Framing::Bare, document, written.config, &error))?;
     let mut consumers = Vec::with_capacity(written.consumers.len());
@@ -226,7 +222,7 @@ fn read_stream(
         let mut consumer = read_consumer(document, consumer)?;
         if consumer.stream.is_empty() {
             let offset = go_json::offset_within(Framing::Bare, document, written.config);
-            consumer.stream = inherited(&config.name, offset)?;
+            consumer.stream = inherited_name(&config.name, offset)?;
         }
         consumers.push(consumer);
     }
@@ -245,7 +241,7 @@ fn read_stream(
 
 /// A stream's name for a consumer that names none. Each has a copy, which the document pays nothing for.
 /// An error is told with the `offset` of the stream's configuration.
-fn inherited(name: &str, offset: usize) -> Result<String, WireError> {
+fn inherited_name(name: &str, offset: usize) -> Result<String, WireError> {
     if name.len() > LONGEST_NAME {
         let fault = Fault::TooLarge { limit: LONGEST_NAME as u64, found: name.len() as u64 };
         return Err(WireError { format: FORMAT, field: "stream name", offset, fault });
@@ -255,7 +251,7 @@ fn inherited(name: &str, offset: usize) -> Result<String, WireError> {
 
 fn read_consumer(
     document: &[u8],
-    written: WrittenConsumer<&RawValue>,
+    written: ConsumerJson<&RawValue>,
 ) -> Result<ConsumerAssignment, WireError> {
     let (config, unsupported) = api_level::read(written.config)
         .map_err(|error| config_error(FORMAT, Framing::Bare, document, written.config, &error))?;
@@ -278,9 +274,9 @@ fn read_consumer(
 fn write_stream(
     stream: &StreamAssignment,
     consumers: &[ConsumerAssignment],
-) -> WrittenStream<Box<RawValue>> {
-    WrittenStream {
-        client: whose(stream.client.as_ref()),
+) -> StreamJson<Box<RawValue>> {
+    StreamJson {
+        client: snapshot_client(stream.client.as_ref()),
         created: stream.created,
         config: raw_config(&stream.config, stream.unsupported.as_ref()),
         group: stream.group.clone(),
@@ -291,9 +287,9 @@ fn write_stream(
     }
 }
 
-fn write_consumer(consumer: &ConsumerAssignment) -> WrittenConsumer<Box<RawValue>> {
-    WrittenConsumer {
-        client: whose(consumer.client.as_ref()),
+fn write_consumer(consumer: &ConsumerAssignment) -> ConsumerJson<Box<RawValue>> {
+    ConsumerJson {
+        client: snapshot_client(consumer.client.as_ref()),
         created: consumer.created,
         name: consumer.name.clone(),
         stream: consumer.stream.clone(),
@@ -305,7 +301,7 @@ fn write_consumer(consumer: &ConsumerAssignment) -> WrittenConsumer<Box<RawValue
 }
 
 /// What a snapshot keeps of who asked. Upstream: `forAssignmentSnap`.
-fn whose(client: Option<&ClientInfo>) -> ClientInfo {
+fn snapshot_client(client: Option<&ClientInfo>) -> ClientInfo {
     let Some(client) = client else { return ClientInfo::default() };
     ClientInfo {
         account: client.account.clone(),

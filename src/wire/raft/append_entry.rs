@@ -373,8 +373,8 @@ impl AppendEntryBuilder {
     /// and the leader's term of zero that a live message has, fill one piece of memory exactly.
     #[inline]
     pub fn with_capacity(entries: usize) -> Self {
-        let room = HEAD.saturating_add(entries).saturating_add(varint::len(0));
-        let mut message = Vec::with_capacity(room);
+        let capacity = HEAD.saturating_add(entries).saturating_add(varint::len(0));
+        let mut message = Vec::with_capacity(capacity);
         message.resize(HEAD, 0);
         Self { message, count: 0 }
     }
@@ -389,11 +389,11 @@ impl AppendEntryBuilder {
     #[inline]
     #[must_use]
     pub fn push(&mut self, kind: EntryKind, data: &[u8]) -> bool {
-        let taken = self.begin(kind, data.len());
-        if taken {
+        let accepted = self.begin(kind, data.len());
+        if accepted {
             self.message.extend_from_slice(data);
         }
-        taken
+        accepted
     }
 
     /// Appends an entry whose data `write` appends to the message, `exact_len` bytes of it; says

@@ -37,7 +37,7 @@ impl AppendResponse {
         let response = Self {
             term: Term::new(reader.u64("term")?),
             index: Index::new(reader.u64("index")?),
-            peer: reader.somebody("peer")?,
+            peer: reader.required_peer("peer")?,
             success: reader.bool("success")?,
         };
         reader.end()?;

@@ -27,7 +27,7 @@ impl NamedPeer {
     /// [`WireError`] unless there are eight bytes that name somebody.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, bytes);
-        let peer = reader.somebody("peer")?;
+        let peer = reader.required_peer("peer")?;
         reader.end()?;
         Ok(Self(peer))
     }

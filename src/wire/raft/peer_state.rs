@@ -85,7 +85,7 @@ impl PeerState {
         }
         let mut peers = Vec::with_capacity(count as usize);
         for _ in 0..count {
-            let peer = reader.somebody("peers")?;
+            let peer = reader.required_peer("peers")?;
             if peers.contains(&peer) {
                 return Err(reader.error("peers", Fault::Text("each peer once")));
             }

@@ -88,13 +88,13 @@ pub struct SnapshotReader {
     length: u64,
     read: u64,
     /// Bytes of a peer state at most.
-    most_peers: u64,
-    beginning: BytesMut,
+    max_peer_state_len: u64,
+    head_bytes: BytesMut,
     head: Option<SnapshotHead>,
     hash: Option<SnapshotHash>,
     seal: Vec<u8>,
     /// What is wrong with the file, once that is known.
-    refused: Option<Box<WireError>>,
+    failure: Option<Box<WireError>>,
 }
 
 impl SnapshotReader {
@@ -111,12 +111,12 @@ impl SnapshotReader {
         Ok(Self {
             length,
             read: 0,
-            most_peers: 10 + 8 * limits.members as u64,
-            beginning: BytesMut::new(),
+            max_peer_state_len: 10 + 8 * limits.members as u64,
+            head_bytes: BytesMut::new(),
             head: None,
             hash: Some(SnapshotHash::new(group)),
             seal: Vec::new(),
-            refused: None,
+            failure: None,
         })
     }
 
@@ -143,7 +143,7 @@ impl SnapshotReader {
     /// read; and of the last part, if the hash does not fit: a damaged file, or one of another group.
     /// An error of the head or the hash is final: every later call gives it again.
     pub fn push(&mut self, part: &Bytes) -> Result<Bytes, WireError> {
-        if let Some(error) = self.refused.as_deref() {
+        if let Some(error) = self.failure.as_deref() {
             return Err(error.clone());
         }
         let (at, left) = (self.offset(), self.length - self.read);
@@ -155,7 +155,7 @@ impl SnapshotReader {
             let more = usize::try_from(bytes - left).unwrap_or(usize::MAX);
             return Err(error("data", at, Fault::Trailing(more)));
         }
-        self.take_part(part).inspect_err(|error| self.refused = Some(Box::new(error.clone())))
+        self.take_part(part).inspect_err(|error| self.failure = Some(Box::new(error.clone())))
     }
 
     /// The data in a part that lies within the file.
@@ -172,7 +172,7 @@ impl SnapshotReader {
         self.seal.extend_from_slice(&seal);
         self.read += bytes;
         while self.head.is_none() {
-            if !self.take_beginning(&mut data)? {
+            if !self.read_head(&mut data)? {
                 return Ok(Bytes::new());
             }
         }
@@ -184,23 +184,23 @@ impl SnapshotReader {
     }
 
     /// Whether there is anything to go on with.
-    fn take_beginning(&mut self, data: &mut Bytes) -> Result<bool, WireError> {
-        let peers = match self.beginning.first_chunk::<FIXED>() {
+    fn read_head(&mut self, data: &mut Bytes) -> Result<bool, WireError> {
+        let peers = match self.head_bytes.first_chunk::<FIXED>() {
             None => 0,
             Some([.., a, b, c, d]) => u32::from_le_bytes([*a, *b, *c, *d]) as usize,
         };
-        let whole = FIXED + peers;
-        let take = (whole - self.beginning.len()).min(data.len());
-        self.beginning.extend_from_slice(&data.split_to(take));
-        if self.beginning.len() < whole {
+        let head_len = FIXED + peers;
+        let take = (head_len - self.head_bytes.len()).min(data.len());
+        self.head_bytes.extend_from_slice(&data.split_to(take));
+        if self.head_bytes.len() < head_len {
             return Ok(false);
         }
-        if let Some([.., a, b, c, d]) = self.beginning.first_chunk::<FIXED>()
-            && self.beginning.len() == FIXED
+        if let Some([.., a, b, c, d]) = self.head_bytes.first_chunk::<FIXED>()
+            && self.head_bytes.len() == FIXED
         {
             let found = u64::from(u32::from_le_bytes([*a, *b, *c, *d]));
-            let room = self.length - RaftSnapshot::LEN_MIN as u64;
-            let limit = room.min(self.most_peers);
+            let available = self.length - RaftSnapshot::LEN_MIN as u64;
+            let limit = available.min(self.max_peer_state_len);
             if found > limit {
                 let fault = Fault::TooLarge { limit, found };
                 return Err(error("peer state length", FIXED - 4, fault));
@@ -209,12 +209,12 @@ impl SnapshotReader {
                 return Ok(true);
             }
         }
-        let beginning = core::mem::take(&mut self.beginning).freeze();
-        let mut reader = Reader::new(FORMAT, &beginning);
+        let head_bytes = core::mem::take(&mut self.head_bytes).freeze();
+        let mut reader = Reader::new(FORMAT, &head_bytes);
         self.head = Some(SnapshotHead {
             last_term: Term::new(reader.u64("last term")?),
             last_index: Index::new(reader.u64("last index")?),
-            peer_state: beginning.slice(FIXED..),
+            peer_state: head_bytes.slice(FIXED..),
         });
         Ok(true)
     }
@@ -224,7 +224,7 @@ impl SnapshotReader {
     /// # Errors
     /// [`WireError`] if parts are missing, or the head or the hash was refused.
     pub fn finish(self) -> Result<(SnapshotHead, SnapshotSeal), WireError> {
-        if let Some(error) = self.refused {
+        if let Some(error) = self.failure {
             return Err(*error);
         }
         let at = self.offset();

@@ -37,7 +37,7 @@ impl SnapshotRequest {
         let request = Self {
             term: Term::new(reader.u64("term")?),
             index: Index::new(reader.u64("index")?),
-            peer: reader.somebody("peer")?,
+            peer: reader.required_peer("peer")?,
         };
         reader.end()?;
         Ok(request)

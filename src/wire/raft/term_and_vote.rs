@@ -30,7 +30,7 @@ impl TermAndVote {
         let term = Term::new(reader.u64("term")?);
         let vote = match reader.left() {
             0 => None,
-            _ => Some(reader.somebody("vote")?),
+            _ => Some(reader.required_peer("vote")?),
         };
         reader.end()?;
         Ok(Self { term, vote })

@@ -37,7 +37,7 @@ impl VoteRequest {
             term: Term::new(reader.u64("term")?),
             last_term: Term::new(reader.u64("last term")?),
             last_index: Index::new(reader.u64("last index")?),
-            candidate: reader.somebody("candidate")?,
+            candidate: reader.required_peer("candidate")?,
         };
         reader.end()?;
         Ok(request)
@@ -93,7 +93,7 @@ impl VoteResponse {
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("vote_response", message);
         let term = Term::new(reader.u64("term")?);
-        let peer = reader.somebody("peer")?;
+        let peer = reader.required_peer("peer")?;
         let flags = reader.u8("flags")?;
         if flags & !(GRANTED | EMPTY) != 0 {
             return Err(WireError {

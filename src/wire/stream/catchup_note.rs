@@ -23,9 +23,9 @@ impl CatchupNote {
     }
 
     /// A follower's reason to stop; one that has no words is told as such.
-    pub fn stop(why: &str) -> Self {
-        let why = if why.is_empty() { "no reason" } else { why };
-        Self::Stop(Bytes::copy_from_slice(why.as_bytes()))
+    pub fn stop(reason: &str) -> Self {
+        let reason = if reason.is_empty() { "no reason" } else { reason };
+        Self::Stop(Bytes::copy_from_slice(reason.as_bytes()))
     }
 
     /// Reads what a follower says: any bytes are a note. The reason is a slice of them, and takes no memory.
@@ -37,7 +37,7 @@ impl CatchupNote {
     pub const fn encoded_len(&self) -> usize {
         match self {
             Self::Done => 0,
-            Self::Stop(why) => why.len(),
+            Self::Stop(reason) => reason.len(),
         }
     }
 
@@ -50,7 +50,7 @@ impl CatchupNote {
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Done => Bytes::new(),
-            Self::Stop(why) => why.clone(),
+            Self::Stop(reason) => reason.clone(),
         }
     }
 }

@@ -78,14 +78,14 @@ impl<'a> StreamMessageView<'a> {
     /// is too large or corrupt. Inside of a block, offsets count from the start of the body.
     pub fn decode(
         message: &'a [u8],
-        unpacked: &'a mut Vec<u8>,
+        decompressed: &'a mut Vec<u8>,
         limits: &Limits,
     ) -> Result<Self, WireError> {
         match compressed(message, 0)? {
             None => Self::read(message, 1),
             Some(block) => {
-                s2::decode_block_into(block, limits.decompressed.get(), unpacked)?;
-                Self::read(unpacked, 0)
+                s2::decode_block_into(block, limits.decompressed.get(), decompressed)?;
+                Self::read(decompressed, 0)
             }
         }
     }
@@ -360,15 +360,15 @@ impl StreamMessage {
         // it would be put together in memory on the first too, and copied from there: half of the time.
         let (body, shape) = match compressed(message, offset)? {
             None => Self::read(message, offset + 1)?,
-            Some(block) => Self::unpack(block, limits.decompressed)?,
+            Some(block) => Self::decompress(block, limits.decompressed)?,
         };
         Ok(Self { body, shape })
     }
 
     /// Takes the one bound that it needs: for a reference to all limits they would have to be in memory.
     #[cold]
-    fn unpack(block: &[u8], at_most: ByteCount) -> Result<(Bytes, Shape), WireError> {
-        let body = s2::decode_block(block, at_most.get())?;
+    fn decompress(block: &[u8], limit: ByteCount) -> Result<(Bytes, Shape), WireError> {
+        let body = s2::decode_block(block, limit.get())?;
         Self::read(&Bytes::from(body), 0)
     }
 

@@ -162,25 +162,25 @@ fn link(encoded: &Encoded<'_>) -> Option<SequenceSet> {
         for (word, found) in node.words.iter_mut().zip(words(bytes)) {
             *word = found;
         }
-        let place = nodes.len() as u32;
+        let index = nodes.len() as u32;
         match order.take(node.base)? {
-            Link::Root if place > 0 => return None,
+            Link::Root if index > 0 => return None,
             Link::Root => {}
-            Link::LeftOf(parent) => nodes.get_mut(parent as usize)?.left = place,
-            Link::RightOf(parent) => nodes.get_mut(parent as usize)?.right = place,
+            Link::LeftOf(parent) => nodes.get_mut(parent as usize)?.left = index,
+            Link::RightOf(parent) => nodes.get_mut(parent as usize)?.right = index,
         }
         if node.words == [0; WORDS] {
             return None;
         }
         nodes.push(node);
     }
-    let balanced = heights_are_right(&nodes)?;
+    let balanced = check_heights(&nodes)?;
     Some(SequenceSet { tree: Tree::from_linked(nodes), len: u64::from(encoded.size), balanced })
 }
 
 /// Whether the tree is balanced; none if a height is wrong, or too high to walk.
-fn heights_are_right(nodes: &[Node]) -> Option<bool> {
-    let height = |place: u32| nodes.get(place as usize).map_or(0, |node| node.height);
+fn check_heights(nodes: &[Node]) -> Option<bool> {
+    let height = |index: u32| nodes.get(index as usize).map_or(0, |node| node.height);
     let mut balanced = true;
     for node in nodes {
         let (left, right) = (height(node.left), height(node.right));
@@ -296,8 +296,8 @@ fn put_node(buffer: &mut impl Buffer, node: &Node) {
     let (head, rest) = bytes.split_at_mut(8);
     head.copy_from_slice(&node.base.to_le_bytes());
     let (bitmap, height) = rest.split_at_mut(WORDS * 8);
-    for (room, word) in bitmap.as_chunks_mut::<8>().0.iter_mut().zip(&node.words) {
-        *room = word.to_le_bytes();
+    for (slot, word) in bitmap.as_chunks_mut::<8>().0.iter_mut().zip(&node.words) {
+        *slot = word.to_le_bytes();
     }
     height.copy_from_slice(&node.height.to_le_bytes());
     buffer.put_slice(&bytes);

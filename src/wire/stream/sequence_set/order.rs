@@ -33,19 +33,19 @@ impl RootFirstOrder {
             return None;
         }
         let mut link = Link::Root;
-        while let Some(&(place, lower)) = self.stack[..self.depth].last()
+        while let Some(&(index, lower)) = self.stack[..self.depth].last()
             && lower < base
         {
-            link = Link::RightOf(place);
+            link = Link::RightOf(index);
             self.above = Some(lower);
             self.depth -= 1;
         }
-        if let Some(&(place, upper)) = self.stack[..self.depth].last() {
+        if let Some(&(index, upper)) = self.stack[..self.depth].last() {
             if upper == base {
                 return None;
             }
             if link == Link::Root {
-                link = Link::LeftOf(place);
+                link = Link::LeftOf(index);
             }
         }
         *self.stack.get_mut(self.depth)? = (self.next, base);
@@ -89,7 +89,7 @@ mod tests {
         for length in 0..=6 {
             for list in 0..6_u64.pow(length) {
                 let bases: Vec<u64> =
-                    (0..length).map(|place| list / 6_u64.pow(place) % 6 * SPAN).collect();
+                    (0..length).map(|index| list / 6_u64.pow(index) % 6 * SPAN).collect();
                 assert_eq!(is_tree(&bases), is_tree_by_definition(&bases), "{bases:?}");
             }
         }

@@ -62,23 +62,23 @@ impl Tree {
         self.root
     }
 
-    pub(super) fn node(&self, place: u32) -> Option<&Node> {
-        self.nodes.get(place as usize)
+    pub(super) fn node(&self, index: u32) -> Option<&Node> {
+        self.nodes.get(index as usize)
     }
 
     /// The node that stands for a sequence.
     pub(super) fn find(&self, sequence: u64) -> Option<&Node> {
-        self.nodes.get(self.find_place(sequence)?)
+        self.nodes.get(self.find_index(sequence)?)
     }
 
-    fn find_place(&self, sequence: u64) -> Option<usize> {
+    fn find_index(&self, sequence: u64) -> Option<usize> {
         let base = base_of(sequence);
-        let mut place = self.root;
-        while let Some(node) = self.node(place) {
+        let mut index = self.root;
+        while let Some(node) = self.node(index) {
             if base == node.base {
-                return Some(place as usize);
+                return Some(index as usize);
             }
-            place = if base < node.base { node.left } else { node.right };
+            index = if base < node.base { node.left } else { node.right };
         }
         None
     }
@@ -98,7 +98,7 @@ impl Tree {
         let base = base_of(base);
         let Some(first) = bits.iter().position(|bits| *bits != 0) else { return 0 };
         let mut added = self.set(base + 64 * first as u64, bits[first]);
-        if let Some(node) = self.find_place(base).and_then(|place| self.nodes.get_mut(place)) {
+        if let Some(node) = self.find_index(base).and_then(|index| self.nodes.get_mut(index)) {
             for (word, bits) in node.words.iter_mut().zip(bits) {
                 added += (bits & !*word).count_ones();
                 *word |= bits;
@@ -107,9 +107,9 @@ impl Tree {
         added
     }
 
-    fn insert(&mut self, place: u32, start: u64, bits: u64, added: &mut u32) -> u32 {
+    fn insert(&mut self, index: u32, start: u64, bits: u64, added: &mut u32) -> u32 {
         let base = base_of(start);
-        let Some(node) = self.nodes.get_mut(place as usize) else {
+        let Some(node) = self.nodes.get_mut(index as usize) else {
             *added = bits.count_ones();
             return self.add(start, bits);
         };
@@ -117,19 +117,19 @@ impl Tree {
             let word = &mut node.words[word_of(start)];
             *added = (bits & !*word).count_ones();
             *word |= bits;
-            return place;
+            return index;
         }
         let (left, right) = (node.left, node.right);
         let before = self.live;
-        if base < self.at(place).base {
+        if base < self.at(index).base {
             let left = self.insert(left, start, bits, added);
-            self.at_mut(place).left = left;
+            self.at_mut(index).left = left;
         } else {
             let right = self.insert(right, start, bits, added);
-            self.at_mut(place).right = right;
+            self.at_mut(index).right = right;
         }
         // Without a new node no height has changed.
-        if self.live == before { place } else { self.balance(place) }
+        if self.live == before { index } else { self.balance(index) }
     }
 
     fn add(&mut self, start: u64, bits: u64) -> u32 {
@@ -137,10 +137,10 @@ impl Tree {
         words[word_of(start)] = bits;
         let node = Node { base: base_of(start), words, left: NONE, right: NONE, height: 1 };
         self.live += 1;
-        if let Some(place) = self.nodes.get_mut(self.free as usize) {
+        if let Some(slot) = self.nodes.get_mut(self.free as usize) {
             let reused = self.free;
-            self.free = place.left;
-            *place = node;
+            self.free = slot.left;
+            *slot = node;
             return reused;
         }
         self.nodes.push(node);
@@ -160,31 +160,31 @@ impl Tree {
     }
 
     /// Clears bits that are set below `place`.
-    fn remove(&mut self, place: u32, start: u64, bits: u64) -> u32 {
+    fn remove(&mut self, index: u32, start: u64, bits: u64) -> u32 {
         let base = base_of(start);
-        let node = self.at_mut(place);
+        let node = self.at_mut(index);
         let (left, right) = (node.left, node.right);
         if base == node.base {
             node.words[word_of(start)] &= !bits;
             if node.words != [0; WORDS] {
-                return place;
+                return index;
             }
-            return self.unlink(place);
+            return self.unlink(index);
         }
         if base < node.base {
             let left = self.remove(left, start, bits);
-            self.at_mut(place).left = left;
+            self.at_mut(index).left = left;
         } else {
             let right = self.remove(right, start, bits);
-            self.at_mut(place).right = right;
+            self.at_mut(index).right = right;
         }
-        self.balance(place)
+        self.balance(index)
     }
 
     /// Takes a node out; the root of what is left of its subtree.
-    fn unlink(&mut self, place: u32) -> u32 {
-        let (left, right) = (self.at(place).left, self.at(place).right);
-        let heir = match (left, right) {
+    fn unlink(&mut self, index: u32) -> u32 {
+        let (left, right) = (self.at(index).left, self.at(index).right);
+        let replacement = match (left, right) {
             (NONE, only) | (only, NONE) => only,
             (left, right) => {
                 let mut first = NONE;
@@ -194,89 +194,89 @@ impl Tree {
                 self.balance(first)
             }
         };
-        self.at_mut(place).left = self.free;
-        self.free = place;
+        self.at_mut(index).left = self.free;
+        self.free = index;
         self.live -= 1;
-        heir
+        replacement
     }
 
     /// Takes the first node of a subtree out into `first`; the root of the rest.
-    fn take_first(&mut self, place: u32, first: &mut u32) -> u32 {
-        let (left, right) = (self.at(place).left, self.at(place).right);
+    fn take_first(&mut self, index: u32, first: &mut u32) -> u32 {
+        let (left, right) = (self.at(index).left, self.at(index).right);
         if left == NONE {
-            *first = place;
+            *first = index;
             return right;
         }
         let left = self.take_first(left, first);
-        self.at_mut(place).left = left;
-        self.balance(place)
+        self.at_mut(index).left = left;
+        self.balance(index)
     }
 
     /// A node at a place that this tree has handed out and not taken back.
-    fn at(&self, place: u32) -> &Node {
-        &self.nodes[place as usize]
+    fn at(&self, index: u32) -> &Node {
+        &self.nodes[index as usize]
     }
 
-    fn at_mut(&mut self, place: u32) -> &mut Node {
-        &mut self.nodes[place as usize]
+    fn at_mut(&mut self, index: u32) -> &mut Node {
+        &mut self.nodes[index as usize]
     }
 
-    fn height(&self, place: u32) -> u16 {
-        self.node(place).map_or(0, |node| node.height)
+    fn height(&self, index: u32) -> u16 {
+        self.node(index).map_or(0, |node| node.height)
     }
 
     /// How much higher the left side is.
-    fn lean(&self, place: u32) -> i32 {
-        self.node(place).map_or(0, |node| {
+    fn balance_factor(&self, index: u32) -> i32 {
+        self.node(index).map_or(0, |node| {
             i32::from(self.height(node.left)) - i32::from(self.height(node.right))
         })
     }
 
-    fn measure(&mut self, place: u32) {
-        let node = self.at(place);
+    fn update_height(&mut self, index: u32) {
+        let node = self.at(index);
         let height = self.height(node.left).max(self.height(node.right));
-        self.at_mut(place).height = height.saturating_add(1);
+        self.at_mut(index).height = height.saturating_add(1);
     }
 
     /// Measures a node, and turns it if one side has become too high; the subtree's new root.
-    fn balance(&mut self, place: u32) -> u32 {
-        self.measure(place);
-        let lean = self.lean(place);
-        let (left, right) = (self.at(place).left, self.at(place).right);
-        if lean > 1 {
-            if self.lean(left) < 0 {
-                let left = self.turn_left(left);
-                self.at_mut(place).left = left;
+    fn balance(&mut self, index: u32) -> u32 {
+        self.update_height(index);
+        let balance_factor = self.balance_factor(index);
+        let (left, right) = (self.at(index).left, self.at(index).right);
+        if balance_factor > 1 {
+            if self.balance_factor(left) < 0 {
+                let left = self.rotate_left(left);
+                self.at_mut(index).left = left;
             }
-            return self.turn_right(place);
+            return self.rotate_right(index);
         }
-        if lean < -1 {
-            if self.lean(right) > 0 {
-                let right = self.turn_right(right);
-                self.at_mut(place).right = right;
+        if balance_factor < -1 {
+            if self.balance_factor(right) > 0 {
+                let right = self.rotate_right(right);
+                self.at_mut(index).right = right;
             }
-            return self.turn_left(place);
+            return self.rotate_left(index);
         }
-        place
+        index
     }
 
     /// The right child, which leans are only turned towards if it is there, becomes the root.
-    fn turn_left(&mut self, place: u32) -> u32 {
-        let child = self.at(place).right;
-        self.at_mut(place).right = self.at(child).left;
-        self.at_mut(child).left = place;
-        self.measure(place);
-        self.measure(child);
+    fn rotate_left(&mut self, index: u32) -> u32 {
+        let child = self.at(index).right;
+        self.at_mut(index).right = self.at(child).left;
+        self.at_mut(child).left = index;
+        self.update_height(index);
+        self.update_height(child);
         child
     }
 
     /// The left child becomes the root.
-    fn turn_right(&mut self, place: u32) -> u32 {
-        let child = self.at(place).left;
-        self.at_mut(place).left = self.at(child).right;
-        self.at_mut(child).right = place;
-        self.measure(place);
-        self.measure(child);
+    fn rotate_right(&mut self, index: u32) -> u32 {
+        let child = self.at(index).left;
+        self.at_mut(index).left = self.at(child).right;
+        self.at_mut(child).right = index;
+        self.update_height(index);
+        self.update_height(child);
         child
     }
 
@@ -305,12 +305,12 @@ pub(super) struct Ascending<'a> {
 }
 
 impl Ascending<'_> {
-    fn descend(&mut self, mut place: u32) {
-        while let Some(node) = self.tree.node(place) {
+    fn descend(&mut self, mut index: u32) {
+        while let Some(node) = self.tree.node(index) {
             // A tree's height is checked when it is decoded, and stays balanced after.
-            self.stack[self.depth] = place;
+            self.stack[self.depth] = index;
             self.depth += 1;
-            place = node.left;
+            index = node.left;
         }
     }
 }
@@ -336,10 +336,10 @@ pub(super) struct RootFirst<'a> {
 }
 
 impl RootFirst<'_> {
-    fn push(&mut self, place: u32) {
-        if place != NONE {
+    fn push(&mut self, index: u32) {
+        if index != NONE {
             // At most one right side waits for each level above, and the height is bounded.
-            self.stack[self.depth] = place;
+            self.stack[self.depth] = index;
             self.depth += 1;
         }
     }
