@@ -1,7 +1,8 @@
 //! Subjects: the addresses of messages between peers, and those that clients publish to.
 //!
-//! Upstream: `server/raft.go` (`$NRG`), `syncSubject` and its kin in
-//! `server/jetstream_cluster.go` (`$JSC`), and `server/sublist.go` for what a client may use.
+//! Upstream: `server/raft.go` (`$NRG`), `syncSubject` and related functions in
+//! `server/jetstream_cluster.go` (`$JSC`), and `server/sublist.go` for the validity of client
+//! subjects.
 
 use alloc::format;
 use alloc::string::String;
@@ -13,13 +14,13 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{GroupName, PeerId};
 use crate::random::Random;
 
-/// A subject as bytes that a copy of costs no allocation.
+/// A subject, as bytes. Cloning does not allocate.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Subject(Bytes);
 
 impl Subject {
-    /// Takes a subject as it is; what it means is found out where it is used.
+    /// Wraps the bytes without validating them. They are interpreted where the subject is used.
     pub const fn from_bytes(bytes: Bytes) -> Self {
         Self(bytes)
     }
@@ -29,7 +30,7 @@ impl Subject {
         Self(Bytes::from_static(text.as_bytes()))
     }
 
-    /// The subject with `*` in place of its last token; none if it has but one.
+    /// The subject with its last token replaced by `*`, or `None` if it has only one token.
     pub fn with_last_wildcard(&self) -> Option<Self> {
         let dot = self.0.iter().rposition(|byte| *byte == b'.')?;
         let mut bytes = BytesMut::with_capacity(dot + 2);
@@ -38,7 +39,7 @@ impl Subject {
         Some(Self(bytes.freeze()))
     }
 
-    /// The bytes as they stand on the wire.
+    /// The subject's bytes on the wire.
     pub const fn as_bytes(&self) -> &Bytes {
         &self.0
     }
@@ -71,7 +72,7 @@ const PROPOSAL: &str = "$NRG.P.";
 const REMOVE_PEER: &str = "$NRG.RP.";
 const RAFT_REPLY: &str = "$NRG.R.";
 const RAFT_CATCHUP: &str = "$NRG.CR.";
-/// What the inbox of a follower ends with that takes snapshots in parts.
+/// The suffix of the catchup inbox of a follower that accepts snapshots in parts.
 const IN_PARTS: &str = ".P";
 const CATCHUP_PROGRESS: &str = "$NRG.CP.";
 const SYNC: &str = "$JSC.SYNC.";
@@ -82,25 +83,26 @@ const STREAM_INFO: &str = "$JSC.SI.";
 const CONSUMER_INFO: &str = "$JSC.CI.";
 const ACCOUNT_USAGE: &str = "$JSC.ARU.";
 
-/// What servers tell the leader of the meta group of what is assigned to them, each at a subject of its own.
+/// The types of report that servers send to the meta leader about their assignments. Each has its
+/// own subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// A stream cannot be made or changed.
+    /// A stream could not be created or updated.
     StreamResult,
-    /// A consumer cannot be made or changed.
+    /// A consumer could not be created or updated.
     ConsumerResult,
-    /// Which members a stream has and should have; from 2.15 on.
+    /// A stream's actual and desired members. Since nats-server 2.15.
     StreamReconcile,
-    /// The same of a consumer; from 2.15 on.
+    /// A consumer's actual and desired members. Since nats-server 2.15.
     ConsumerReconcile,
-    /// A consumer is there that nobody assigned; from 2.15 on.
+    /// A consumer exists that has no assignment. Since nats-server 2.15.
     ConsumerCreate,
-    /// A consumer should go; from 2.15 on.
+    /// A consumer should be deleted. Since nats-server 2.15.
     ConsumerDelete,
 }
 
 impl Report {
-    /// Every report.
+    /// All report types.
     pub const ALL: [Self; 6] = [
         Self::StreamResult,
         Self::ConsumerResult,
@@ -110,7 +112,7 @@ impl Report {
         Self::ConsumerDelete,
     ];
 
-    /// Where it is told.
+    /// The subject to which this report is sent.
     pub const fn subject(self) -> Subject {
         Subject::from_static(self.as_str())
     }
@@ -127,7 +129,8 @@ impl Report {
     }
 }
 
-/// A subject between peers, taken apart. `G` is how the group's name is held, `N` how all others are.
+/// A parsed peer-to-peer subject. `G` is the type of a group's name, and `N` that of all other
+/// names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind<G = GroupName, N = String> {
     /// Append entries for a group.
@@ -136,51 +139,52 @@ pub enum Kind<G = GroupName, N = String> {
     Vote(G),
     /// Proposals forwarded to a group's leader.
     Proposal(G),
-    /// Wishes to remove a peer, forwarded to a group's leader.
+    /// Requests to remove a peer, forwarded to a group's leader.
     RemovePeer(G),
-    /// Answers to append entries or votes.
+    /// Responses to append entries or vote requests.
     RaftReply(Token),
     /// Append entries for a follower that catches up with its group's log.
     RaftCatchup(Token),
-    /// The same, for one that takes large snapshots in parts: a node of this kind.
+    /// Like `RaftCatchup`, for a jetwake follower, which accepts large snapshots in parts.
     RaftCatchupInParts(Token),
-    /// How far such a follower is, told to the leader that feeds it; counts towards no quorum.
+    /// A follower's catchup progress, reported to the leader. It does not count towards a quorum.
     CatchupProgress(Token),
     /// Requests for a stream's catchup.
     Sync(Token),
-    /// A stream's catchup, or the answer to a question about a stream: upstream names both alike.
+    /// A stream catchup's messages, or responses to a stream info request. nats-server uses the
+    /// same prefix for both.
     SyncReply(Token),
-    /// What another stream, or its server, answers to one that mirrors it or gathers from it: at inboxes that say whom
-    /// they ask, where servers since 2.15 are told to have such (`js_api_reply_v2`).
+    /// API responses from an origin stream, or its server, to a mirror or source. The inbox names
+    /// the request's target. Servers since 2.15 use such inboxes if `js_api_reply_v2` is enabled.
     ApiReply {
-        /// The domain of the other stream; `_` for that of who asks.
+        /// The origin's domain, or `_` for the requester's own.
         domain: N,
-        /// The account of who asks: the digits that a server of this name would have as its id.
+        /// The requester's account, hashed in the same way as a server name to a peer id.
         account: Token,
-        /// The other stream.
+        /// The origin stream.
         stream: N,
-        /// The consumer by which it is read.
+        /// The consumer that reads the origin.
         consumer: N,
         /// Makes the inbox unique.
         token: Token,
     },
     /// Acknowledgements of a stream's catchup.
     SyncAck {
-        /// Names the catchup.
+        /// Identifies the catchup.
         token: Token,
-        /// The bytes acknowledged; none in the wildcard form that is subscribed to.
+        /// The number of bytes acknowledged, or `None` in the wildcard form used for subscribing.
         bytes: Option<u64>,
     },
-    /// Comparisons of a stream's replicas: a subject that nodes of this kind alone listen to.
+    /// Consistency checks between a stream's replicas. Only jetwake nodes subscribe to it.
     Comparison(Token),
-    /// Questions to the members of a stream how it is.
+    /// Info requests to a stream's members.
     StreamInfo {
         /// The account of the stream.
         account: N,
         /// The stream.
         stream: N,
     },
-    /// Questions to the members of a consumer how it is.
+    /// Info requests to a consumer's members.
     ConsumerInfo {
         /// The account of the consumer's stream.
         account: N,
@@ -189,22 +193,22 @@ pub enum Kind<G = GroupName, N = String> {
         /// The consumer.
         consumer: N,
     },
-    /// What an account uses of a server, told to the others.
+    /// A server's report of an account's usage to the other servers.
     AccountUsage {
         /// The account.
         account: N,
         /// The server.
         server: PeerId,
     },
-    /// What a server tells the leader of the meta group.
+    /// A server's report to the meta leader.
     Report(Report),
 }
 
 impl Kind {
-    /// Takes a subject of ours apart; none if it is not one. Copies the names;
+    /// Parses a peer-to-peer subject, or returns `None` for any other subject. Copies the names;
     /// [`Kind::borrowed`] does not.
     pub fn parse(subject: &Subject) -> Option<Self> {
-        // A group's name was checked to be one when it was borrowed.
+        // `borrowed` has already validated the group's name.
         let owned = |group: &str| GroupName::new(group).ok();
         Some(match Kind::borrowed(subject)? {
             Kind::AppendEntry(group) => Self::AppendEntry(owned(group)?),
@@ -243,7 +247,7 @@ impl Kind {
 }
 
 impl<'a> Kind<&'a str, &'a str> {
-    /// Takes a subject of ours apart without taking memory; none if it is not one.
+    /// Parses a peer-to-peer subject without allocating, or returns `None` for any other subject.
     pub fn borrowed(subject: &'a Subject) -> Option<Self> {
         let text = core::str::from_utf8(subject.as_bytes()).ok()?;
         let after = |prefix| text.strip_prefix(prefix);
@@ -280,7 +284,7 @@ impl<'a> Kind<&'a str, &'a str> {
         report.map(Self::Report).or_else(|| Self::account_subject(text))
     }
 
-    /// What stands behind the beginning that all inboxes of JetStream have.
+    /// Parses the part of an API reply inbox after `$JSC.R.`.
     fn api_reply(rest: &'a str) -> Option<Self> {
         if !is_valid_publish(rest.as_bytes()) {
             return None;
@@ -293,7 +297,7 @@ impl<'a> Kind<&'a str, &'a str> {
         at_end.then_some(Self::ApiReply { domain, account, stream, consumer, token })
     }
 
-    /// A subject that names an account. Of all names only that may have dots.
+    /// Parses a subject that names an account. The account is the only name that may contain dots.
     fn account_subject(text: &'a str) -> Option<Self> {
         if !is_valid_publish(text.as_bytes()) {
             return None;
@@ -312,25 +316,25 @@ impl<'a> Kind<&'a str, &'a str> {
     }
 }
 
-/// A group's name, if it is one.
+/// Returns `text` if it is a valid group name.
 fn group_name(text: &str) -> Option<&str> {
     GroupName::is_valid(text).then_some(text)
 }
 
-/// Eight base-62 digits.
+/// Parses eight base-62 digits.
 fn token(text: &str) -> Option<Token> {
     let token = Token::try_from(text.as_bytes()).ok()?;
     token.iter().all(u8::is_ascii_alphanumeric).then_some(token)
 }
 
-/// A decimal number as Go prints it: digits only, none of them a leading zero.
+/// Parses a decimal number as Go prints it: digits only, without leading zeros.
 fn count(text: &str) -> Option<u64> {
     let digits = text.bytes().all(|byte| byte.is_ascii_digit());
     let leading_zero = text.len() > 1 && text.starts_with('0');
     if digits && !leading_zero { text.parse().ok() } else { None }
 }
 
-/// Joins a prefix and its last token: one allocation.
+/// Joins a prefix and the last token, with one allocation.
 fn join(prefix: &str, last: &[u8]) -> Subject {
     let mut subject = BytesMut::with_capacity(prefix.len() + last.len());
     subject.put_slice(prefix.as_bytes());
@@ -338,27 +342,27 @@ fn join(prefix: &str, last: &[u8]) -> Subject {
     Subject(subject.freeze())
 }
 
-/// Where a group's append entries go.
+/// The subject for a group's append entries.
 pub fn append_entry(group: &GroupName) -> Subject {
     join(APPEND_ENTRY, group.as_str().as_bytes())
 }
 
-/// Where a group's vote requests go.
+/// The subject for a group's vote requests.
 pub fn vote(group: &GroupName) -> Subject {
     join(VOTE, group.as_str().as_bytes())
 }
 
-/// Where proposals for a group's leader go.
+/// The subject for proposals forwarded to a group's leader.
 pub fn proposal(group: &GroupName) -> Subject {
     join(PROPOSAL, group.as_str().as_bytes())
 }
 
-/// Where wishes to remove a peer go.
+/// The subject for requests to remove a peer from a group.
 pub fn remove_peer(group: &GroupName) -> Subject {
     join(REMOVE_PEER, group.as_str().as_bytes())
 }
 
-/// A new inbox for the answers to append entries and votes.
+/// A new inbox for responses to append entries and vote requests.
 pub fn raft_reply(random: &mut Random) -> Subject {
     join(RAFT_REPLY, &random.inbox_token())
 }
@@ -368,42 +372,42 @@ pub fn raft_catchup(random: &mut Random) -> Subject {
     join(RAFT_CATCHUP, &random.inbox_token())
 }
 
-/// A new inbox for a catchup of a group's log that may begin with a snapshot in parts. To servers of
-/// another kind it is an inbox like any other.
+/// A new inbox for a log catchup that may start with a snapshot in parts. nats-server treats it
+/// like any other inbox.
 pub fn raft_catchup_in_parts(random: &mut Random) -> Subject {
     let mut last = random.inbox_token().to_vec();
     last.extend_from_slice(IN_PARTS.as_bytes());
     join(RAFT_CATCHUP, &last)
 }
 
-/// Whether who waits at this inbox of a catchup takes snapshots in parts.
+/// Whether the follower with this catchup inbox accepts snapshots in parts.
 pub fn takes_parts(inbox: &Subject) -> bool {
     matches!(Kind::borrowed(inbox), Some(Kind::RaftCatchupInParts(_)))
 }
 
-/// Where a leader hears how far those are whom it feeds: the inbox beside that for answers. Servers
-/// since 2.15 tell it at such inboxes alone.
+/// The inbox at which a leader receives its followers' catchup progress. It has the same token as
+/// the reply inbox `replies`. Servers since 2.15 report progress only to such inboxes.
 pub fn catchup_progress(replies: &Subject) -> Subject {
     let token = replies.as_bytes().strip_prefix(RAFT_REPLY.as_bytes()).unwrap_or_default();
     join(CATCHUP_PROGRESS, token)
 }
 
-/// Whether a catchup's progress is told there, and nothing else.
+/// Whether `subject` is an inbox for catchup progress only.
 pub fn is_catchup_progress(subject: &Subject) -> bool {
     subject.as_bytes().starts_with(CATCHUP_PROGRESS.as_bytes())
 }
 
-/// A prefix, a dot and eight digits of the random source, as upstream's `syncSubject`.
+/// Joins `prefix`, a dot and eight random base-62 digits. Upstream: `syncSubject`.
 pub fn sync_subject(prefix: &str, random: &mut Random) -> Subject {
     join(&format!("{prefix}."), &random.inbox_token())
 }
 
-/// A new subject on which a stream's catchups are asked for.
+/// A new subject for a stream's catchup requests.
 pub fn sync_subject_for_stream(random: &mut Random) -> Subject {
     join(SYNC, &random.inbox_token())
 }
 
-/// Where the replicas of a stream are compared whose catchups are asked for at `sync`.
+/// The subject for consistency checks of the stream whose catchup subject is `sync`.
 pub fn comparison(sync: &Subject) -> Subject {
     let token = sync.as_bytes().strip_prefix(SYNC.as_bytes()).unwrap_or_default();
     join(COMPARISON, token)
@@ -414,13 +418,13 @@ pub fn sync_reply_subject(random: &mut Random) -> Subject {
     join(SYNC_REPLY, &random.inbox_token())
 }
 
-/// A new inbox for answers about a stream.
+/// A new inbox for responses to stream info requests.
 pub fn info_reply_subject(random: &mut Random) -> Subject {
     join(SYNC_REPLY, &random.inbox_token())
 }
 
-/// A new inbox for what a stream of a domain answers about a consumer to one of this account that mirrors it or
-/// gathers from it. Upstream: `infoReplySubject`.
+/// A new inbox at which a mirror or source in `account` receives API responses about its consumer
+/// on the origin `stream` in `domain`. Upstream: `infoReplySubject`.
 pub fn api_reply(
     domain: Option<&str>,
     account: &str,
@@ -431,27 +435,27 @@ pub fn api_reply(
     sync_subject(&format!("{SYNC_REPLY}{domain}.{account}.{stream}.{consumer}"), random)
 }
 
-/// Where the members of a stream are asked how it is.
+/// The subject for info requests to a stream's members.
 pub fn stream_info(account: &str, stream: &str) -> Subject {
     Subject::from(format!("{STREAM_INFO}{account}.{stream}"))
 }
 
-/// Where the members of a consumer are asked how it is.
+/// The subject for info requests to a consumer's members.
 pub fn consumer_info(account: &str, stream: &str, consumer: &str) -> Subject {
     Subject::from(format!("{CONSUMER_INFO}{account}.{stream}.{consumer}"))
 }
 
-/// Where a server tells the others what an account uses of it.
+/// The subject on which `server` reports an account's usage.
 pub fn account_usage(account: &str, server: PeerId) -> Subject {
     Subject::from(format!("{ACCOUNT_USAGE}{account}.{server}"))
 }
 
-/// The wildcard for the acknowledgements of the catchup of this token.
+/// The wildcard that matches all acknowledgements of the catchup identified by `token`.
 pub fn sync_ack_wildcard(token: Token) -> Subject {
     sync_ack(token, b"*")
 }
 
-/// Where this many bytes of the catchup of this token are acknowledged.
+/// The subject that acknowledges `bytes` bytes of the catchup identified by `token`.
 pub fn sync_ack_with(token: Token, bytes: u64) -> Subject {
     let mut digits = [0; 20];
     sync_ack(token, decimal(bytes, &mut digits))
@@ -466,7 +470,7 @@ fn sync_ack(token: Token, last: &[u8]) -> Subject {
     Subject(subject.freeze())
 }
 
-/// The number's digits, written from the back of the room given.
+/// Writes a number's digits at the end of `buffer`, and returns them.
 fn decimal(mut number: u64, buffer: &mut [u8; 20]) -> &[u8] {
     let mut start = buffer.len();
     for digit in buffer.iter_mut().rev() {
@@ -480,8 +484,8 @@ fn decimal(mut number: u64, buffer: &mut [u8; 20]) -> &[u8] {
     &buffer[start..]
 }
 
-/// Whether a client may publish to the subject: tokens between dots, none empty, none a
-/// wildcard, no space, tab, line break, form feed or zero. It need not be UTF-8.
+/// Whether a client may publish to the subject. No token may be empty or a wildcard, or contain a
+/// space, tab, line break, form feed or NUL. The subject need not be UTF-8.
 pub fn is_valid_publish(subject: &[u8]) -> bool {
     !subject.is_empty()
         && subject
@@ -489,8 +493,8 @@ pub fn is_valid_publish(subject: &[u8]) -> bool {
             .all(|token| !matches!(token, b"" | b"*" | b">") && is_plain(token))
 }
 
-/// Whether a client may subscribe to the subject, or a stream take it: as
-/// [`is_valid_publish`], but a token may be `*`, and the last one `>`.
+/// Whether the filter is valid for a subscription or a stream. The rules are those of
+/// [`is_valid_publish`], except that any token may be `*` and the last may be `>`.
 pub fn is_valid_filter(filter: &[u8]) -> bool {
     let mut tokens = filter.split(|byte| *byte == b'.').peekable();
     while let Some(token) = tokens.next() {
@@ -501,13 +505,13 @@ pub fn is_valid_filter(filter: &[u8]) -> bool {
     !filter.is_empty()
 }
 
-/// No byte that upstream forbids inside of a token.
+/// Whether the token has none of the bytes that nats-server forbids.
 fn is_plain(token: &[u8]) -> bool {
     !token.iter().any(|byte| matches!(byte, b' ' | b'\t' | b'\n' | b'\r' | 0x0c | 0))
 }
 
-/// Whether a valid filter takes a valid subject. `*` stands for one token, a last `>` for one
-/// or more.
+/// Whether a valid filter matches a valid subject. `*` matches one token, and a final `>` one or
+/// more.
 pub fn matches(filter: &[u8], subject: &[u8]) -> bool {
     let mut expected = filter.split(|byte| *byte == b'.');
     let mut actual = subject.split(|byte| *byte == b'.');
@@ -522,8 +526,7 @@ pub fn matches(filter: &[u8], subject: &[u8]) -> bool {
     }
 }
 
-/// Whether every subject that `filter` takes is taken by `of` too. Upstream:
-/// `subjectIsSubsetMatch`.
+/// Whether `of` matches every subject that `filter` matches. Upstream: `subjectIsSubsetMatch`.
 pub fn is_subset(filter: &[u8], of: &[u8]) -> bool {
     let mut outer = of.split(|byte| *byte == b'.');
     let mut inner = filter.split(|byte| *byte == b'.');
@@ -539,7 +542,7 @@ pub fn is_subset(filter: &[u8], of: &[u8]) -> bool {
     }
 }
 
-/// Whether some subject is taken by both filters. Upstream: `SubjectsCollide`.
+/// Whether some subject matches both filters. Upstream: `SubjectsCollide`.
 pub fn collide(one: &[u8], other: &[u8]) -> bool {
     let mut left = one.split(|byte| *byte == b'.');
     let mut right = other.split(|byte| *byte == b'.');

@@ -1,13 +1,14 @@
-//! Turns the subject of a message into another, as a stream's configuration says.
+//! Maps a message's subject to another, according to a stream's configuration.
 //!
-//! Upstream: `server/subject_transform.go` and `ValidateMapping` in `server/sublist.go`. A transform has
-//! a source, which subjects match, and a destination, some tokens of which are made of those that the
-//! source's `*` stand for: `$1`, `{{wildcard(1)}}`, `{{partition(10,1,2)}}`, `{{split(1,-)}}`,
-//! `{{splitFromLeft(1,3)}}`, `{{splitFromRight(1,3)}}`, `{{sliceFromLeft(1,3)}}`,
+//! Upstream: `server/subject_transform.go` and `ValidateMapping` in `server/sublist.go`. A
+//! transform has a source filter and a destination. Destination tokens may be computed from the
+//! tokens that the source's `*` wildcards match: `$1`, `{{wildcard(1)}}`, `{{partition(10,1,2)}}`,
+//! `{{split(1,-)}}`, `{{splitFromLeft(1,3)}}`, `{{splitFromRight(1,3)}}`, `{{sliceFromLeft(1,3)}}`,
 //! `{{sliceFromRight(1,3)}}`, `{{left(1,3)}}`, `{{right(1,3)}}`, `{{random(10)}}`.
 //!
-//! Every replica transforms by itself, so what is random is drawn from a number that all of them know.
-//! Upstream's check of a stream forgets `left` and `right`, which its transforms have; here they do.
+//! Every replica applies the transform independently, so `random` is seeded with a number that all
+//! replicas know. nats-server implements `left` and `right` but omits them from its stream
+//! validation; jetwake accepts them.
 
 mod parse;
 
@@ -20,39 +21,39 @@ use crate::random::Random;
 use crate::subject;
 use parse::Function;
 
-/// What is wrong with a transform, in upstream's words.
+/// The reason a transform is invalid. The texts match nats-server's.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum TransformError {
-    /// The source is no subject.
+    /// The source is not a valid subject filter.
     #[error("invalid subject {0}")]
     Source(String),
-    /// The destination is no subject, has a `*`, or has a `>` where the source has none or the other way
-    /// round.
+    /// The destination is not a valid subject or contains a `*`, or only one of source and
+    /// destination ends with `>`.
     #[error("invalid subject")]
     Subject,
-    /// A token of the destination has white space.
+    /// A destination token contains whitespace.
     #[error("invalid mapping destination: invalid transform")]
     Space,
-    /// A token of the destination is not as it must be.
+    /// A destination token is invalid.
     #[error("invalid mapping destination: {kind} in {token}")]
     Token {
-        /// The token, and the index that there is not.
+        /// The token, followed by the wildcard index if that is out of range.
         token: String,
-        /// What is wrong with it.
+        /// The cause.
         kind: TokenError,
     },
 }
 
-/// What is wrong with a token of a destination.
+/// The reason a destination token is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum TokenError {
-    /// It is empty, or stands behind a `>`.
+    /// The token is empty or follows a `>`.
     #[error("invalid transform")]
     Invalid,
     /// There is no such function.
     #[error("unknown function")]
     UnknownFunction,
-    /// The source has not so many `*`.
+    /// The source has fewer `*` wildcards than the index.
     #[error("wildcard index out of range")]
     IndexOutOfRange,
     /// Too few arguments.
@@ -61,7 +62,7 @@ pub enum TokenError {
     /// Too many arguments.
     #[error("too many arguments passed to the function")]
     TooManyArguments,
-    /// An argument is no number that will do, or a delimiter with a space.
+    /// An argument is not a valid number, or a delimiter contains a space.
     #[error("function argument is invalid or in the wrong format")]
     InvalidArgument,
 }
@@ -71,16 +72,17 @@ pub enum TokenError {
 #[error("the transformed subject is longer than {MAX_SUBJECT_LEN} bytes")]
 pub struct TooLong;
 
-/// Bytes of a subject at most, as messages carry it.
+/// Maximum length in bytes of a message's subject.
 const MAX_SUBJECT_LEN: usize = u16::MAX as usize;
 
-/// A transform that can be applied.
+/// A validated subject transform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transform {
     source: String,
     /// The destination, token by token.
     pieces: Vec<Piece>,
-    /// Whether the tokens behind this many follow, which the source's `>` stands for.
+    /// If the source ends with `>`, the position of the first token that it matches. The subject's
+    /// tokens from there on are appended.
     rest: Option<usize>,
 }
 
@@ -88,15 +90,16 @@ pub struct Transform {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Piece {
     Text(String),
-    /// What is made of tokens of the subject, by their places.
+    /// A function of the subject's tokens, which it refers to by position.
     Function(Function),
 }
 
 impl Transform {
-    /// The transform from `source`, all subjects if it is empty; none if `destination` is empty.
+    /// Creates the transform from `source` to `destination`. An empty source matches all subjects.
+    /// Returns `None` if `destination` is empty.
     ///
     /// # Errors
-    /// [`TransformError`] with upstream's texts.
+    /// [`TransformError`] if the source or destination is invalid.
     pub fn new(source: &str, destination: &str) -> Result<Option<Self>, TransformError> {
         if !source.is_empty() && !subject::is_valid_filter(source.as_bytes()) {
             return Err(TransformError::Source(source.into()));
@@ -122,15 +125,16 @@ impl Transform {
         Ok(Some(Self { source: source.into(), pieces, rest }))
     }
 
-    /// Whether something in it is random.
+    /// Whether the destination uses `random`.
     pub fn is_random(&self) -> bool {
         self.pieces.iter().any(|piece| matches!(piece, Piece::Function(Function::Random { .. })))
     }
 
-    /// What becomes of a subject; none if it stays as it is. What is random follows from `number`.
+    /// Returns the transformed subject, or `None` if the transform does not apply. `number` seeds
+    /// `random`.
     ///
     /// # Errors
-    /// [`TooLong`] if no message could have the subject.
+    /// [`TooLong`] if the result is too long for a message's subject.
     pub fn apply(&self, subject: &[u8], number: u64) -> Result<Option<Vec<u8>>, TooLong> {
         let everything = self.source == ">" && self.pieces.is_empty();
         if everything || !subject::matches(self.source.as_bytes(), subject) {
@@ -153,13 +157,13 @@ impl Transform {
             out.extend_from_slice(token);
             out.push(b'.');
         }
-        // The dot behind the last one.
+        // Remove the trailing dot.
         out.pop();
         if out.len() > MAX_SUBJECT_LEN { Err(TooLong) } else { Ok(Some(out)) }
     }
 }
 
-/// A token of a destination. `wildcards` has the places of the source's `*`.
+/// Parses a destination token. `wildcards` holds the positions of the source's `*` tokens.
 fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, TransformError> {
     let Some(mut function) = parse::function(token)? else {
         return Ok(Piece::Text(token.into()));
@@ -170,7 +174,7 @@ fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, Trans
         Function::Random { .. } => true,
         Function::Partition { tokens, .. } => {
             if literal {
-                // There is nothing to choose among.
+                // A literal source has no wildcards to select from.
                 tokens.clear();
             }
             true
@@ -185,7 +189,7 @@ fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, Trans
             Ok(found) if found > wildcards.len() => {
                 return Err(out_of_range(alloc::format!("{token}: [{index}]")));
             }
-            // As upstream has it, what is below one stands for the subject's first token.
+            // As in nats-server, an index below 1 selects the subject's first token.
             found => {
                 let found = found.ok().and_then(|found| found.checked_sub(1));
                 let position = found.and_then(|found| wildcards.get(found)).copied();
@@ -197,7 +201,7 @@ fn piece(token: &str, wildcards: &[usize], literal: bool) -> Result<Piece, Trans
 }
 
 impl Function {
-    /// Writes what it makes of the tokens of a subject.
+    /// Applies the function to a subject's tokens and appends the result.
     fn write(&self, tokens: &[&[u8]], subject: &[u8], number: u64, out: &mut Vec<u8>) {
         let token = |position: &i64| {
             let position = usize::try_from(*position).ok();
@@ -211,7 +215,7 @@ impl Function {
                     true => hash.write(subject),
                     false => tokens.iter().for_each(|position| hash.write(token(position))),
                 }
-                // A number below zero is a large one, as upstream has it.
+                // As in nats-server, a negative bucket count wraps to a large one.
                 write_number(hash.0.checked_rem(*buckets as u32).unwrap_or(0), out);
             }
             Self::Random { below } => {
@@ -263,7 +267,7 @@ fn join<'a>(parts: impl IntoIterator<Item = &'a [u8]>, out: &mut Vec<u8>) {
     }
 }
 
-/// What lies between the delimiters of a token, as tokens; of nothing there is none.
+/// Appends the parts between a token's delimiters as separate tokens, omitting empty parts.
 fn split(token: &[u8], delimiter: &str, out: &mut Vec<u8>) {
     let parts = between(token, delimiter.as_bytes());
     for (position, part) in parts.iter().enumerate() {
@@ -275,7 +279,8 @@ fn split(token: &[u8], delimiter: &str, out: &mut Vec<u8>) {
     }
 }
 
-/// Upstream: `strings.Split`, which without a delimiter gives the characters.
+/// Splits `text` at `delimiter`, or into characters if the delimiter is empty. Upstream:
+/// `strings.Split`.
 fn between<'a>(text: &'a [u8], delimiter: &[u8]) -> Vec<&'a [u8]> {
     let (mut parts, mut rest) = (Vec::new(), text);
     if delimiter.is_empty() {
@@ -299,7 +304,7 @@ fn write_number(number: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(alloc::format!("{number}").as_bytes());
 }
 
-/// The hash by which upstream partitions.
+/// The 32-bit FNV-1a hash, which nats-server uses for partitioning.
 struct Fnv32a(u32);
 
 impl Default for Fnv32a {

@@ -1,16 +1,16 @@
-//! The functions that tokens of a destination name.
+//! Parses the mapping functions in destination tokens.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::{TokenError, TransformError};
 
-/// A function with its arguments. Tokens are given by the number of their wildcard, and later by their
-/// place in the subject.
+/// A mapping function with its arguments. The parser stores token arguments as wildcard numbers;
+/// `Transform::new` replaces them with positions in the subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Function {
     Wildcard(i64),
-    /// Of no tokens in particular it is the whole subject.
+    /// Hashes the entire subject if `tokens` is empty.
     Partition {
         buckets: i32,
         tokens: Vec<i64>,
@@ -29,7 +29,7 @@ pub(super) enum Function {
     },
 }
 
-/// How a token is cut.
+/// The ways to cut a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Cut {
     Left,
@@ -40,7 +40,7 @@ pub(super) enum Cut {
     SliceFromRight,
 }
 
-/// Upper-case letters may be lower-case, too.
+/// The function names. Each upper-case letter may also be written in lower case.
 const CUTS: [(&str, Cut); 6] = [
     ("SplitFromLeft", Cut::SplitFromLeft),
     ("SplitFromRight", Cut::SplitFromRight),
@@ -51,7 +51,7 @@ const CUTS: [(&str, Cut); 6] = [
 ];
 
 impl Function {
-    /// The tokens that it is given.
+    /// The function's token arguments.
     pub(super) fn indexes(&mut self) -> &mut [i64] {
         match self {
             Self::Wildcard(token) | Self::Split { token, .. } | Self::Cut { token, .. } => {
@@ -63,7 +63,7 @@ impl Function {
     }
 }
 
-/// Whether every token of a destination can be one.
+/// Checks the syntax of every destination token.
 pub(super) fn check_tokens(destination: &str) -> Result<(), TransformError> {
     let mut last = false;
     for token in destination.split('.') {
@@ -78,16 +78,16 @@ pub(super) fn check_tokens(destination: &str) -> Result<(), TransformError> {
     Ok(())
 }
 
-/// What stands in a token's double braces.
+/// The text inside a token's double braces.
 fn call(token: &str) -> Option<&str> {
     let inside = token.strip_prefix("{{")?.strip_suffix("}}")?;
     Some(inside).filter(|inside| !inside.is_empty())
 }
 
-/// The function of a token; none if the token means itself.
+/// Parses a token's function, or returns `None` for a literal token.
 pub(super) fn function(token: &str) -> Result<Option<Function>, TransformError> {
     if let Some(index) = token.strip_prefix('$') {
-        // Other things than numbers may begin so.
+        // A `$` that is not followed by a number is a literal.
         return Ok(index.parse().ok().map(Function::Wildcard));
     }
     let Some(inside) = call(token) else { return Ok(None) };
@@ -133,7 +133,7 @@ fn parse(inside: &str) -> Result<Function, TokenError> {
     if is(name, "Random") {
         return match &*others {
             [] => Ok(Function::Random { below: number(first)? }),
-            // Upstream says so of too many.
+            // nats-server reports this error for too many arguments, too.
             _ => Err(TokenError::NotEnoughArguments),
         };
     }
@@ -144,7 +144,7 @@ const fn is_space(c: char) -> bool {
     matches!(c, '\t' | '\n' | '\x0c' | '\r' | ' ')
 }
 
-/// Whether it is the name, whose upper-case letters may be lower-case.
+/// Whether `found` equals `name`, allowing lower case in place of its upper-case letters.
 fn is(found: &str, name: &str) -> bool {
     let same = |(found, name): (u8, u8)| found == name || found == name.to_ascii_lowercase();
     found.len() == name.len() && found.bytes().zip(name.bytes()).all(same)

@@ -1,8 +1,8 @@
-//! Why bytes could not be decoded, or values not be encoded.
+//! Errors from decoding and encoding.
 
 use thiserror::Error;
 
-/// A format that was not met: which one, in which field, at which byte, and what was expected.
+/// A decoding or encoding failure, with the format, field and byte offset at which it occurred.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{format}: {field} at byte {offset}: {fault}")]
 #[non_exhaustive]
@@ -11,56 +11,57 @@ pub struct WireError {
     pub format: &'static str,
     /// The field that was being read or written.
     pub field: &'static str,
-    /// Where it begins, in bytes from the start of the format.
+    /// The field's offset in bytes from the start of the format.
     pub offset: usize,
-    /// What was wrong with it.
+    /// The cause.
     pub fault: Fault,
 }
 
-/// What was wrong with a field.
+/// The cause of a [`WireError`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// The bytes end too early.
+    /// The input ends too early.
     #[error("expected {expected} bytes, found {found}")]
     Short {
-        /// How many bytes the field takes.
+        /// The number of bytes that the field needs.
         expected: u64,
-        /// How many are left.
+        /// The number of bytes left.
         found: usize,
     },
-    /// Bytes are left behind the last field.
+    /// Bytes remain after the last field.
     #[error("expected the end, found {0} more bytes")]
     Trailing(usize),
-    /// A variable-length number does not end, or does not fit 64 bits.
+    /// A varint is unterminated or does not fit in 64 bits.
     #[error("expected a variable-length number of at most 64 bits")]
     Varint,
-    /// A number has no meaning here.
+    /// A number is not valid for the field.
     #[error("found {found}, expected {expected}")]
     Value {
-        /// What was expected, in words.
+        /// A description of the valid values.
         expected: &'static str,
-        /// What was found.
+        /// The value found.
         found: u64,
     },
-    /// A bound of [`Limits`](crate::limits::Limits) was passed, before memory was taken.
+    /// A limit, usually one of [`Limits`](crate::limits::Limits), is exceeded. Detected before
+    /// allocating.
     #[error("{found} is more than the {limit} allowed")]
     TooLarge {
-        /// The bound.
+        /// The limit.
         limit: u64,
-        /// What the input claims.
+        /// The size that the input claims.
         found: u64,
     },
-    /// A checksum or hash does not fit its bytes.
+    /// A checksum or hash does not match the data.
     #[error("the checksum does not match")]
     Checksum,
-    /// Compressed bytes do not unpack.
+    /// Decompression failed.
     #[error("the compressed bytes are corrupt")]
     Compression,
-    /// Not the JSON that was expected.
+    /// The JSON is malformed or has the wrong structure.
     #[error("{0}")]
     Json(alloc::string::String),
-    /// Text that is not what the field may hold.
+    /// The field's contents are invalid. The text describes what was expected.
     #[error("expected {0}")]
     Text(&'static str),
 }

@@ -1,25 +1,63 @@
-//! Bytes to types and back, one format a file, with no state.
+//! Stateless encoders and decoders for everything that JetStream's replication sends or stores.
 //!
-//! Decoding slices the [`Bytes`](bytes::Bytes) it is given: fields share its memory, and nothing
-//! is copied or taken but where a format says so. (The first slice of bytes that nobody shares
-//! yet takes the count of their owners, once.) Encoding appends to the caller's buffer, after
-//! telling its exact size.
+//! Decoders slice the [`Bytes`](bytes::Bytes) that they are given. Fields share its memory, and
+//! nothing is copied or allocated unless the format's documentation states otherwise. (The first
+//! slice of unshared `Bytes` allocates its reference count, once.) Encoders append to the caller's
+//! [`Buffer`], and `encoded_len` returns the exact size in advance. Failures are [`WireError`]s.
 //!
-//! The rooms, and their files:
+//! # Formats
 //!
-//! * groups: `append_entry`, `append_response`, `vote`, `named_peer`, `peer_state`, `term_and_vote`, `raft_snapshot` (in one
-//!   piece, or by `raft_snapshot_parts`), `snapshot_request`
-//! * streams: `op` says what an entry is and `entry` reads it; `stream_message`, `batch_message`, `purge`, `message_delete`,
-//!   `delete_range`; `stream_state` with `sequence_set` and `source_states`, before that `legacy_stream_state`;
-//!   `sync_request` and `catchup_note`
-//! * consumers: `consumer_ops`, `consumer_state`, `consumer_state_binary`, `initial_state`
-//! * the meta group: `assignment` with `raft_group` and `client_info`, `meta_op`, `meta_snapshot`, `assignment_report`,
-//!   `account_usage`; `api_level` says what we understand
-//! * what clients are told: `api_error`, `api_list`, `publish_ack`, `stream_config`, `stream_info`, `consumer_config`,
-//!   `consumer_info`, `cluster_info`
-//! * what only nodes of this kind say: `catchup_state`, `comparison`, `configure_stream`, `snapshot_transfer`, in an `envelope`
-//! * tools: `buffer`, `reader`, `varint`, `go_json`, `go_shapes`, `go_time`, `newer_fields`, `peer_text`, `s2`,
-//!   `s2_stream`, `error`
+//! Each heading is a directory of `src/wire/`, with one format per file. The data of a normal log
+//! entry starts with an [`Op`] byte, which selects a stream, consumer or meta format.
+//!
+//! ## Raft (`raft`)
+//!
+//! * Replication: [`AppendEntry`], [`AppendResponse`], [`SnapshotRequest`]
+//! * Elections: [`VoteRequest`], [`VoteResponse`]
+//! * Membership: [`PeerState`], [`NamedPeer`]
+//! * Files: [`TermAndVote`], [`RaftSnapshot`] (or [`SnapshotReader`] to read one in parts)
+//!
+//! ## Streams (`stream`)
+//!
+//! * Log entries: [`StreamOp`] decodes any of [`StreamMessage`], [`BatchMessage`], [`StreamPurge`],
+//!   [`MessageDelete`] and [`DeleteRange`]
+//! * Snapshots: [`StreamState`] with [`SequenceSet`] and [`SourceStates`]; [`LegacyStreamState`]
+//!   before nats-server 2.10
+//! * Catchup: [`SyncRequest`], [`CatchupNote`]
+//!
+//! ## Consumers (`consumer`)
+//!
+//! * Log entries: [`ConsumerOp`]
+//! * State: [`ConsumerState`], and [`InitialState`] in an assignment
+//!
+//! ## Meta group (`meta`)
+//!
+//! * Log entries: [`MetaOp`] decodes a [`StreamAssignment`] or [`ConsumerAssignment`], which
+//!   contain a [`RaftGroup`] and a [`ClientInfo`]
+//! * Snapshots: [`MetaSnapshot`]
+//! * Reports from servers: [`AssignmentReport`], [`AccountUsage`]
+//! * Supported configurations: [`api_level`]
+//!
+//! ## JetStream API (`api`)
+//!
+//! * Configurations: [`StreamConfig`], [`ConsumerConfig`]
+//! * Responses: [`PublishAckResponse`], [`StreamInfoResponse`], [`ConsumerInfoResponse`],
+//!   [`StreamList`], [`ConsumerList`], [`ApiResponse`]
+//! * Parts of responses: [`ApiError`], [`ClusterInfo`]
+//!
+//! ## jetwake extensions (`ext`)
+//!
+//! nats-server does not have these formats.
+//!
+//! * Snapshot transfer in parts: [`SnapshotTransfer`]
+//! * The final state of a stream catchup: [`CatchupState`]
+//! * Configuration changes in a stream's log: [`ConfigureStream`]
+//! * Consistency checks between replicas: [`Comparison`], [`RangeDigest`]
+//!
+//! ## Building blocks (`codec`)
+//!
+//! * Compression: [`s2`] blocks and [`s2_stream`]s
+//! * Go-compatible JSON: [`GoTime`], [`NewerFields`]
 
 mod api;
 mod codec;

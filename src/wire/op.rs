@@ -1,11 +1,11 @@
-//! The first byte of a normal entry and of a catchup's message: what the rest is.
+//! The op byte: the first byte of a normal entry or catchup message, which identifies its format.
 //!
-//! Upstream: `entryOp` in `server/jetstream_cluster.go`. Numbers are only ever added.
+//! Upstream: `entryOp` in `server/jetstream_cluster.go`. Existing numbers never change.
 
 use super::codec::reader::Reader;
 use super::error::WireError;
 
-/// What an entry asks for.
+/// The operation that an entry encodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Op {
     /// Assign a stream; JSON.
@@ -28,38 +28,39 @@ pub enum Op {
     Acks,
     /// Assign a consumer; JSON as an S2 stream.
     AssignCompressedConsumer,
-    /// A consumer has passed over messages.
+    /// A consumer has skipped messages.
     Skip,
     /// Update a stream; JSON.
     UpdateStream,
-    /// A pull request waits, and its inbox: what leaders of upstream's consumers tell each other.
+    /// A pull request is waiting; carries its inbox. Replicated by nats-server's consumer leaders.
     AddPendingRequest,
-    /// A pull request waits no more, and its inbox.
+    /// A pull request is no longer waiting; carries its inbox.
     RemovePendingRequest,
     /// Store a message; an S2 block.
     CompressedMessage,
-    /// Messages that are no more; JSON.
+    /// A range of deleted messages; JSON.
     DeleteRange,
     /// A message of a batch.
     Batch,
     /// The last message of a batch.
     BatchCommit,
-    /// A consumer starts anew at a sequence.
+    /// Reset a consumer to a stream sequence.
     ResetSequence,
-    /// The group of a consumer has the members that it was to have; JSON. Ours (see
-    /// `docs/protocol.md`): counted from the end, where upstream's numbers will not soon be.
+    /// A consumer's group has reached its target membership; JSON. A jetwake extension (see
+    /// `docs/protocol.md`). Extensions are numbered down from 255 to stay clear of nats-server's
+    /// ops.
     ConsumerResized,
-    /// How a stream is from here on; JSON. Ours.
+    /// Set a stream's configuration from this entry on; JSON. A jetwake extension.
     ConfigureStream,
-    /// The group of a stream has the members that it was to have; JSON. Ours.
+    /// A stream's group has reached its target membership; JSON. A jetwake extension.
     StreamResized,
-    /// An op of a newer server, kept so that it can be passed on. An entry with it must not be
-    /// applied in part: whoever meets it stops, and says so.
+    /// An op from a newer server, preserved so that it can be forwarded. An entry that contains one
+    /// must not be partially applied: the replica stops and reports it.
     Unknown(u8),
 }
 
 impl Op {
-    /// Upstream's ops in the order of their bytes.
+    /// nats-server's ops, indexed by op byte.
     const KNOWN: [Self; 19] = [
         Self::AssignStream,
         Self::AssignConsumer,
@@ -82,7 +83,7 @@ impl Op {
         Self::ResetSequence,
     ];
 
-    /// The op of this byte.
+    /// Converts an op byte to an op.
     pub fn from_u8(byte: u8) -> Self {
         match byte {
             254 => Self::ConsumerResized,
@@ -92,7 +93,7 @@ impl Op {
         }
     }
 
-    /// The byte of this op.
+    /// The op byte.
     pub const fn as_u8(self) -> u8 {
         match self {
             Self::AssignStream => 0,
@@ -121,10 +122,11 @@ impl Op {
         }
     }
 
-    /// The op of an entry's data, or of a catchup's message. Constant time, no memory.
+    /// Reads the op of an entry's data or of a catchup message, in constant time and without
+    /// allocating.
     ///
     /// # Errors
-    /// [`WireError`] if there is not even an op.
+    /// [`WireError`] if `data` is empty.
     pub fn of(data: &[u8]) -> Result<Self, WireError> {
         Reader::new("entry", data).u8("op").map(Self::from_u8)
     }

@@ -1,4 +1,4 @@
-//! Who leads a group, and how its other members are: a part of what clients are told.
+//! A group's leader and the state of its other members, as part of API responses.
 //!
 //! Upstream: `ClusterInfo`, `PeerInfo` and `StreamAlternate` in `server/stream.go`.
 
@@ -18,7 +18,7 @@ use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::WireError;
 use crate::wire::peer_text;
 
-/// A group as the server that answers sees it.
+/// A group as seen by the responding server.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct ClusterInfo {
@@ -28,10 +28,10 @@ pub struct ClusterInfo {
     /// The group's name.
     #[serde(skip_serializing_if = "is_zero")]
     pub raft_group: String,
-    /// The name of the server that leads it.
+    /// The leader's server name.
     #[serde(skip_serializing_if = "is_zero")]
     pub leader: String,
-    /// Since when it leads.
+    /// The time at which it became leader.
     #[serde(skip_serializing_if = "is_zero")]
     pub leader_since: Option<GoTime>,
     /// Whether its traffic goes through the system account.
@@ -43,7 +43,7 @@ pub struct ClusterInfo {
     /// All members but the leader.
     #[serde(skip_serializing_if = "is_zero")]
     pub replicas: Vec<PeerInfo>,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -56,27 +56,27 @@ keeps_newer_fields!(ClusterInfo);
 pub struct PeerInfo {
     /// The server's name.
     pub name: String,
-    /// Whether it was heard lately and has all.
+    /// Whether the peer was recently in contact and is up to date.
     pub current: bool,
-    /// Whether it was not heard lately.
+    /// Whether there has been no recent contact.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub offline: bool,
-    /// Nanoseconds since it was heard.
+    /// Nanoseconds since the last contact.
     pub active: i64,
-    /// How many entries, or in a catchup messages, it lacks.
+    /// The peer's lag in log entries or, during a stream catchup, in messages.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub lag: u64,
     /// Its id.
     #[serde(default, with = "peer_text")]
     pub peer: Option<PeerId>,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(PeerInfo);
 
-/// A stream that a client may read instead, as it holds the same subjects.
+/// A stream that a client may read instead, because it holds the same subjects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct StreamAlternate {
@@ -87,7 +87,7 @@ pub struct StreamAlternate {
     pub domain: String,
     /// Its cluster.
     pub cluster: String,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -95,13 +95,13 @@ pub struct StreamAlternate {
 keeps_newer_fields!(StreamAlternate);
 
 impl ClusterInfo {
-    /// Reads it.
+    /// Decodes cluster information.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode("cluster_info", Framing::Bare, bytes, limits)
     }
@@ -110,30 +110,30 @@ impl ClusterInfo {
 json_encoders!(ClusterInfo, Framing::Bare);
 
 impl StreamAlternate {
-    /// Reads a list of them.
+    /// Decodes a list of alternates.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode_list(bytes: &Bytes, limits: &Limits) -> Result<Vec<Self>, WireError> {
         go_json::decode("stream_alternates", Framing::Bare, bytes, limits)
     }
 
-    /// How many bytes [`encode_list`](Self::encode_list) appends. Costs what that costs: the
-    /// document is written to be counted.
+    /// The number of bytes that [`encode_list`](Self::encode_list) appends. Serializes the document
+    /// to measure it.
     pub fn encoded_list_len(alternates: &[Self]) -> usize {
         go_json::encoded_len(Framing::Bare, &alternates)
     }
 
-    /// Appends a list of them as upstream writes it. One growth at most; takes as much memory again
-    /// as the document, for the time of the call.
+    /// Appends a list as nats-server encodes it. Grows `buffer` at most once, and temporarily
+    /// allocates a copy of the document.
     pub fn encode_list(alternates: &[Self], buffer: &mut impl Buffer) {
         go_json::encode(Framing::Bare, &alternates, buffer);
     }
 
-    /// A list of them as [`encode_list`](Self::encode_list) writes it, in a buffer of its own.
+    /// Like [`encode_list`](Self::encode_list), but into a new buffer.
     pub fn list_to_bytes(alternates: &[Self]) -> Bytes {
         go_json::to_bytes(Framing::Bare, &alternates)
     }

@@ -1,7 +1,7 @@
-//! The configuration of a consumer, in upstream's JSON.
+//! A consumer's configuration, in nats-server's JSON.
 //!
-//! Upstream: `ConsumerConfig` in `server/consumer.go`; field names, order and omitted zeros are
-//! its.
+//! Upstream: `ConsumerConfig` in `server/consumer.go`. Field names, field order and omitted zero
+//! values match it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -17,108 +17,108 @@ use crate::wire::codec::go_json::{
 use crate::wire::codec::go_time::GoTime;
 use crate::wire::error::WireError;
 
-/// How a consumer delivers a stream. All durations are nanoseconds. What is `null` is read as absent, as Go does,
-/// but for policies.
+/// A consumer's configuration. All durations are in nanoseconds. As in Go, `null` decodes like an
+/// absent field, except for policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct ConsumerConfig {
-    /// Its name, if it outlives its clients.
+    /// The consumer's name, if it is durable.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub durable_name: String,
-    /// Its name.
+    /// The consumer's name.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub name: String,
-    /// What it is for, in words.
+    /// A free-text description.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub description: String,
-    /// Where in the stream it begins.
+    /// The starting position in the stream.
     pub deliver_policy: DeliverPolicy,
-    /// The sequence that it begins with.
+    /// The sequence to start at.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub opt_start_seq: u64,
-    /// The moment that it begins with.
+    /// The time to start at.
     #[serde(skip_serializing_if = "is_zero")]
     pub opt_start_time: Option<GoTime>,
-    /// What has to be acknowledged.
+    /// The acknowledgements that clients must send.
     pub ack_policy: AckPolicy,
-    /// How long it waits for an acknowledgement.
+    /// The time to wait for an acknowledgement before redelivering.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub ack_wait: i64,
-    /// Deliveries of one message at most; -1 for no bound.
+    /// Maximum number of deliveries of one message; -1 for unlimited.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_deliver: i64,
-    /// How long it waits after each delivery.
+    /// The time to wait after each successive delivery of a message.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub backoff: Vec<i64>,
-    /// The subjects that it delivers, with wildcards.
+    /// The subject filter.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub filter_subject: String,
-    /// The same, where there are several.
+    /// The subject filters, if there are several.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub filter_subjects: Vec<String>,
-    /// How fast it delivers what is old.
+    /// The rate at which stored messages are replayed.
     pub replay_policy: ReplayPolicy,
-    /// Bits a second at most.
+    /// Maximum delivery rate in bits per second.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub rate_limit_bps: u64,
-    /// Which share of acknowledgements is reported, such as `100%`.
+    /// The share of acknowledgements that is sampled, such as `100%`.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub sample_freq: String,
-    /// Requests that may wait.
+    /// Maximum number of waiting pull requests.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_waiting: i64,
-    /// Messages that may wait for their acknowledgement; -1 for no bound.
+    /// Maximum number of messages awaiting acknowledgement; -1 for unlimited.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_ack_pending: i64,
-    /// Whether a slow client is waited for.
+    /// Whether flow control is enabled.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub flow_control: bool,
-    /// Whether payloads stay behind.
+    /// Whether to omit payloads.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub headers_only: bool,
-    /// Messages of one request at most.
+    /// Maximum number of messages per pull request.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_batch: i64,
-    /// How long a request may wait at most.
+    /// Maximum expiry of a pull request.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_expires: i64,
-    /// Bytes of one request at most.
+    /// Maximum bytes per pull request.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_bytes: i64,
-    /// Where it delivers to, if it is not asked.
+    /// The subject that a push consumer delivers to. Empty for a pull consumer.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub deliver_subject: String,
-    /// The queue that it delivers to.
+    /// The queue group that a push consumer delivers to.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub deliver_group: String,
-    /// How often it shows that it lives.
+    /// The interval between heartbeats while idle.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub idle_heartbeat: i64,
-    /// How long it lives without interest, if it is ephemeral.
+    /// The time without interest after which an ephemeral consumer is deleted.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub inactive_threshold: i64,
-    /// Copies of its state; 0 for as many as the stream has.
+    /// The number of replicas; 0 for as many as the stream has.
     #[serde(deserialize_with = "null_as_default")]
     pub num_replicas: i64,
-    /// Whether its state is kept in memory, whatever the stream's.
+    /// Whether its state is kept in memory, regardless of the stream's storage.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub mem_storage: bool,
-    /// Whether it belongs to a mirror or to a stream that gathers.
+    /// Whether it is the internal consumer of a mirror or source.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub direct: bool,
-    /// Whatever its owner wrote down, and the API level that it requires.
+    /// User metadata, and the required API level.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub metadata: BTreeMap<String, String>,
-    /// When it goes on.
+    /// The time until which the consumer is paused.
     #[serde(skip_serializing_if = "is_zero")]
     pub pause_until: Option<GoTime>,
-    /// The groups that its clients belong to.
+    /// The consumer's priority groups.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub priority_groups: Vec<String>,
-    /// Which of a group's clients is served.
+    /// The policy that selects which client of a priority group receives messages.
     #[serde(skip_serializing_if = "is_zero")]
     pub priority_policy: PriorityPolicy,
-    /// How long a client stays the one that is served.
+    /// The time for which an idle client stays pinned.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub priority_timeout: i64,
 }
@@ -126,13 +126,13 @@ pub struct ConsumerConfig {
 json_within_binary!(ConsumerConfig);
 
 impl ConsumerConfig {
-    /// Reads a configuration. Fields that it has no place for are passed over.
+    /// Decodes a configuration, ignoring unknown fields.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode("consumer_config", Framing::Bare, bytes, limits)
     }
@@ -140,69 +140,69 @@ impl ConsumerConfig {
 
 json_encoders!(ConsumerConfig, Framing::Bare);
 
-/// Where in the stream a consumer begins.
+/// A consumer's starting position in the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum DeliverPolicy {
-    /// At its first message.
+    /// At the first message.
     #[default]
     #[serde(alias = "undefined")]
     All,
-    /// At its last message.
+    /// At the last message.
     Last,
-    /// Behind its last message.
+    /// After the last message.
     New,
-    /// At a sequence.
+    /// At `opt_start_seq`.
     ByStartSequence,
-    /// At a moment.
+    /// At `opt_start_time`.
     ByStartTime,
     /// At the last message of each subject.
     LastPerSubject,
 }
 
-/// What a consumer's clients have to acknowledge.
+/// The acknowledgements that a consumer's clients must send.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum AckPolicy {
-    /// Nothing.
+    /// No acknowledgements.
     #[default]
     None,
-    /// A message, and with it all before.
+    /// Acknowledging a message also acknowledges all earlier ones.
     All,
-    /// Every message.
+    /// Every message is acknowledged individually.
     Explicit,
-    /// As [`All`](Self::All), by answers to flow control. Servers since 2.14 know it; here such a consumer is
-    /// [`Unsupported`](crate::wire::Unsupported).
+    /// Like [`All`](Self::All), but through flow control responses. Added in nats-server 2.14;
+    /// jetwake marks such a consumer as [`Unsupported`](crate::wire::Unsupported).
     #[serde(rename = "flow_control")]
     FlowControl,
 }
 
-/// How fast a consumer delivers what is old.
+/// The rate at which a consumer replays stored messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum ReplayPolicy {
-    /// As fast as it can.
+    /// As fast as possible.
     #[default]
     Instant,
-    /// As fast as it came.
+    /// At the rate at which they were published.
     Original,
 }
 
-/// Which of a group's clients is served.
+/// The policy that selects which client of a priority group receives messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
 pub enum PriorityPolicy {
-    /// Any.
+    /// Any client.
     #[default]
     None,
-    /// One that asks only above a bound.
+    /// A client that sets a threshold receives messages only while the backlog exceeds it.
     Overflow,
-    /// One, until it goes.
+    /// One pinned client, until it is unpinned or times out.
     PinnedClient,
-    /// Those of the lowest number first.
+    /// Clients with the lowest priority number first.
     Prioritized,
 }

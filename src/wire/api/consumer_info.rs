@@ -1,4 +1,4 @@
-//! What clients are told about a consumer.
+//! Consumer information in API responses.
 //!
 //! Upstream: `ConsumerInfo` in `server/consumer.go`, `JSApiConsumerCreateResponse` and
 //! `JSApiConsumerInfoResponse` in `server/jetstream_api.go`.
@@ -21,96 +21,99 @@ use crate::wire::codec::go_json::{
 use crate::wire::codec::go_time::GoTime;
 use crate::wire::error::WireError;
 
-/// A consumer: how it is meant to be and how it is.
+/// A consumer's configuration and state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsumerInfo {
-    /// Its stream.
+    /// The stream's name.
     #[serde(rename = "stream_name")]
     pub stream: String,
-    /// Its name.
+    /// The consumer's name.
     pub name: String,
-    /// When it was created.
+    /// The creation time.
     pub created: GoTime,
-    /// How it is meant to be.
+    /// The configuration.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub config: Option<ConsumerConfig>,
     /// Its last delivery.
     #[serde(default)]
     pub delivered: SequenceActivity,
-    /// The delivery up to which all is acknowledged.
+    /// The last delivery up to which everything is acknowledged.
     #[serde(default)]
     pub ack_floor: SequenceActivity,
-    /// How many messages wait for their acknowledgement.
+    /// The number of messages awaiting acknowledgement.
     #[serde(default)]
     pub num_ack_pending: i64,
-    /// How many of them were delivered more than once.
+    /// The number of those messages that were delivered more than once.
     #[serde(default)]
     pub num_redelivered: i64,
-    /// How many requests wait for messages.
+    /// The number of waiting pull requests.
     #[serde(default)]
     pub num_waiting: i64,
-    /// How many messages it has not delivered.
+    /// The number of messages not yet delivered.
     #[serde(default)]
     pub num_pending: u64,
-    /// The group of its copies.
+    /// The state of its Raft group.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cluster: Option<ClusterInfo>,
-    /// Whether a client listens where it delivers to.
+    /// Whether a client is subscribed to the deliver subject.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub push_bound: bool,
-    /// Whether it pauses.
+    /// Whether the consumer is paused.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub paused: bool,
-    /// For how many nanoseconds more.
+    /// The remaining pause in nanoseconds.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub pause_remaining: i64,
-    /// When this was gathered.
+    /// The time at which this information was collected.
     #[serde(default, rename = "ts")]
+    #[doc(alias = "timestamp")]
     pub gathered: GoTime,
-    /// The groups that its clients belong to.
+    /// The consumer's priority groups.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub priority_groups: Vec<PriorityGroupState>,
-    /// Why it is offline; only between servers.
+    /// The reason it is offline. Sent only between servers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub offline_reason: String,
-    /// It as it came, if it says more than this: so it is written again. Shares the memory of the message.
+    /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
+    /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// A delivery, the message that it delivered, and when.
+/// A consumer sequence and stream sequence, with the time of the last activity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SequenceActivity {
-    /// The number of the delivery.
+    /// The consumer sequence.
     pub consumer_seq: u64,
-    /// The message's sequence in the stream.
+    /// The stream sequence.
     pub stream_seq: u64,
-    /// When it was.
+    /// The time of the last activity.
     #[serde(skip_serializing_if = "is_zero")]
     pub last_active: Option<GoTime>,
 }
 
-/// A group of a consumer's clients.
+/// The state of a priority group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PriorityGroupState {
     /// Its name.
     pub group: String,
-    /// The client that is served, if it is one.
+    /// The pinned client, if there is one.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub pinned_client_id: String,
-    /// Since when; Go's zero time if none is.
+    /// The time at which it was pinned, or Go's zero time.
     pub pinned_ts: GoTime,
 }
 
 impl ConsumerInfo {
-    /// Reads it, as servers tell each other.
+    /// Decodes the form that servers exchange.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "consumer_info";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
@@ -121,24 +124,26 @@ impl ConsumerInfo {
 
 response_encoders!(ConsumerInfo, Framing::Bare);
 
-/// An answer to a client about a consumer: created, updated or asked for.
+/// The response to a consumer create, update or info request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ConsumerInfoResponse {
-    /// What is answered.
+    /// The response type.
     #[serde(rename = "type")]
     pub response_type: ResponseType,
-    /// Why it was refused.
+    /// The error, if the request failed.
     #[serde(skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// The consumer, unless refused.
+    /// The consumer, unless the request failed.
     #[serde(flatten)]
     pub info: Option<Box<ConsumerInfo>>,
-    /// It as it came, if it says more than this: so it is written again. Shares the memory of the message.
+    /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
+    /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// What stands beside a consumer in an answer.
+/// The response's fields other than the consumer's.
 #[derive(Deserialize)]
 struct Head {
     #[serde(rename = "type", deserialize_with = "required_type")]
@@ -148,23 +153,24 @@ struct Head {
 }
 
 impl ConsumerInfoResponse {
-    /// The answer that tells of a consumer.
+    /// Creates a successful response.
     pub fn info(response_type: ResponseType, info: ConsumerInfo) -> Self {
         Self { response_type, error: None, info: Some(Box::new(info)), whole: None }
     }
 
-    /// The answer that it is refused.
+    /// Creates an error response.
     pub fn error(response_type: ResponseType, error: ApiError) -> Self {
         Self { response_type, error: Some(error), info: None, whole: None }
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format; neither a consumer nor a refusal.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed, or has neither a
+    /// consumer nor an error.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "consumer_info_response";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
@@ -174,7 +180,7 @@ impl ConsumerInfoResponse {
         }
         let mut info = None;
         if head.name.is_some() {
-            // What is around the consumer is unknown to the consumer, and the other way round.
+            // Each pass sees the other's fields as unknown, so replace the first result.
             let consumer;
             (consumer, unknown) = go_json::parse_all(FORMAT, document, &["type", "error"])?;
             if head.error.is_some() {
@@ -189,26 +195,26 @@ impl ConsumerInfoResponse {
 
 response_encoders!(ConsumerInfoResponse, Framing::Bare);
 
-/// An answer to a client that wants a consumer to pause, or to go on.
+/// The response to a request to pause or resume a consumer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ConsumerPauseResponse {
-    /// What is answered.
+    /// The response type.
     #[serde(rename = "type")]
     pub response_type: ResponseType,
-    /// Why it was refused.
+    /// The error, if the request failed.
     #[serde(skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// Whether it pauses now.
+    /// Whether the consumer is now paused.
     pub paused: bool,
-    /// When it goes on; Go's zero time if it does not pause.
+    /// The time at which it resumes, or Go's zero time if no pause is set.
     pub pause_until: GoTime,
-    /// For how many nanoseconds it pauses from now on.
+    /// The remaining pause in nanoseconds.
     #[serde(skip_serializing_if = "is_zero")]
     pub pause_remaining: i64,
 }
 
 impl ConsumerPauseResponse {
-    /// The answer at this moment that a consumer pauses until that one.
+    /// Creates the response, as of `now`, for a consumer that is paused until `until`.
     pub fn until(until: GoTime, now: GoTime) -> Self {
         let left = until.unix_nanos().zip(now.unix_nanos()).map_or(0, |(a, b)| a.saturating_sub(b));
         Self {
@@ -220,7 +226,7 @@ impl ConsumerPauseResponse {
         }
     }
 
-    /// The answer that it is refused.
+    /// Creates an error response.
     pub fn error(error: ApiError) -> Self {
         Self { error: Some(error), ..Self::until(GoTime::ZERO, GoTime::ZERO) }
     }

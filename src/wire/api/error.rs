@@ -1,7 +1,7 @@
-//! What JetStream's API answers when it refuses, and the answers that carry nothing but that.
+//! JetStream API errors, and the responses that carry only success or an error.
 //!
-//! Upstream: `ApiError` in `server/jetstream_errors.go`, `ApiResponse` and those that embed it in
-//! `server/jetstream_api.go`. The table of errors is in `api_error_table.rs`.
+//! Upstream: `ApiError` in `server/jetstream_errors.go`; `ApiResponse` and the types that embed it
+//! in `server/jetstream_api.go`. The errors are listed in `error_table.rs`.
 
 use alloc::borrow::Cow;
 use alloc::string::{String, ToString};
@@ -18,7 +18,7 @@ use crate::limits::Limits;
 use crate::wire::codec::go_json::{self, Framing, is_zero, response_encoders};
 use crate::wire::error::WireError;
 
-/// A refusal of JetStream's API.
+/// A JetStream API error.
 ///
 /// ```
 /// use jetwake::wire::ApiError;
@@ -29,23 +29,24 @@ use crate::wire::error::WireError;
 #[error("{description} ({err_code})")]
 #[serde(default)]
 pub struct ApiError {
-    /// The kind of refusal, as HTTP numbers them.
+    /// The HTTP-like status code.
     pub code: i64,
-    /// The refusal itself; 0 from servers before 2.7.
+    /// The JetStream error code; 0 from servers before 2.7.
     #[serde(skip_serializing_if = "is_zero")]
     pub err_code: u16,
-    /// It in words.
+    /// The human-readable description.
     #[serde(skip_serializing_if = "is_zero")]
     pub description: Cow<'static, str>,
 }
 
 impl ApiError {
-    /// An error with a fixed text.
+    /// Creates an error with a fixed description.
     pub const fn new(code: i64, err_code: u16, description: &'static str) -> Self {
         Self { code, err_code, description: Cow::Borrowed(description) }
     }
 
-    /// Replaces `{name}` in the text by the value of that name; values are not searched again.
+    /// Replaces each `{name}` in the description with the value of that name. Substituted values
+    /// are not scanned again.
     #[must_use]
     pub fn with(&self, values: &[(&str, &dyn fmt::Display)]) -> Self {
         let mut text = String::new();
@@ -71,100 +72,101 @@ impl ApiError {
         Self { code: self.code, err_code: self.err_code, description: Cow::Owned(text) }
     }
 
-    /// Whether both are the same refusal, whatever values their texts carry.
+    /// Whether both errors have the same error code, regardless of their descriptions.
     pub const fn is(&self, other: &Self) -> bool {
         self.err_code == other.err_code
     }
 }
 
-/// The `type` of an answer of JetStream's API.
+/// The `type` field of a JetStream API response, which identifies the request that it responds to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ResponseType {
-    /// To the creation of a stream.
+    /// Create a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_create_response")]
     StreamCreate,
-    /// To the update of a stream.
+    /// Update a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_update_response")]
     StreamUpdate,
-    /// To the deletion of a stream.
+    /// Delete a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_delete_response")]
     StreamDelete,
-    /// To a question about a stream.
+    /// Get a stream's information.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_info_response")]
     StreamInfo,
-    /// To the purge of a stream.
+    /// Purge a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_purge_response")]
     StreamPurge,
-    /// To the deletion of a message.
+    /// Delete a message.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_msg_delete_response")]
     MessageDelete,
-    /// To the reading of a message.
+    /// Get a message.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_msg_get_response")]
     MessageGet,
-    /// To the removal of a stream's peer.
+    /// Remove a peer from a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_remove_peer_response")]
     StreamRemovePeer,
-    /// To the wish that a stream's leader step down.
+    /// Make a stream's leader step down.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_leader_stepdown_response")]
     StreamLeaderStepDown,
-    /// To the creation of a consumer.
+    /// Create a consumer.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_create_response")]
     ConsumerCreate,
-    /// To the deletion of a consumer.
+    /// Delete a consumer.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_delete_response")]
     ConsumerDelete,
-    /// To a question about a consumer.
+    /// Get a consumer's information.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_info_response")]
     ConsumerInfo,
-    /// To a question for the names of streams.
+    /// List stream names.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_names_response")]
     StreamNames,
-    /// To a question about all streams.
+    /// List streams with their information.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_list_response")]
     StreamList,
-    /// To a question for the names of consumers.
+    /// List a stream's consumer names.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_names_response")]
     ConsumerNames,
-    /// To a question about all consumers of a stream.
+    /// List a stream's consumers with their information.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_list_response")]
     ConsumerList,
-    /// To the wish that a consumer pause, or go on.
+    /// Pause or resume a consumer.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_pause_response")]
     ConsumerPause,
-    /// To a question what an account uses.
+    /// Get an account's usage.
     #[serde(rename = "io.nats.jetstream.api.v1.account_info_response")]
     AccountInfo,
-    /// To the wish that all streams of an account go.
+    /// Delete all streams of an account.
     #[serde(rename = "io.nats.jetstream.api.v1.account_purge_response")]
     AccountPurge,
-    /// To the wish that a consumer's leader step down.
+    /// Make a consumer's leader step down.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_leader_stepdown_response")]
     ConsumerLeaderStepDown,
-    /// To the wish that a consumer start anew.
+    /// Reset a consumer.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_reset_response")]
     ConsumerReset,
-    /// To the wish that a consumer let go of the client that it is pinned to.
+    /// Unpin a consumer's pinned client.
     #[serde(rename = "io.nats.jetstream.api.v1.consumer_unpin_response")]
     ConsumerUnpin,
-    /// To the wish that the leader of the meta group step down.
+    /// Make the meta leader step down.
     #[serde(rename = "io.nats.jetstream.api.v1.meta_leader_stepdown_response")]
     MetaLeaderStepDown,
-    /// To the removal of a server from the meta group.
+    /// Remove a server from the meta group.
     #[serde(rename = "io.nats.jetstream.api.v1.meta_server_remove_response")]
     MetaServerRemove,
-    /// To the wish to restore a stream.
+    /// Restore a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_restore_response")]
     StreamRestore,
-    /// To the wish for a snapshot of a stream.
+    /// Take a snapshot of a stream.
     #[serde(rename = "io.nats.jetstream.api.v1.stream_snapshot_response")]
     StreamSnapshot,
-    /// To what no other type is for, such as a request of an account without JetStream.
+    /// Any request without a specific type, such as one from an account without JetStream.
     #[serde(rename = "io.nats.jetstream.api.v1.system_response")]
     System,
 }
 
-/// An answer without a result of its own: done, or why not. One that says more can be read and passed on.
+/// A response that carries only success or an error. A response with additional fields can still be
+/// decoded and forwarded.
 ///
 /// ```
 /// use jetwake::wire::{ApiError, ApiResponse, ResponseType};
@@ -176,25 +178,26 @@ pub enum ResponseType {
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ApiResponse {
-    /// What is answered; none if only a newer server knows.
+    /// The response type, or `None` if it is unknown to this version.
     #[serde(rename = "type", deserialize_with = "known_type")]
     pub response_type: Option<ResponseType>,
-    /// Why it was refused.
+    /// The error, if the request failed.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// Whether it was done.
+    /// Whether the request succeeded.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub success: bool,
-    /// How many messages a purge took; every answer to a purge carries it, and no other.
+    /// The number of purged messages. Present in every purge response and in no other.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub purged: Option<u64>,
-    /// The answer as it came, if it says more than this: so it is written again. Shares the memory of the
-    /// message.
+    /// The original bytes, if they contain unknown fields or an unknown type. When set, the
+    /// encoders write these bytes instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// The type of an answer, if it is one of ours.
+/// Deserializes a response type, mapping an unknown one to `None`.
 fn known_type<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<ResponseType>, D::Error> {
@@ -203,7 +206,8 @@ fn known_type<'de, D: Deserializer<'de>>(
     Ok(ResponseType::deserialize(name).ok())
 }
 
-/// The type of an answer, which has to be one of ours. The error does not name them all, as the derived one does.
+/// Deserializes a response type that must be known. Unlike the derived error, this one does not
+/// list every type.
 pub(super) fn required_type<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<ResponseType, D::Error> {
@@ -211,7 +215,7 @@ pub(super) fn required_type<'de, D: Deserializer<'de>>(
     known_type(deserializer)?.ok_or_else(unknown)
 }
 
-/// The first field of an answer's error that [`ApiError`] has no place for.
+/// The first field in a response's `error` that [`ApiError`] does not know.
 pub(super) fn unknown_in_error(document: &[u8]) -> Option<String> {
     #[derive(Deserialize)]
     struct Response<'a> {
@@ -223,17 +227,17 @@ pub(super) fn unknown_in_error(document: &[u8]) -> Option<String> {
 }
 
 impl ApiResponse {
-    /// The answer that it is done.
+    /// Creates a successful response.
     pub fn success(response_type: ResponseType) -> Self {
         Self::plain(response_type, None, true)
     }
 
-    /// The answer that it is refused.
+    /// Creates an error response.
     pub fn error(response_type: ResponseType, error: ApiError) -> Self {
         Self::plain(response_type, Some(error), false)
     }
 
-    /// The answer to a purge that took so many messages.
+    /// Creates the response to a purge that removed `messages` messages.
     pub fn purged(messages: u64) -> Self {
         Self { purged: Some(messages), ..Self::success(ResponseType::StreamPurge) }
     }
@@ -243,13 +247,13 @@ impl ApiResponse {
         Self { response_type: Some(response_type), error, success, purged, whole: None }
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "api_response";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;

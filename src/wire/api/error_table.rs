@@ -1,11 +1,11 @@
-//! Every error of JetStream's API: name, HTTP-like code, error code, text.
+//! Every JetStream API error: name, HTTP-like status, error code and description.
 //!
-//! Upstream: `server/errors.json`. Texts with `{names}` are filled by
-//! [`ApiError::with`](super::error::ApiError::with).
+//! Upstream: `server/errors.json`. [`ApiError::with`](super::error::ApiError::with) fills in the
+//! `{name}` placeholders.
 
 use super::error::ApiError;
 
-/// Declares each error once, as a constant and in the list of all.
+/// Declares each error as a constant and adds it to `ApiError::ALL`.
 macro_rules! errors {
     ($($name:ident = $code:literal, $err_code:literal, $text:literal;)*) => {
         impl ApiError {
@@ -14,7 +14,7 @@ macro_rules! errors {
                 pub const $name: Self = Self::new($code, $err_code, $text);
             )*
 
-            /// All of them, ordered by error code.
+            /// All errors, ordered by error code.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
         }
     };

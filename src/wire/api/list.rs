@@ -1,4 +1,4 @@
-//! Lists of streams and of consumers, as clients are told.
+//! Stream and consumer lists in API responses.
 //!
 //! Upstream: `JSApiStreamNamesResponse`, `JSApiStreamListResponse`, `JSApiConsumerNamesResponse`
 //! and `JSApiConsumerListResponse` in `server/jetstream_api.go`.
@@ -13,19 +13,20 @@ use super::error::ResponseType;
 use super::stream_info::Page;
 use crate::wire::codec::go_json::{Framing, is_zero, json_encoders};
 
-/// What of a list could not be told.
+/// The streams or consumers whose information is missing from a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[doc(alias = "Missing")]
 pub struct Untold {
-    /// The names of which nothing but the name is known.
+    /// The names for which no information is available.
     #[serde(skip_serializing_if = "is_zero")]
     pub missing: Vec<String>,
-    /// Those of them that are offline, and why.
+    /// The missing ones that are offline, with the reason.
     #[serde(skip_serializing_if = "is_zero")]
     pub offline: BTreeMap<String, String>,
 }
 
 impl Untold {
-    /// One more, which is offline if a reason is given.
+    /// Adds a missing name. It is also listed as offline if a reason is given.
     pub fn add(&mut self, name: &str, offline: Option<&str>) {
         self.missing.push(name.into());
         if let Some(reason) = offline {
@@ -34,20 +35,21 @@ impl Untold {
     }
 }
 
-/// A part of the list of an account's streams: of their names, or of all that is known.
+/// One page of an account's streams. `T` is a name or the full information.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StreamList<T> {
-    /// What is answered.
+    /// The response type.
     pub response_type: ResponseType,
-    /// Which part.
+    /// The position of the page.
     pub page: Page,
     /// The streams.
     pub streams: Vec<T>,
-    /// Those that are not among them.
+    /// The streams that are missing from the page.
+    #[doc(alias = "missing")]
     pub untold: Untold,
 }
 
-/// A list of streams as it is written.
+/// The JSON form of a stream list.
 #[derive(Serialize)]
 struct StreamListJson<'a, T> {
     #[serde(rename = "type")]
@@ -59,26 +61,27 @@ struct StreamListJson<'a, T> {
     untold: &'a Untold,
 }
 
-/// A part of the list of a stream's consumers: of their names, or of all that is known.
+/// One page of a stream's consumers. `T` is a name or the full information.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct ConsumerList<T> {
-    /// What is answered.
+    /// The response type.
     #[serde(rename = "type")]
     pub response_type: ResponseType,
-    /// Which part.
+    /// The position of the page.
     #[serde(flatten)]
     pub page: Page,
     /// The consumers.
     pub consumers: Vec<T>,
-    /// Those that are not among them.
+    /// The consumers that are missing from the page.
     #[serde(flatten)]
+    #[doc(alias = "missing")]
     pub untold: Untold,
 }
 
 impl<T: Serialize> Serialize for StreamList<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Self { response_type, page, streams, untold } = self;
-        // Upstream begins with no list of names, and makes one for the first.
+        // nats-server starts with a nil slice of names, so an empty list is `null`.
         let none = *response_type == ResponseType::StreamNames && page.total == 0;
         let streams = (!none).then_some(&streams[..]);
         let (response_type, page) = (*response_type, *page);

@@ -1,8 +1,8 @@
-//! What a publisher is answered.
+//! The response to a publish.
 //!
-//! Upstream: `JSPubAckResponse` and `PubAck` in `server/stream.go`. A server has two ways of
-//! writing one, which differ in order and spaces: a template for what it acknowledges often, and
-//! `json.Marshal` for errors. So have we: [`PublishAckTemplate`] and [`PublishAckResponse`].
+//! Upstream: `JSPubAckResponse` and `PubAck` in `server/stream.go`. nats-server has two encoders,
+//! which differ in field order and spacing: a template for frequent acknowledgements, and
+//! `json.Marshal` for errors. They correspond to [`PublishAckTemplate`] and [`PublishAckResponse`].
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -19,21 +19,21 @@ use crate::limits::Limits;
 use crate::wire::codec::go_json::{self, Framing, is_zero, response_encoders};
 use crate::wire::error::WireError;
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "pub_ack";
 
-/// Where a message was stored.
+/// The acknowledgement of a stored message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PublishAck {
     /// The stream.
     pub stream: String,
-    /// Its sequence; 0 beside an error.
+    /// The message's sequence; 0 in an error response.
     #[serde(rename = "seq")]
     pub sequence: Sequence,
     /// The domain of the stream.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub domain: String,
-    /// Whether the message had been stored before, at this sequence.
+    /// Whether the message is a duplicate of the one stored at this sequence.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub duplicate: bool,
     /// The counter's value after the message.
@@ -42,27 +42,29 @@ pub struct PublishAck {
     /// The batch that was committed with the message.
     #[serde(default, rename = "batch", skip_serializing_if = "is_zero")]
     pub batch_id: String,
-    /// How many messages the batch has.
+    /// The number of messages in the batch.
     #[serde(default, rename = "count", skip_serializing_if = "is_zero")]
     pub batch_size: u64,
 }
 
-/// An acknowledgement, or why there is none.
+/// An acknowledgement or an error.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct PublishAckResponse {
-    /// Why the message was refused.
+    /// The error, if the message was rejected.
     #[serde(skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// Where it was stored; beside an error, only the stream's name.
+    /// The acknowledgement. In an error response only the stream's name is set.
     #[serde(flatten)]
     pub ack: Option<PublishAck>,
-    /// The answer as it came, if it is not written as `json.Marshal` would, as what a template wrote with a domain or
-    /// of a duplicate, or says more than this: so it is written again. Shares the memory of the message.
+    /// The original bytes, if they have unknown fields or differ from the output of `json.Marshal`,
+    /// as a template's do for a domain or a duplicate. When set, the encoders write these bytes
+    /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// What stands beside an acknowledgement.
+/// The error, and whether an acknowledgement is present.
 #[derive(Deserialize)]
 struct Head {
     error: Option<ApiError>,
@@ -70,17 +72,17 @@ struct Head {
 }
 
 impl PublishAckResponse {
-    /// The refusal of a message by this stream.
+    /// Creates the response with which `stream` rejects a message.
     pub fn error(stream: impl Into<String>, error: ApiError) -> Self {
         let ack = PublishAck { stream: stream.into(), ..PublishAck::default() };
         Self { error: Some(error), ack: Some(ack), whole: None }
     }
 
-    /// Reads an answer in either way of writing. Takes memory for its texts, and as much again as the document
-    /// to see which way it was.
+    /// Decodes a response from either encoder. Allocates its strings, and a re-encoded copy of the
+    /// document to detect which encoder wrote it.
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
         let head: Head = go_json::parse(FORMAT, Framing::Bare, document)?;
@@ -95,21 +97,22 @@ impl PublishAckResponse {
 
 response_encoders!(PublishAckResponse, Framing::Bare);
 
-/// Writes the acknowledgements of one stream, byte for byte as upstream does when all went well.
+/// Writes one stream's acknowledgements, byte for byte like nats-server's success path.
 ///
-/// The stream's name is quoted once, here; an acknowledgement appends to the caller's buffer and
-/// allocates nothing else. Upstream quotes with `%q`, which agrees with JSON but for control characters
-/// and unprintable ones above U+FFFF, where it writes what is no JSON; this writes JSON.
+/// The stream's name is quoted once, in the constructor. Writing an acknowledgement allocates only
+/// to grow the caller's buffer. nats-server quotes with `%q`, which is valid JSON except for
+/// control characters and unprintable characters above U+FFFF. This type writes valid JSON for
+/// those too.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PublishAckTemplate {
-    /// `{"stream":"S","domain":"D","seq":`, the domain only where there is one.
+    /// `{"stream":"S","domain":"D","seq":`, with the domain only if there is one.
     prefix: Bytes,
-    /// `"stream":"S","seq":0}`, as a refusal ends.
+    /// `"stream":"S","seq":0}`, the end of an error response.
     error_suffix: Bytes,
 }
 
 impl PublishAckTemplate {
-    /// The template of a stream, in a domain or none.
+    /// Creates the template for a stream, with an optional domain.
     pub fn new(stream: &str, domain: Option<&str>) -> Self {
         let mut prefix = Vec::from(&b"{\"stream\":"[..]);
         quote(stream, |piece| prefix.extend_from_slice(piece));
@@ -122,8 +125,8 @@ impl PublishAckTemplate {
         Self { prefix: Bytes::from(prefix), error_suffix: Bytes::from(suffix) }
     }
 
-    /// Appends that a message was stored at `sequence`. Takes [`success_len`](Self::success_len)
-    /// bytes.
+    /// Appends the acknowledgement of a message stored at `sequence`:
+    /// [`success_len`](Self::success_len) bytes.
     pub fn success(&self, sequence: Sequence, out: &mut impl Buffer) {
         self.begin(sequence, 1, out);
         out.put_u8(b'}');
@@ -134,7 +137,7 @@ impl PublishAckTemplate {
         self.prefix.len() + decimal_len(sequence.get()) + 1
     }
 
-    /// Appends that a message had been stored before, at `sequence`. Takes
+    /// Appends the acknowledgement of a duplicate of the message at `sequence`:
     /// [`duplicate_len`](Self::duplicate_len) bytes.
     pub fn duplicate(&self, sequence: Sequence, out: &mut impl Buffer) {
         self.begin(sequence, DUPLICATE.len(), out);
@@ -146,7 +149,7 @@ impl PublishAckTemplate {
         self.prefix.len() + decimal_len(sequence.get()) + DUPLICATE.len()
     }
 
-    /// Appends that a batch of `size` messages was committed, the last of them at `sequence`. Takes
+    /// Appends the acknowledgement of a committed batch of `size` messages that ends at `sequence`:
     /// [`batch_len`](Self::batch_len) bytes.
     pub fn batch(&self, sequence: Sequence, batch_id: &str, size: u64, out: &mut impl Buffer) {
         let mut digits = [0; DECIMAL_LEN];
@@ -169,8 +172,8 @@ impl PublishAckTemplate {
         self.success_len(sequence) + end
     }
 
-    /// Appends that a counter's message was stored at `sequence`, and its value after it. Takes
-    /// [`counter_len`](Self::counter_len) bytes.
+    /// Appends the acknowledgement of a counter message stored at `sequence`, with the counter's
+    /// new value: [`counter_len`](Self::counter_len) bytes.
     pub fn counter(&self, sequence: Sequence, value: &str, out: &mut impl Buffer) {
         self.begin(sequence, VALUE.len() + quoted_len(value) + 1, out);
         out.put_slice(VALUE);
@@ -183,8 +186,8 @@ impl PublishAckTemplate {
         self.success_len(sequence) + VALUE.len() + quoted_len(value)
     }
 
-    /// Appends that a message was refused. Takes [`error_len`](Self::error_len) bytes, and as much memory again as
-    /// the error for the time of the call.
+    /// Appends an error response: [`error_len`](Self::error_len) bytes. Temporarily allocates a
+    /// copy of the encoded error.
     pub fn error(&self, error: &ApiError, out: &mut impl Buffer) {
         out.put_slice(ERROR);
         go_json::encode(Framing::Bare, error, out);
@@ -192,12 +195,12 @@ impl PublishAckTemplate {
         out.put_slice(&self.error_suffix);
     }
 
-    /// The exact size of [`error`](Self::error). Costs what that costs.
+    /// The exact size of [`error`](Self::error). Serializes the error to measure it.
     pub fn error_len(&self, error: &ApiError) -> usize {
         ERROR.len() + go_json::encoded_len(Framing::Bare, error) + 1 + self.error_suffix.len()
     }
 
-    /// Appends all up to the sequence, and makes room for `more` bytes behind it.
+    /// Appends the prefix and the sequence, and reserves `more` bytes after them.
     fn begin(&self, sequence: Sequence, more: usize, out: &mut impl Buffer) {
         let mut digits = [0; DECIMAL_LEN];
         let digits = decimal(sequence.get(), &mut digits);
@@ -207,16 +210,16 @@ impl PublishAckTemplate {
     }
 }
 
-/// How upstream ends the acknowledgement of a duplicate, with its space.
+/// The end of a duplicate's acknowledgement, including the space that nats-server writes.
 const DUPLICATE: &[u8] = b",\"duplicate\": true}";
 const BATCH: &[u8] = b",\"batch\":";
 const COUNT: &[u8] = b",\"count\":";
 const VALUE: &[u8] = b",\"val\":";
 const ERROR: &[u8] = b"{\"error\":";
-/// The digits of the largest number of 64 bits.
+/// The number of digits in `u64::MAX`.
 const DECIMAL_LEN: usize = 20;
 
-/// The digits of a number, at the end of `buffer`.
+/// Writes a number's digits at the end of `buffer`, and returns them.
 fn decimal(mut number: u64, buffer: &mut [u8; DECIMAL_LEN]) -> &[u8] {
     let mut start = buffer.len();
     for (position, digit) in buffer.iter_mut().enumerate().rev() {
@@ -230,12 +233,12 @@ fn decimal(mut number: u64, buffer: &mut [u8; DECIMAL_LEN]) -> &[u8] {
     &buffer[start..]
 }
 
-/// How many digits a number has.
+/// The number of decimal digits in `number`.
 fn decimal_len(number: u64) -> usize {
     number.checked_ilog10().map_or(1, |digits| digits as usize + 1)
 }
 
-/// Hands over text in quotes, piece by piece, as Go's `%q` does where that is JSON.
+/// Passes the quoted text to `take` in pieces. Matches Go's `%q` wherever that is valid JSON.
 fn quote(text: &str, mut take: impl FnMut(&[u8])) {
     take(b"\"");
     for character in text.chars() {
@@ -256,14 +259,14 @@ fn quote(text: &str, mut take: impl FnMut(&[u8])) {
     take(b"\"");
 }
 
-/// How many bytes [`quote`] hands over.
+/// The number of bytes that [`quote`] produces.
 fn quoted_len(text: &str) -> usize {
     let mut length = 0;
     quote(text, |piece| length += piece.len());
     length
 }
 
-/// A character below U+10000 by its number.
+/// The `\uXXXX` escape of a character below U+10000.
 fn escaped(character: char, buffer: &mut [u8; 6]) -> &[u8] {
     let number = u32::from(character);
     *buffer = *b"\\u0000";
@@ -273,10 +276,10 @@ fn escaped(character: char, buffer: &mut [u8; 6]) -> &[u8] {
     buffer
 }
 
-/// Whether Go prints a character beyond ASCII, by its category in Unicode, as Rust does. Those that are
-/// newer than Go's Unicode are escaped there, and not here.
+/// Whether Go considers a non-ASCII character printable. Go and Rust both decide by Unicode
+/// category, but Go escapes characters that are newer than its Unicode tables, and this does not.
 fn is_printable(character: char) -> bool {
-    // Where it stands alone, Rust escapes a combining mark, too.
+    // Rust also escapes a combining mark at the start of a string, so prefix a letter.
     let text = String::from_iter(['a', character]);
     text.escape_debug().nth(1) == Some(character)
 }

@@ -1,6 +1,7 @@
-//! The configuration of a stream, in upstream's JSON.
+//! A stream's configuration, in nats-server's JSON.
 //!
-//! Upstream: `StreamConfig` in `server/stream.go`; field names, order and omitted zeros are its.
+//! Upstream: `StreamConfig` in `server/stream.go`. Field names, field order and omitted zero values
+//! match it.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -16,92 +17,92 @@ use crate::wire::codec::go_json::{
 use crate::wire::codec::go_time::GoTime;
 use crate::wire::error::WireError;
 
-/// Upstream's default of [`StreamConfig::duplicate_window`]: two minutes, in nanoseconds.
+/// nats-server's default for [`StreamConfig::duplicate_window`]: two minutes, in nanoseconds.
 const DEFAULT_DUPLICATE_WINDOW: i64 = 120_000_000_000;
 
-/// Bytes of the name of a stream or consumer at most. Upstream: `JSMaxNameLen`.
+/// Maximum length in bytes of a stream or consumer name. Upstream: `JSMaxNameLen`.
 pub(crate) const LONGEST_NAME: usize = 255;
 
-/// How a stream behaves.
+/// A stream's configuration.
 ///
-/// All durations are nanoseconds. Where a bound may be -1, that means no bound. The default has
-/// zeros throughout; [`StreamConfig::new`] has upstream's defaults. What is `null` is read as absent, as Go does,
-/// but for policies.
+/// All durations are in nanoseconds. Where a limit may be -1, that means unlimited. `Default` gives
+/// zero values; [`StreamConfig::new`] gives nats-server's defaults. As in Go, `null` decodes like
+/// an absent field, except for policies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct StreamConfig {
     /// The stream's name.
     #[serde(deserialize_with = "null_as_default")]
     pub name: String,
-    /// What it is for, in words.
+    /// A free-text description.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub description: String,
-    /// The subjects that it takes, with wildcards.
+    /// The subjects that the stream captures. Wildcards are allowed.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subjects: Vec<String>,
-    /// When a message has served its purpose.
+    /// The policy that decides when a message can be removed.
     pub retention: RetentionPolicy,
-    /// Consumers at most; -1 for no bound.
+    /// Maximum number of consumers; -1 for unlimited.
     #[serde(deserialize_with = "null_as_default")]
     pub max_consumers: i64,
-    /// Messages at most; -1 for no bound.
+    /// Maximum number of messages; -1 for unlimited.
     #[serde(deserialize_with = "null_as_default")]
     pub max_msgs: i64,
-    /// Bytes of all messages at most; -1 for no bound.
+    /// Maximum total size of the messages in bytes; -1 for unlimited.
     #[serde(deserialize_with = "null_as_default")]
     pub max_bytes: i64,
-    /// Nanoseconds that a message is kept; zero for ever.
+    /// Maximum age of a message in nanoseconds; zero for unlimited.
     #[serde(deserialize_with = "null_as_default")]
     pub max_age: i64,
-    /// Messages of one subject at most; -1 for no bound.
+    /// Maximum number of messages per subject; -1 for unlimited.
     #[serde(deserialize_with = "null_as_default")]
     pub max_msgs_per_subject: i64,
-    /// Bytes of one message at most; -1 for no bound.
+    /// Maximum size of one message in bytes; -1 for unlimited.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_msg_size: i32,
-    /// What gives way at a bound.
+    /// The policy that decides which message to discard when the stream reaches a limit.
     pub discard: DiscardPolicy,
-    /// Where messages are kept.
+    /// The storage backend.
     pub storage: StorageType,
-    /// Copies of the stream.
+    /// The number of replicas.
     #[serde(deserialize_with = "null_as_default")]
     pub num_replicas: i64,
-    /// Whether publishes go without an acknowledgement.
+    /// Whether publishes are not acknowledged.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub no_ack: bool,
-    /// Nanoseconds that a message id is remembered.
+    /// The time in nanoseconds for which message ids are kept for deduplication.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub duplicate_window: i64,
-    /// Where its copies may lie.
+    /// Constraints on which servers host the replicas.
     #[serde(skip_serializing_if = "is_zero")]
     pub placement: Option<Placement>,
     /// The stream that it mirrors.
     #[serde(skip_serializing_if = "is_zero")]
     pub mirror: Option<StreamSource>,
-    /// The streams that it gathers from.
+    /// The streams that it sources messages from.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub sources: Vec<StreamSource>,
-    /// How messages are compressed on disk.
+    /// The compression of messages on disk.
     pub compression: StoreCompression,
     /// The sequence of the first message, if not 1.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub first_seq: u64,
-    /// What is done to the subject of each message before all else.
+    /// The transform applied to each message's subject before any other processing.
     #[serde(skip_serializing_if = "is_zero")]
     pub subject_transform: Option<SubjectTransform>,
-    /// Where each stored message is published again.
+    /// The rule for republishing stored messages.
     #[serde(skip_serializing_if = "is_zero")]
     pub republish: Option<Republish>,
-    /// Whether every copy answers reads.
+    /// Whether every replica serves direct gets.
     #[serde(deserialize_with = "null_as_default")]
     pub allow_direct: bool,
-    /// Whether a mirror answers reads of its origin.
+    /// Whether a mirror serves direct gets for its origin.
     #[serde(deserialize_with = "null_as_default")]
     pub mirror_direct: bool,
-    /// Whether [`DiscardPolicy::New`] holds for each subject too.
+    /// Whether [`DiscardPolicy::New`] also applies to the per-subject limit.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub discard_new_per_subject: bool,
-    /// Whether nothing goes in or out any more.
+    /// Whether the stream is sealed, so that no message can be added or removed.
     #[serde(deserialize_with = "null_as_default")]
     pub sealed: bool,
     /// Whether messages cannot be deleted.
@@ -110,31 +111,31 @@ pub struct StreamConfig {
     /// Whether the stream cannot be purged.
     #[serde(deserialize_with = "null_as_default")]
     pub deny_purge: bool,
-    /// Whether a message's header may purge what came before it.
+    /// Whether a rollup header may purge earlier messages.
     #[serde(deserialize_with = "null_as_default")]
     pub allow_rollup_hdrs: bool,
-    /// What consumers get that do not say otherwise.
+    /// Defaults for consumers that do not set these limits.
     #[serde(deserialize_with = "null_as_default")]
     pub consumer_limits: StreamConsumerLimits,
-    /// Whether a message's header may bound its life.
+    /// Whether a message's header may set its TTL.
     #[serde(deserialize_with = "null_as_default")]
     pub allow_msg_ttl: bool,
-    /// Nanoseconds that a mark of a deleted subject is kept; zero for no marks.
+    /// The TTL of subject delete markers in nanoseconds; zero disables them.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subject_delete_marker_ttl: i64,
     /// Whether its messages are counters.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub allow_msg_counter: bool,
-    /// Whether batches are taken whole or not at all.
+    /// Whether atomic batch publishing is allowed.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub allow_atomic: bool,
-    /// Whether a message's header may schedule others.
+    /// Whether a message's header may schedule other messages.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub allow_msg_schedules: bool,
-    /// When a message counts as stored.
+    /// The point at which a message counts as persisted.
     #[serde(skip_serializing_if = "is_zero")]
     pub persist_mode: PersistMode,
-    /// Whatever its owner wrote down, and the API level that it requires.
+    /// User metadata, and the required API level.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub metadata: BTreeMap<String, String>,
 }
@@ -142,8 +143,8 @@ pub struct StreamConfig {
 json_within_binary!(StreamConfig);
 
 impl StreamConfig {
-    /// A stream of this name and these subjects, with upstream's defaults: no bounds, one copy
-    /// on disk, ids remembered for two minutes.
+    /// Creates a configuration with nats-server's defaults: no limits, one replica, file storage
+    /// and a two-minute duplicate window.
     pub fn new(name: impl Into<String>, subjects: impl IntoIterator<Item = String>) -> Self {
         Self {
             name: name.into(),
@@ -159,13 +160,13 @@ impl StreamConfig {
         }
     }
 
-    /// Reads a configuration. Fields that it has no place for are passed over.
+    /// Decodes a configuration, ignoring unknown fields.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode("stream_config", Framing::Bare, bytes, limits)
     }
@@ -173,33 +174,33 @@ impl StreamConfig {
 
 json_encoders!(StreamConfig, Framing::Bare);
 
-/// When a message has served its purpose.
+/// The policy that decides when a message can be removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum RetentionPolicy {
-    /// When a bound of the stream is reached.
+    /// Remove a message when the stream reaches a limit.
     #[default]
     Limits,
-    /// When every consumer has acknowledged it.
+    /// Remove a message when every consumer has acknowledged it.
     Interest,
-    /// When one consumer has acknowledged it.
+    /// Remove a message when one consumer has acknowledged it.
     WorkQueue,
 }
 
-/// What gives way at a bound.
+/// The policy that decides which message to discard when the stream reaches a limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum DiscardPolicy {
-    /// The oldest message.
+    /// Remove the oldest message.
     #[default]
     Old,
-    /// The new message.
+    /// Reject the new message.
     New,
 }
 
-/// Where messages are kept.
+/// The storage backend.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
@@ -211,32 +212,32 @@ pub enum StorageType {
     Memory,
 }
 
-/// How messages are compressed on disk.
+/// The compression of messages on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum StoreCompression {
-    /// Not at all.
+    /// No compression.
     #[default]
     None,
-    /// With S2.
+    /// S2 compression.
     S2,
 }
 
-/// When a message counts as stored.
+/// The point at which a message counts as persisted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum PersistMode {
-    /// When it was written.
+    /// After it has been written.
     #[default]
     #[serde(alias = "")]
     Default,
-    /// At once; it is written later.
+    /// Immediately; the write happens later.
     Async,
 }
 
-/// Where copies may lie.
+/// Constraints on which servers host the replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Placement {
@@ -246,80 +247,80 @@ pub struct Placement {
     /// Tags that a server must have.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub tags: Vec<String>,
-    /// The server that should lead.
+    /// The preferred leader.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub preferred: String,
 }
 
-/// A stream that another one mirrors or gathers from.
+/// The origin of a mirror or source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSource {
-    /// Its name.
+    /// The origin stream's name.
     #[serde(deserialize_with = "null_as_default")]
     pub name: String,
-    /// The sequence to begin with.
+    /// The sequence to start at.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub opt_start_seq: u64,
-    /// The moment to begin with.
+    /// The time to start at.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub opt_start_time: Option<GoTime>,
-    /// The subjects wanted of it.
+    /// The subject filter.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub filter_subject: String,
-    /// What is done to subjects.
+    /// The subject transforms to apply.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subject_transforms: Vec<SubjectTransform>,
-    /// How it is reached in another account or domain.
+    /// The API prefixes, if the origin is in another account or domain.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub external: Option<ExternalStream>,
 }
 
-/// How a stream in another account or domain is reached.
+/// The subject prefixes for reaching a stream in another account or domain.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExternalStream {
-    /// The prefix of its API's subjects.
+    /// The prefix of its API subjects.
     #[serde(deserialize_with = "null_as_default")]
     pub api: String,
-    /// The prefix of subjects that it delivers to.
+    /// The prefix of its delivery subjects.
     #[serde(deserialize_with = "null_as_default")]
     pub deliver: String,
 }
 
-/// A change of subjects.
+/// A mapping from source subjects to destination subjects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubjectTransform {
-    /// Which subjects, with wildcards.
+    /// The source filter.
     #[serde(deserialize_with = "null_as_default")]
     pub src: String,
-    /// What becomes of them.
+    /// The destination pattern.
     #[serde(deserialize_with = "null_as_default")]
     pub dest: String,
 }
 
-/// Where stored messages are published again.
+/// A rule for republishing stored messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Republish {
-    /// Which subjects, with wildcards; all if empty.
+    /// The source filter; empty matches all subjects.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub src: String,
-    /// What becomes of them.
+    /// The destination pattern.
     #[serde(deserialize_with = "null_as_default")]
     pub dest: String,
-    /// Whether the payload stays behind.
+    /// Whether to omit the payload.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub headers_only: bool,
 }
 
-/// What consumers of a stream get that do not say otherwise.
+/// Defaults for a stream's consumers that do not set these limits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StreamConsumerLimits {
-    /// Nanoseconds without interest after which an ephemeral consumer goes.
+    /// Nanoseconds without interest after which an ephemeral consumer is deleted.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub inactive_threshold: i64,
-    /// Messages that may wait for their acknowledgement.
+    /// Maximum number of messages awaiting acknowledgement.
     #[serde(skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub max_ack_pending: i64,
 }

@@ -1,4 +1,4 @@
-//! What clients are told about a stream.
+//! Stream information in API responses.
 //!
 //! Upstream: `StreamInfo` and `StreamSourceInfo` in `server/stream.go`, `StreamState` in
 //! `server/store.go`, `JSApiStreamInfoResponse`, `JSApiStreamCreateResponse` and
@@ -24,85 +24,89 @@ use crate::wire::codec::go_time::GoTime;
 use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::WireError;
 
-/// A stream: how it is meant to be and how it is.
+/// A stream's configuration and state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamInfo {
-    /// How it is meant to be.
+    /// The configuration.
     pub config: StreamConfig,
-    /// When it was created.
+    /// The creation time.
     pub created: GoTime,
-    /// What it holds.
+    /// The stream's state.
     #[serde(default)]
     pub state: StreamInfoState,
     /// Its domain.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub domain: String,
-    /// The group of its copies.
+    /// The state of its Raft group.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub cluster: Option<ClusterInfo>,
-    /// How far it is behind the stream that it mirrors.
+    /// The state of replication from the mirrored stream.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub mirror: Option<StreamSourceInfo>,
-    /// How far it is behind the streams that it gathers from.
+    /// The state of replication from each source.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub sources: Vec<StreamSourceInfo>,
-    /// Streams that may be read instead.
+    /// Streams that a client may read instead.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub alternates: Vec<StreamAlternate>,
-    /// When this was gathered.
+    /// The time at which this information was collected.
     #[serde(rename = "ts", default)]
+    #[doc(alias = "timestamp")]
     pub gathered: GoTime,
-    /// Why it is offline; only between servers.
+    /// The reason it is offline. Sent only between servers.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub offline_reason: String,
-    /// It as it came, if it says more than this: so it is written again. Shares the memory of the message.
+    /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
+    /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// What a stream holds, as clients are told. Also a part of the assignment of a restored stream.
+/// A stream's state as reported to clients. Also part of a restored stream's assignment.
 ///
-/// Counts are signed where upstream's are: it puts into that assignment what a client said, unchecked.
+/// Counts are signed where nats-server's are, because it copies a client's values into that
+/// assignment unchecked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct StreamInfoState {
-    /// How many messages.
+    /// The number of messages.
     pub messages: u64,
-    /// Their bytes.
+    /// The total size of the messages in bytes.
     pub bytes: u64,
     /// The first sequence.
     pub first_seq: u64,
-    /// When the first message was stored.
+    /// The timestamp of the first message.
     pub first_ts: GoTime,
     /// The last sequence.
     pub last_seq: u64,
-    /// When the last message was stored.
+    /// The timestamp of the last message.
     pub last_ts: GoTime,
-    /// How many subjects.
+    /// The number of distinct subjects.
     #[serde(skip_serializing_if = "is_zero")]
     pub num_subjects: i64,
-    /// How many messages of each subject, where asked for.
+    /// The number of messages per subject, if requested.
     #[serde(skip_serializing_if = "is_zero")]
     pub subjects: BTreeMap<String, u64>,
-    /// How many deleted sequences lie between the first and the last.
+    /// The number of deleted sequences between the first and the last.
     #[serde(skip_serializing_if = "is_zero")]
     pub num_deleted: i64,
-    /// Which ones, where asked for.
+    /// The deleted sequences, if requested.
     #[serde(skip_serializing_if = "is_zero")]
     pub deleted: Vec<u64>,
-    /// What damage took away.
+    /// Messages lost to corruption.
     #[serde(skip_serializing_if = "is_zero")]
     pub lost: Option<LostMessages>,
-    /// How many consumers.
+    /// The number of consumers.
     pub consumer_count: i64,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(StreamInfoState);
 
-/// Messages that damage took away.
+/// Messages lost to corruption.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct LostMessages {
@@ -113,46 +117,46 @@ pub struct LostMessages {
         serialize_with = "empty_as_null"
     )]
     pub messages: Vec<u64>,
-    /// Their bytes.
+    /// The total size of the messages in bytes.
     pub bytes: u64,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(LostMessages);
 
-/// How far a stream is behind one that it mirrors or gathers from.
+/// The state of replication from a mirrored or source stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSourceInfo {
-    /// The other stream.
+    /// The origin stream's name.
     pub name: String,
-    /// How it is reached.
+    /// The API prefixes, if the origin is in another account or domain.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub external: Option<ExternalStream>,
-    /// How many messages are lacking.
+    /// The number of messages not yet copied.
     pub lag: u64,
-    /// Nanoseconds since it was heard; -1 for never.
+    /// Nanoseconds since the last contact, or -1 if there has been none.
     pub active: i64,
-    /// What stands in the way.
+    /// The error that blocks replication, if any.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// The subjects wanted of it.
+    /// The subject filter.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub filter_subject: String,
-    /// What is done to subjects.
+    /// The subject transforms to apply.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
     pub subject_transforms: Vec<SubjectTransform>,
 }
 
 impl StreamInfo {
-    /// Reads it, as servers tell each other.
+    /// Decodes the form that servers exchange.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "stream_info";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
@@ -163,31 +167,33 @@ impl StreamInfo {
 
 response_encoders!(StreamInfo, Framing::Bare);
 
-/// An answer to a client about a stream: created, updated or asked for.
+/// The response to a stream create, update or info request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct StreamInfoResponse {
-    /// What is answered.
+    /// The response type.
     #[serde(rename = "type")]
     pub response_type: ResponseType,
-    /// Why it was refused.
+    /// The error, if the request failed.
     #[serde(skip_serializing_if = "is_zero")]
     pub error: Option<ApiError>,
-    /// Which part of the subjects this tells; only in answers to a question.
+    /// The page of subjects that this response covers. Only in responses to info requests.
     #[serde(flatten)]
     pub page: Option<Page>,
-    /// The stream, unless refused.
+    /// The stream, unless the request failed.
     #[serde(flatten)]
     pub info: Option<Box<StreamInfo>>,
-    /// Whether it is new; only in answers to a creation.
+    /// Whether the stream is new. Only in responses to create requests.
     #[serde(skip_serializing_if = "is_zero")]
     pub did_create: bool,
-    /// It as it came, if it says more than this: so it is written again. Shares the memory of the message.
+    /// The original bytes, if they contain unknown fields. When set, the encoders write these bytes
+    /// instead of the other fields. Shares the input's memory.
     #[serde(skip)]
+    #[doc(alias = "raw")]
     pub whole: Option<Bytes>,
 }
 
-/// What stands beside a stream in an answer; read in a pass of its own, as a reader of both would
-/// have to keep what it does not know yet.
+/// The response's fields other than the stream's. They are parsed in a separate pass, because a
+/// flattened deserializer would have to buffer the document.
 #[derive(Deserialize)]
 struct Head {
     #[serde(rename = "type", deserialize_with = "required_type")]
@@ -201,42 +207,43 @@ struct Head {
     config: Option<IgnoredAny>,
 }
 
-/// Its fields, but for one of the stream's own.
+/// The JSON fields of `Head`, except `config`, which belongs to the stream.
 const HEAD: [&str; 6] = ["type", "error", "total", "offset", "limit", "did_create"];
 
-/// A part of a list.
+/// One page of a list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Page {
-    /// How long the list is.
+    /// The length of the entire list.
     pub total: i64,
-    /// Where the part begins.
+    /// The offset of the page in the list.
     pub offset: i64,
-    /// How long the part may be.
+    /// The maximum length of the page.
     pub limit: i64,
 }
 
 impl StreamInfoResponse {
-    /// The answer that tells of a stream.
+    /// Creates a successful response.
     pub fn info(response_type: ResponseType, info: StreamInfo) -> Self {
         let page = page_of(response_type);
         let info = Some(Box::new(info));
         Self { response_type, error: None, page, info, did_create: false, whole: None }
     }
 
-    /// The answer that it is refused.
+    /// Creates an error response.
     pub fn error(response_type: ResponseType, error: ApiError) -> Self {
         let page = page_of(response_type);
         let error = Some(error);
         Self { response_type, error, page, info: None, did_create: false, whole: None }
     }
 
-    /// Reads an answer.
+    /// Decodes a response.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format; neither a stream nor a refusal.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed, or has neither a
+    /// stream nor an error.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         const FORMAT: &str = "stream_info_response";
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
@@ -246,7 +253,7 @@ impl StreamInfoResponse {
         }
         let mut info = None;
         if head.config.is_some() {
-            // What is around the stream is unknown to the stream, and the other way round.
+            // Each pass sees the other's fields as unknown, so replace the first result.
             let stream;
             (stream, unknown) = go_json::parse_all(FORMAT, document, &HEAD)?;
             if head.error.is_some() {
@@ -271,7 +278,7 @@ impl StreamInfoResponse {
 
 response_encoders!(StreamInfoResponse, Framing::Bare);
 
-/// Only answers to a question have pages.
+/// Only responses to info requests are paged.
 fn page_of(response_type: ResponseType) -> Option<Page> {
     (response_type == ResponseType::StreamInfo).then(Page::default)
 }

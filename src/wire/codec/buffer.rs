@@ -1,7 +1,7 @@
-//! What encoders append to: memory that grows by itself.
+//! The growable buffers that encoders append to.
 //!
-//! Network code has a [`BytesMut`]. Who makes one message and gives it away takes a `Vec<u8>`, to
-//! which many small pieces are appended a third faster.
+//! Network code uses a [`BytesMut`]. Code that builds one message and hands it off uses a
+//! `Vec<u8>`, which is a third faster for many small appends.
 
 use alloc::vec::Vec;
 
@@ -9,7 +9,7 @@ use bytes::{BufMut, BytesMut};
 
 /// A `BytesMut` or a `Vec<u8>`.
 pub trait Buffer: BufMut + AsRef<[u8]> {
-    /// Makes room for so many bytes more, with one growth at most.
+    /// Reserves capacity for `more` additional bytes, growing at most once.
     fn reserve(&mut self, more: usize);
 
     /// Appends the bytes.

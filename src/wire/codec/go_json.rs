@@ -1,8 +1,7 @@
-//! JSON as Go's `encoding/json` writes it, and as we dare to read it from a peer.
+//! Writes JSON exactly as Go's `encoding/json` does, and reads untrusted JSON from peers.
 //!
-//! Bounds come first: length and nesting are checked in one pass over the bytes, which takes no
-//! memory, before anything is parsed. What parsing takes is then at most a small multiple of the
-//! document's length (see [`Limits::json`]).
+//! Length and nesting depth are checked before parsing, in one pass that does not allocate. Parsing
+//! then allocates at most a small multiple of the document's length (see [`Limits::json`]).
 
 use alloc::boxed::Box;
 use alloc::string::{String, ToString};
@@ -20,17 +19,17 @@ use super::go_shapes::GoShapes;
 use crate::limits::Limits;
 use crate::wire::error::{Fault, WireError};
 
-/// How a format lies around its JSON.
+/// The bytes that surround a format's JSON document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Framing {
-    /// Nothing but the document.
+    /// The document alone.
     Bare,
-    /// An operation's byte before it and a newline behind it, as an entry of a log has it.
+    /// An op byte before the document and a newline after it, as in a log entry.
     Operation(u8),
 }
 
 impl Framing {
-    /// The operation's byte, if there is one.
+    /// The op byte, if there is one.
     const fn operation(self) -> Option<u8> {
         match self {
             Self::Bare => None,
@@ -39,9 +38,9 @@ impl Framing {
     }
 }
 
-/// The JSON of a format, bounded by `limits`, behind its operation's byte.
+/// Checks the op byte and `limits`, and returns the JSON document after the op byte.
 ///
-/// Costs one pass over the bytes and no memory.
+/// Makes one pass over the bytes and does not allocate.
 pub(crate) fn open<'a>(
     format: &'static str,
     framing: Framing,
@@ -72,7 +71,7 @@ pub(crate) fn open<'a>(
     Ok(document)
 }
 
-/// Reads a value from a format's bytes. Fields that it does not know are passed over.
+/// Decodes a framed document, ignoring unknown fields.
 pub(crate) fn decode<T: DeserializeOwned>(
     format: &'static str,
     framing: Framing,
@@ -82,7 +81,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     parse(format, framing, open(format, framing, bytes, limits)?)
 }
 
-/// Reads a value from a document that stands alone.
+/// Decodes an unframed document.
 pub(crate) fn read_json<T: DeserializeOwned>(
     format: &'static str,
     bytes: &Bytes,
@@ -91,7 +90,7 @@ pub(crate) fn read_json<T: DeserializeOwned>(
     decode(format, Framing::Bare, bytes, limits)
 }
 
-/// Reads a value from a document that [`open`] gave.
+/// Parses a document returned by [`open`].
 pub(crate) fn parse<'a, T: Deserialize<'a>>(
     format: &'static str,
     framing: Framing,
@@ -102,7 +101,7 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(
         .map_err(|error| with_field_path::<T>(document, error))
 }
 
-/// As [`parse`], with the error as it comes.
+/// Like [`parse`], but returns serde's error unchanged.
 pub(crate) fn from_slice<'a, T: Deserialize<'a>>(
     document: &'a [u8],
 ) -> Result<T, serde_json::Error> {
@@ -112,8 +111,8 @@ pub(crate) fn from_slice<'a, T: Deserialize<'a>>(
     Ok(value)
 }
 
-/// As [`parse`] for a document that stands alone, and the first field of it that the value has no place for, but for
-/// those of these names, which may stand besides.
+/// Like [`parse`] for an unframed document. Also returns the first unknown field that is not listed
+/// in `allowed`.
 pub(crate) fn parse_all<'a, T: Deserialize<'a>>(
     format: &'static str,
     document: &'a [u8],
@@ -124,7 +123,7 @@ pub(crate) fn parse_all<'a, T: Deserialize<'a>>(
         .map_err(|error| with_field_path::<T>(document, error))
 }
 
-/// As [`parse_all`], with the error as it comes.
+/// Like [`parse_all`], but returns serde's error unchanged.
 pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
     document: &'a [u8],
     allowed: &[&str],
@@ -143,7 +142,7 @@ pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
     Ok((value, unknown))
 }
 
-/// As [`read_json`], for documents in which nothing may stand that is not known but one field.
+/// Like [`read_json`], but also returns the first unknown field other than `allowed`.
 pub(crate) fn read_json_beside<T: DeserializeOwned>(
     format: &'static str,
     bytes: &Bytes,
@@ -153,15 +152,15 @@ pub(crate) fn read_json_beside<T: DeserializeOwned>(
     parse_all(format, open(format, Framing::Bare, bytes, limits)?, &[allowed])
 }
 
-/// Says in which field of a document an error lies. The document is read again for that, as readers that keep count
-/// of where they are cost all others something.
+/// Adds the path of the failing field to an error. This parses the document again, because tracking
+/// the path would slow down every successful parse.
 fn with_field_path<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> WireError {
     let mut deserializer = serde_json::Deserializer::from_slice(document);
     let Err(found) = serde_path_to_error::deserialize::<_, T>(GoShapes(&mut deserializer)) else {
         return error;
     };
     let path = found.path().to_string();
-    // A question mark stands for what has no name, such as what should be one.
+    // A question mark marks an unnamed path segment, such as an invalid key.
     let path = abbreviate(path.trim_end_matches('?').trim_end_matches('.'));
     match error.fault {
         Fault::Json(text) if !path.is_empty() => {
@@ -171,7 +170,7 @@ fn with_field_path<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError)
     }
 }
 
-/// What was wrong with a document, and where.
+/// Converts a serde error to a [`WireError`] with a byte offset.
 pub(in crate::wire) fn error_of(
     format: &'static str,
     framing: Framing,
@@ -187,13 +186,13 @@ pub(in crate::wire) fn error_of(
     }
 }
 
-/// The error of an answer that neither tells nor refuses.
+/// The error for a response that has neither a result nor an error.
 pub(crate) fn no_result_or_error(format: &'static str) -> WireError {
     let fault = Fault::Text("a result or an error");
     WireError { format, field: "document", offset: 0, fault }
 }
 
-/// Refuses a document that is longer or nested deeper than allowed, before it is parsed.
+/// Rejects a document that is too long or too deeply nested, before it is parsed.
 pub(crate) fn check(document: &[u8], limits: &Limits) -> Result<(), Fault> {
     let (limit, found) = (limits.json.get(), document.len() as u64);
     if found > limit {
@@ -206,7 +205,7 @@ pub(crate) fn check(document: &[u8], limits: &Limits) -> Result<(), Fault> {
     Ok(())
 }
 
-/// How deep objects and arrays lie within each other. Costs one pass.
+/// The maximum nesting depth of objects and arrays. Makes one pass.
 fn depth(document: &[u8]) -> usize {
     let (mut open, mut deepest) = (0_usize, 0);
     for byte in structure(document) {
@@ -222,7 +221,7 @@ fn depth(document: &[u8]) -> usize {
     deepest
 }
 
-/// The bytes of a document that are in no string, in order.
+/// Iterates over the bytes of a document that are outside strings.
 pub(crate) fn structure(document: &[u8]) -> impl Iterator<Item = u8> {
     let (mut in_string, mut escaped) = (false, false);
     document.iter().copied().filter(move |byte| {
@@ -236,15 +235,16 @@ pub(crate) fn structure(document: &[u8]) -> impl Iterator<Item = u8> {
     })
 }
 
-/// What was wrong, without the place, which the offset tells.
+/// The error's text without its line and column, which the offset replaces.
 pub(crate) fn describe(error: &serde_json::Error) -> String {
     let text = error.to_string();
     abbreviate(text.rsplit_once(" at line ").map_or(&text, |(message, _position)| message))
 }
 
-/// A text that quotes the input, without its middle if it is long: it ends in logs, and in answers to clients.
+/// Cuts the middle out of a long text that quotes the input, because the text ends up in logs and
+/// client responses.
 fn abbreviate(text: &str) -> String {
-    /// Bytes that are kept at each end.
+    /// Bytes kept at each end.
     const KEPT: usize = 160;
     if text.len() <= 2 * KEPT {
         return text.into();
@@ -254,13 +254,13 @@ fn abbreviate(text: &str) -> String {
     alloc::format!("{beginning} ... {end}")
 }
 
-/// Where in a message a part begins that was borrowed from its document.
+/// The offset in the framed message of `part`, which must be borrowed from `document`.
 pub(in crate::wire) fn offset_within(framing: Framing, document: &[u8], part: &RawValue) -> usize {
     let before = framing.operation().map_or(0, |_| 1);
     before + (part.get().as_ptr().addr() - document.as_ptr().addr())
 }
 
-/// Where in the document an error lies.
+/// The byte offset of an error in the document.
 fn offset_of(error: &serde_json::Error, document: &[u8]) -> usize {
     let earlier = error.line().saturating_sub(1);
     let lines = document.split_inclusive(|byte| *byte == b'\n').take(earlier);
@@ -268,58 +268,59 @@ fn offset_of(error: &serde_json::Error, document: &[u8]) -> usize {
     start + error.column().saturating_sub(1)
 }
 
-/// Appends a value as Go's `json.Marshal` writes it, in its framing: one growth at most.
+/// Appends a framed value as Go's `json.Marshal` writes it. Grows `out` at most once.
 ///
-/// Takes as much memory again as the document, for the time of the call.
+/// Temporarily allocates a copy of the document.
 pub(crate) fn encode<T: Serialize>(framing: Framing, value: &T, out: &mut impl Buffer) {
     put(framing, &to_vec(value), out);
 }
 
-/// How many bytes [`encode`] appends. Costs what that costs: the document is written to be counted.
+/// The number of bytes that [`encode`] appends. Serializes the document to measure it.
 pub(crate) fn encoded_len<T: Serialize>(framing: Framing, value: &T) -> usize {
     len(framing, &to_vec(value))
 }
 
-/// A value as [`encode`] writes it, in a buffer of exactly its size.
+/// Like [`encode`], but into a new buffer of the exact size.
 pub(crate) fn to_bytes<T: Serialize>(framing: Framing, value: &T) -> Bytes {
     let mut out = BytesMut::new();
     encode(framing, value, &mut out);
     out.freeze()
 }
 
-/// A value as the text of a JSON document, as Go writes it.
+/// Serializes a value to a JSON string, as Go writes it.
 pub(crate) fn to_string<T: Serialize>(value: &T) -> String {
     let bytes = to_bytes(Framing::Bare, value);
-    // serde_json writes UTF-8 only, and escaping replaces whole characters by ASCII.
+    // serde_json writes UTF-8 only, and escaping replaces whole characters with ASCII.
     String::from_utf8(bytes.into()).expect("JSON is UTF-8")
 }
 
-/// A value as a part of another document.
+/// Serializes a value for embedding in another document.
 pub(in crate::wire) fn to_raw<T: Serialize>(value: &T) -> Box<RawValue> {
-    // It was just written by serde_json.
+    // serde_json has just produced this text.
     RawValue::from_string(to_string(value)).expect("an encoded document is JSON")
 }
 
-/// The same JSON with the characters escaped that Go escapes. Takes memory only where there are any.
+/// Escapes the characters that Go escapes. Allocates only if there may be any.
 pub(in crate::wire) fn escape_like_go(value: Box<RawValue>) -> Box<RawValue> {
     if next_special(value.get().as_bytes()).is_none() {
         return value;
     }
-    // Escaping leaves JSON what it was.
+    // Escaped JSON is still valid JSON.
     RawValue::from_string(to_string(&value)).unwrap_or(value)
 }
 
-/// A value as JSON, before it is escaped as Go does.
+/// Serializes a value without Go's additional escapes.
 fn to_vec<T: Serialize>(value: &T) -> Vec<u8> {
-    // Our types have string keys only and no `Serialize` of theirs fails; memory aside, nothing
-    // else can go wrong.
+    // The wire types have only string keys and infallible `Serialize` impls, so only allocation can
+    // fail.
     serde_json::to_vec(value).expect("types of the wire formats serialize")
 }
 
-/// How Go escapes the beginning of a document besides what must be: the escape, and how many bytes
-/// it stands for. It does so with `<`, `>`, `&` and the line separators U+2028 and U+2029.
+/// If `document` starts with a character that Go escapes beyond what JSON requires, returns the
+/// escape and the number of bytes it replaces. These are `<`, `>`, `&` and the separators U+2028
+/// and U+2029.
 ///
-/// They stand within strings only, so a pass over the finished document finds them.
+/// They occur only inside strings, so one pass over the serialized document finds them.
 #[inline]
 const fn escape(document: &[u8]) -> Option<(&'static [u8; 6], usize)> {
     match document {
@@ -332,12 +333,12 @@ const fn escape(document: &[u8]) -> Option<(&'static [u8; 6], usize)> {
     }
 }
 
-/// Where the document next may have to be escaped.
+/// The position of the next byte that may need escaping.
 fn next_special(document: &[u8]) -> Option<usize> {
     document.iter().position(|byte| matches!(byte, b'<' | b'>' | b'&' | 0xe2))
 }
 
-/// Bytes of a document once it is escaped and framed.
+/// The length of a document after escaping and framing.
 fn len(framing: Framing, document: &[u8]) -> usize {
     let mut length = document.len() + framing.operation().map_or(0, |_| 2);
     let mut rest = document;
@@ -378,7 +379,7 @@ fn put(framing: Framing, document: &[u8], out: &mut impl Buffer) {
     }
 }
 
-/// Gives a type the encoders of its format, whose framing is told.
+/// Implements `encoded_len`, `encode` and `to_bytes` for a JSON format with the given framing.
 macro_rules! json_encoders {
     (impl<$part:ident: $bound:path> $type:ty, $framing:expr) => {
         $crate::wire::codec::go_json::json_encoders!(@ [<$part: $bound>] $type, $framing);
@@ -388,20 +389,20 @@ macro_rules! json_encoders {
     };
     (@ [$($generics:tt)*] $type:ty, $framing:expr) => {
         impl $($generics)* $type {
-            /// How many bytes [`encode`](Self::encode) appends. Costs what that costs: the
-            /// document is written to be counted.
+            /// The number of bytes that [`encode`](Self::encode) appends. Serializes the document
+            /// to measure it.
             pub fn encoded_len(&self) -> usize {
                 $crate::wire::codec::go_json::encoded_len($framing, self)
             }
 
-            /// Appends it as upstream writes it, with the operation's byte and the newline where
-            /// the format has them. One growth at most; takes as much memory again as the
-            /// document, for the time of the call.
+            /// Appends the value as nats-server encodes it, including the op byte and newline if
+            /// the format has them. Grows `buffer` at most once, and temporarily allocates a copy
+            /// of the document.
             pub fn encode(&self, buffer: &mut impl $crate::wire::Buffer) {
                 $crate::wire::codec::go_json::encode($framing, self, buffer);
             }
 
-            /// It as [`encode`](Self::encode) writes it, in a buffer of its own.
+            /// Like [`encode`](Self::encode), but into a new buffer.
             pub fn to_bytes(&self) -> bytes::Bytes {
                 $crate::wire::codec::go_json::to_bytes($framing, self)
             }
@@ -410,12 +411,13 @@ macro_rules! json_encoders {
 }
 pub(crate) use json_encoders;
 
-/// The same for an answer that may say more than its type, or say it otherwise. Its field `whole` has the bytes that it
-/// came as then, and they are written again.
+/// Like `json_encoders`, for a response that may have unknown fields or different formatting. In
+/// that case its field `whole` holds the original bytes, which the encoders write unchanged.
 macro_rules! response_encoders {
     ($type:ty, $framing:expr) => {
         impl $type {
-            /// How many bytes [`encode`](Self::encode) appends. Costs what that costs.
+            /// The number of bytes that [`encode`](Self::encode) appends. Costs as much as
+            /// encoding.
             pub fn encoded_len(&self) -> usize {
                 match &self.whole {
                     Some(whole) => whole.len(),
@@ -423,8 +425,9 @@ macro_rules! response_encoders {
                 }
             }
 
-            /// Appends the answer as `json.Marshal` writes it, or as it came. One growth at most; takes as much
-            /// memory again as the document, for the time of the call.
+            /// Appends the original bytes if they were kept, or else the response as `json.Marshal`
+            /// writes it. Grows `buffer` at most once, and temporarily allocates a copy of the
+            /// document.
             pub fn encode(&self, buffer: &mut impl $crate::wire::Buffer) {
                 match &self.whole {
                     Some(whole) => buffer.extend_from_slice(whole),
@@ -432,7 +435,8 @@ macro_rules! response_encoders {
                 }
             }
 
-            /// The answer as [`encode`](Self::encode) writes it, in a buffer of its own; as it came, it is shared.
+            /// Like [`encode`](Self::encode), but into a new buffer. Original bytes are shared, not
+            /// copied.
             pub fn to_bytes(&self) -> bytes::Bytes {
                 let whole = self.whole.clone();
                 whole.unwrap_or_else(|| $crate::wire::codec::go_json::to_bytes($framing, self))
@@ -442,12 +446,12 @@ macro_rules! response_encoders {
 }
 pub(crate) use response_encoders;
 
-/// Whether Go would omit a field: the zero of its type.
+/// Whether Go would omit the field because it has its type's zero value.
 pub(crate) fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// Reads `null`, which Go writes for an absent list, map or pointer, as the default.
+/// Reads `null`, which Go writes for a nil slice, map or pointer, as the default.
 pub(crate) fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -456,7 +460,7 @@ where
     Ok(Option::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// Writes an empty list as `null`, as Go writes an absent one.
+/// Writes an empty list as `null`, like a nil slice in Go.
 pub(crate) fn empty_as_null<T: Serialize, S: Serializer>(
     list: &[T],
     serializer: S,
@@ -464,10 +468,10 @@ pub(crate) fn empty_as_null<T: Serialize, S: Serializer>(
     if list.is_empty() { serializer.serialize_none() } else { list.serialize(serializer) }
 }
 
-/// Makes a type of the wire one that other formats than JSON carry too: there it is the text of
-/// its JSON, as the fields that JSON omits would be missed by formats without names.
+/// Lets binary serde formats carry a JSON wire type. They carry it as a JSON string, because a
+/// format without field names cannot handle omitted fields.
 ///
-/// The type derives both traits with `#[serde(remote = "Self")]`.
+/// The type must derive both serde traits with `#[serde(remote = "Self")]`.
 macro_rules! json_within_binary {
     ($type:ty) => {
         impl serde::Serialize for $type {

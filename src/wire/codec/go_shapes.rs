@@ -1,7 +1,8 @@
-//! Values of JSON in the shapes that Go takes, and in no others.
+//! Restricts deserialization to the JSON shapes that Go accepts.
 //!
-//! serde also takes a list of values for a structure, and `{"name":null}` for a name. A nats-server refuses both, and
-//! the memory that is stated for documents rests on the names that each object has to spell out.
+//! serde also accepts an array for a struct, and `{"name":null}` for an enum variant. nats-server
+//! rejects both. The documented memory limits for JSON also rely on every object spelling out its
+//! field names.
 
 use core::fmt;
 
@@ -9,10 +10,11 @@ use serde::de::{
     DeserializeSeed, Deserializer, Error, IntoDeserializer, MapAccess, SeqAccess, Visitor,
 };
 
-/// Stands before a deserializer, and before all that leads from it to the values within. Takes no memory.
+/// Wraps a deserializer, and recursively everything that leads to its nested values. Does not
+/// allocate.
 pub(in crate::wire) struct GoShapes<T>(pub(in crate::wire) T);
 
-/// Passes these calls on, each with its visitor as `$visitor` makes it.
+/// Forwards the listed methods, wrapping each visitor in `$visitor`.
 macro_rules! forward {
     ($visitor:path => $($method:ident($($argument:ident: $type:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(
@@ -46,14 +48,14 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for GoShapes<D> {
         self.0.deserialize_str(Name(visitor))
     }
 
-    // What has values within.
+    // Types with nested values.
     forward! { GoShapes =>
         deserialize_option() deserialize_seq() deserialize_map()
         deserialize_newtype_struct(name: &'static str) deserialize_tuple(length: usize)
         deserialize_tuple_struct(name: &'static str, length: usize)
     }
 
-    // What has none, or takes any shape.
+    // Types without nested values, or that accept any shape.
     forward! { core::convert::identity =>
         deserialize_any() deserialize_ignored_any() deserialize_identifier() deserialize_bool()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
@@ -126,7 +128,7 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for GoShapes<S> {
     }
 }
 
-/// The visitor of a structure, which is shown objects only.
+/// A struct visitor that accepts only objects.
 struct Object<V>(V);
 
 impl<'de, V: Visitor<'de>> Visitor<'de> for Object<V> {
@@ -141,7 +143,7 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Object<V> {
     }
 }
 
-/// The visitor of an enum, which is shown texts only.
+/// An enum visitor that accepts only strings.
 struct Name<V>(V);
 
 impl<'de, V: Visitor<'de>> Visitor<'de> for Name<V> {

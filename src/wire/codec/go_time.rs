@@ -1,4 +1,4 @@
-//! Moments as Go writes them in JSON: RFC 3339, nanoseconds without trailing zeros.
+//! Timestamps as Go writes them in JSON: RFC 3339, with nanoseconds and no trailing zeros.
 
 use alloc::string::String;
 use core::fmt;
@@ -11,16 +11,16 @@ use thiserror::Error as ThisError;
 
 use crate::time::Time;
 
-/// The first second of the year 1, where Go's zero time lies.
+/// Go's zero time, the first second of the year 1, in Unix seconds.
 const ZERO_SECONDS: i64 = -62_135_596_800;
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 const SECONDS_PER_MINUTE: i64 = 60;
 const UNIX_EPOCH: DateTime = date(1970, 1, 1).at(0, 0, 0, 0);
 
-/// A moment between the years 0 and 9999, and the offset from UTC that it was written with.
+/// A timestamp between the years 0 and 9999, with the UTC offset that it was written with.
 ///
-/// The offset is kept so that a moment is written as it came. The default is Go's zero time,
-/// `0001-01-01T00:00:00Z`, which upstream uses for "never".
+/// The offset is kept so that re-encoding reproduces the input. The default is Go's zero time,
+/// `0001-01-01T00:00:00Z`, which nats-server uses for "never".
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct GoTime {
     seconds: i64,
@@ -28,20 +28,20 @@ pub struct GoTime {
     offset_minutes: i16,
 }
 
-/// Text that is not a moment as Go writes it.
+/// The text is not a timestamp in Go's format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ThisError)]
 #[error("expected a time such as 2023-11-14T22:13:20.123456789Z")]
 #[non_exhaustive]
 pub struct BadTime;
 
 impl GoTime {
-    /// Go's zero time: the first moment of the year 1.
+    /// Go's zero time: the start of the year 1.
     pub const ZERO: Self = Self { seconds: ZERO_SECONDS, nanos: 0, offset_minutes: 0 };
 
-    /// The moment in UTC.
+    /// Converts a [`Time`] to a UTC timestamp.
     pub const fn from_time(time: Time) -> Self {
         let nanos = time.as_nanos();
-        // Both fit: u64::MAX nanoseconds are 18 thousand million seconds, in the year 2554.
+        // Both casts fit: u64::MAX nanoseconds is 18 billion seconds, in the year 2554.
         Self {
             seconds: (nanos / NANOS_PER_SECOND) as i64,
             nanos: (nanos % NANOS_PER_SECOND) as u32,
@@ -49,10 +49,10 @@ impl GoTime {
         }
     }
 
-    /// A moment from nanoseconds since the Unix epoch, in UTC.
+    /// Creates a UTC timestamp from nanoseconds since the Unix epoch.
     pub const fn from_unix_nanos(nanos: i64) -> Self {
         let second = NANOS_PER_SECOND as i64;
-        // The remainder lies between 0 and a second, so it fits.
+        // The remainder is between 0 and one second, so the cast fits.
         Self {
             seconds: nanos.div_euclid(second),
             nanos: nanos.rem_euclid(second) as u32,
@@ -60,7 +60,7 @@ impl GoTime {
         }
     }
 
-    /// Nanoseconds since the Unix epoch; nothing for a moment before the year 1677 or after 2262.
+    /// Nanoseconds since the Unix epoch, or `None` before the year 1677 or after 2262.
     pub fn unix_nanos(self) -> Option<i64> {
         let nanos =
             i128::from(self.seconds) * i128::from(NANOS_PER_SECOND) + i128::from(self.nanos);
@@ -72,7 +72,8 @@ impl GoTime {
         self.seconds == ZERO_SECONDS && self.nanos == 0
     }
 
-    /// Reads what Go's `time.Time` writes, with at most nine digits of a fraction. One pass, and no memory.
+    /// Parses the output of Go's `time.Time`, with at most nine fractional digits. Makes one pass
+    /// and does not allocate.
     ///
     /// # Errors
     /// [`BadTime`] for anything else.
@@ -98,16 +99,16 @@ impl From<Time> for GoTime {
     }
 }
 
-/// A number of exactly these decimal digits.
+/// Parses a slice that consists only of decimal digits.
 fn parse_digits(digits: &[u8]) -> Result<u32, BadTime> {
     digits.iter().try_fold(0, |number, digit| match digit {
-        // At most nine digits are ever passed, which fit.
+        // Callers pass at most nine digits, so this cannot overflow.
         b'0'..=b'9' => Ok(number * 10 + u32::from(digit - b'0')),
         _ => Err(BadTime),
     })
 }
 
-/// `2023-11-14T22:13:20`.
+/// Parses `2023-11-14T22:13:20`.
 fn parse_date_time(text: &str) -> Result<DateTime, BadTime> {
     let &[y1, y2, y3, y4, b'-', o1, o2, b'-', d1, d2, b'T', h1, h2, b':', m1, m2, b':', s1, s2] =
         text.as_bytes()
@@ -128,7 +129,7 @@ fn parse_date_time(text: &str) -> Result<DateTime, BadTime> {
     .map_err(|_| BadTime)
 }
 
-/// Nanoseconds of `.123456789` at the front, if there, and what follows.
+/// Parses an optional leading `.123456789`. Returns the nanoseconds and the remaining text.
 fn parse_fraction(text: &str) -> Result<(u32, &str), BadTime> {
     let Some(fraction) = text.strip_prefix('.') else { return Ok((0, text)) };
     let length = fraction.bytes().take_while(u8::is_ascii_digit).count();
@@ -140,7 +141,7 @@ fn parse_fraction(text: &str) -> Result<(u32, &str), BadTime> {
     Ok((parse_digits(digits.as_bytes())? * scale, rest))
 }
 
-/// Minutes of `Z`, `+01:00` or `-01:00`.
+/// Parses `Z`, `+01:00` or `-01:00` into minutes.
 fn parse_offset(text: &str) -> Result<i16, BadTime> {
     match *text.as_bytes() {
         [b'Z'] => Ok(0),
@@ -159,7 +160,7 @@ fn parse_offset(text: &str) -> Result<i16, BadTime> {
 impl fmt::Display for GoTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let local = self.seconds + i64::from(self.offset_minutes) * SECONDS_PER_MINUTE;
-        // Every constructor gives a moment whose local date lies between the years 0 and 9999.
+        // Every constructor yields a local date between the years 0 and 9999.
         let local =
             UNIX_EPOCH.checked_add(SignedDuration::from_secs(local)).map_err(|_| fmt::Error)?;
         write!(f, "{:04}-{:02}-{:02}T", local.year(), local.month(), local.day())?;
@@ -176,7 +177,7 @@ impl fmt::Display for GoTime {
     }
 }
 
-/// `.12` for 120 million nanoseconds, nothing for none.
+/// Writes `.12` for 120 million nanoseconds, and nothing for zero.
 fn write_fraction(f: &mut fmt::Formatter<'_>, nanos: u32) -> fmt::Result {
     if nanos == 0 {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Fields of a JSON object that only newer servers know, kept as they came.
+//! Preserves the fields of a JSON object that only newer servers know.
 
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -12,18 +12,18 @@ use serde_json::value::RawValue;
 
 use super::go_json::escape_like_go;
 
-/// What an object says that its type has no place for, in the order that it came in. It is written again behind
-/// all else, as Go's types have their newer fields last.
+/// The unknown fields of an object, in their original order. They are re-encoded after all known
+/// fields, because nats-server's structs add new fields at the end.
 #[derive(Clone, Debug, Default)]
 pub struct NewerFields(Vec<(String, Box<RawValue>)>);
 
 impl NewerFields {
-    /// The names of the fields, and their values as JSON.
+    /// Iterates over the field names and their JSON values.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.iter().map(|(name, value)| (name.as_str(), value.get()))
     }
 
-    /// All but those of this name, whatever their case: Go reads them as the same.
+    /// A copy without the fields called `name`, ignoring case as Go does.
     pub(in crate::wire) fn without(&self, name: &str) -> Self {
         let others = self.0.iter().filter(|(other, _)| !other.eq_ignore_ascii_case(name));
         Self(others.cloned().collect())
@@ -49,14 +49,14 @@ impl Serialize for NewerFields {
     }
 }
 
-/// A deserializer of an object that hands a type the fields that it knows, and keeps the others.
+/// An object deserializer that passes known fields to the type and collects the others.
 pub(in crate::wire) struct NewerFieldsDeserializer<'a, D> {
     inner: D,
     newer: &'a mut NewerFields,
 }
 
 impl<'a, D> NewerFieldsDeserializer<'a, D> {
-    /// Of what `inner` has; what is not known goes to `newer`.
+    /// Wraps `inner`, collecting unknown fields in `newer`.
     pub(in crate::wire) const fn new(inner: D, newer: &'a mut NewerFields) -> Self {
         Self { inner, newer }
     }
@@ -85,7 +85,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for NewerFieldsDeserializer<'_
     }
 }
 
-/// Stands before the visitor of an object, and then before what it visits.
+/// Wraps an object's visitor, and then the map that it visits.
 struct Object<'a, T> {
     known: &'static [&'static str],
     newer: &'a mut NewerFields,
@@ -129,7 +129,8 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Object<'_, A> {
     }
 }
 
-/// Reads the name of a field: one of these, or else a newer one. Takes memory for newer ones only.
+/// Reads a field name: `Ok` if it is in this list, `Err` otherwise. Allocates only for unknown
+/// names.
 struct Name(&'static [&'static str]);
 
 impl<'de> DeserializeSeed<'de> for Name {
@@ -153,9 +154,10 @@ impl Visitor<'_> for Name {
     }
 }
 
-/// Gives a type with a field `newer` both of serde's traits, so that it keeps what only newer servers know.
+/// Implements `Serialize` and `Deserialize` for a type that preserves unknown fields in its field
+/// `newer`.
 ///
-/// The type derives them with `#[serde(remote = "Self")]`, and has `newer` last, with
+/// The type must derive both with `#[serde(remote = "Self")]`, and declare `newer` last with
 /// `#[serde(flatten, skip_deserializing)]`.
 macro_rules! keeps_newer_fields {
     ($type:ident $(<$part:ident>)?) => {

@@ -1,4 +1,4 @@
-//! Peer ids as the text that JSON has for them; nobody is the empty text.
+//! Peer ids as JSON strings. The empty string means no peer.
 //!
 //! For fields with `#[serde(with = "peer_text")]`.
 
@@ -21,16 +21,16 @@ pub(crate) fn serialize<S: Serializer>(
     }
 }
 
-/// The id as it is: JSON has escapes of its own, and who reads it undoes no others.
+/// Writes the id unescaped: JSON has its own escapes, and a reader reverses only those.
 fn write<S: Serializer>(peer: &PeerId, serializer: S) -> Result<S::Ok, S::Error> {
     match core::str::from_utf8(peer.as_bytes()) {
         Ok(text) => serializer.serialize_str(text),
-        // No server has such an id; the binary formats could carry it.
+        // No real server has such an id, but the binary formats can carry one.
         Err(_) => serializer.collect_str(peer),
     }
 }
 
-/// Reads an id of eight visible characters, or none.
+/// Reads an id of eight printable ASCII characters, or the empty string.
 pub(crate) fn deserialize<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<PeerId>, D::Error> {
@@ -48,7 +48,7 @@ fn parse<E: Error>(text: &str) -> Result<PeerId, E> {
         .ok_or_else(|| E::custom("expected a peer id of eight visible characters"))
 }
 
-/// A list of ids; none is `null`, as Go writes an absent list.
+/// A list of ids. An empty list is written as `null`, like a nil slice in Go.
 ///
 /// For fields with `#[serde(with = "peer_text::list")]`.
 pub(crate) mod list {
@@ -78,7 +78,7 @@ pub(crate) mod list {
     }
 }
 
-/// One id of a list, which may not be nobody.
+/// One id in a list, where the empty string is not allowed.
 struct Text(PeerId);
 
 impl serde::Serialize for Text {

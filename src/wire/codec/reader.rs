@@ -5,9 +5,9 @@ use bytes::Bytes;
 use crate::ids::PeerId;
 use crate::wire::error::{Fault, WireError};
 
-/// Reads one format from its first byte to its last, from [`Bytes`] or a plain slice.
+/// Reads one format sequentially from [`Bytes`] or a plain slice.
 ///
-/// Every read costs constant time and takes no memory; a slice shares the memory of the input.
+/// Every read takes constant time and does not allocate. Slices share the input's memory.
 #[derive(Debug)]
 pub(crate) struct Reader<'a, S: ?Sized = Bytes> {
     format: &'static str,
@@ -21,32 +21,33 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         Self { format, bytes, offset: 0 }
     }
 
-    /// Starts behind bytes that were read already; offsets still count from the first byte.
+    /// Starts at `offset`. Offsets in errors still count from the first byte.
     pub(crate) fn at(format: &'static str, bytes: &'a S, offset: usize) -> Self {
         Self { format, bytes, offset: offset.min(bytes.as_ref().len()) }
     }
 
-    /// How many bytes are left.
+    /// The number of unread bytes.
     pub(crate) fn left(&self) -> usize {
         self.as_slice().len()
     }
 
-    /// Where the next field begins.
+    /// The offset of the next field.
     pub(crate) const fn offset(&self) -> usize {
         self.offset
     }
 
-    /// An error about the field that begins here.
+    /// Creates an error for the field at the current offset.
     pub(crate) const fn error(&self, field: &'static str, fault: Fault) -> WireError {
         WireError { format: self.format, field, offset: self.offset, fault }
     }
 
-    /// An error of another format that begins here, as one of this.
+    /// Converts an error from a nested format that starts at the current offset into an error of
+    /// this format.
     pub(crate) fn inside(&self, error: WireError) -> WireError {
         WireError { format: self.format, offset: self.offset + error.offset, ..error }
     }
 
-    /// The next `N` bytes.
+    /// Reads `N` bytes.
     pub(crate) fn array<const N: usize>(
         &mut self,
         field: &'static str,
@@ -61,32 +62,32 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         }
     }
 
-    /// One byte.
+    /// Reads one byte.
     pub(crate) fn u8(&mut self, field: &'static str) -> Result<u8, WireError> {
         self.array::<1>(field).map(|[byte]| byte)
     }
 
-    /// A little-endian number of 16 bits.
+    /// Reads a little-endian `u16`.
     pub(crate) fn u16(&mut self, field: &'static str) -> Result<u16, WireError> {
         self.array(field).map(u16::from_le_bytes)
     }
 
-    /// A little-endian number of 32 bits.
+    /// Reads a little-endian `u32`.
     pub(crate) fn u32(&mut self, field: &'static str) -> Result<u32, WireError> {
         self.array(field).map(u32::from_le_bytes)
     }
 
-    /// A little-endian number of 64 bits.
+    /// Reads a little-endian `u64`.
     pub(crate) fn u64(&mut self, field: &'static str) -> Result<u64, WireError> {
         self.array(field).map(u64::from_le_bytes)
     }
 
-    /// Eight bytes of a peer id; zeros mean nobody.
+    /// Reads an eight-byte peer id. All zeros means no peer.
     pub(crate) fn peer(&mut self, field: &'static str) -> Result<Option<PeerId>, WireError> {
         self.array(field).map(PeerId::from_wire)
     }
 
-    /// Eight bytes of a peer id where nobody will not do.
+    /// Reads an eight-byte peer id that must not be all zeros.
     pub(crate) fn required_peer(&mut self, field: &'static str) -> Result<PeerId, WireError> {
         let start = self.offset;
         self.peer(field)?.ok_or(WireError {
@@ -97,7 +98,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         })
     }
 
-    /// One byte that is 0 or 1.
+    /// Reads a byte that must be 0 or 1.
     pub(crate) fn bool(&mut self, field: &'static str) -> Result<bool, WireError> {
         let start = self.offset;
         match self.u8(field)? {
@@ -112,7 +113,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         }
     }
 
-    /// One byte that can only be this.
+    /// Reads a byte that must equal `wanted`.
     pub(crate) fn constant(
         &mut self,
         field: &'static str,
@@ -127,22 +128,22 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         }
     }
 
-    /// The next byte, left where it is; none at the end.
+    /// Returns the next byte without consuming it, or `None` at the end.
     pub(crate) fn peek(&self) -> Option<u8> {
         self.as_slice().first().copied()
     }
 
-    /// All that is left, left where it is.
+    /// Returns the unread bytes without consuming them.
     pub(crate) fn as_slice(&self) -> &'a [u8] {
         &self.bytes.as_ref()[self.offset..]
     }
 
-    /// A variable-length number, as Go's `binary.Uvarint` reads it.
+    /// Reads a varint, like Go's `binary.Uvarint`.
     pub(crate) fn uvarint(&mut self, field: &'static str) -> Result<u64, WireError> {
         let mut value = 0_u64;
         for (position, byte) in self.as_slice().iter().take(10).enumerate() {
             let bits = u64::from(byte & 0x7f);
-            // The tenth byte has room for the topmost bit alone.
+            // The tenth byte may hold only the highest bit.
             if position == 9 && *byte > 1 {
                 break;
             }
@@ -155,7 +156,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         Err(self.error(field, Fault::Varint))
     }
 
-    /// The next `length` bytes, borrowed.
+    /// Reads `length` bytes as a borrowed slice.
     pub(crate) fn borrow(
         &mut self,
         field: &'static str,
@@ -166,7 +167,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         Ok(&self.bytes.as_ref()[start..self.offset])
     }
 
-    /// Passes over the next `length` bytes.
+    /// Skips `length` bytes.
     pub(crate) fn skip(&mut self, field: &'static str, length: u64) -> Result<(), WireError> {
         let found = self.left();
         match usize::try_from(length) {
@@ -178,7 +179,7 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
         }
     }
 
-    /// That nothing is left.
+    /// Checks that no bytes remain.
     pub(crate) fn end(&self) -> Result<(), WireError> {
         match self.left() {
             0 => Ok(()),
@@ -188,14 +189,14 @@ impl<'a, S: AsRef<[u8]> + ?Sized> Reader<'a, S> {
 }
 
 impl Reader<'_> {
-    /// The next `length` bytes, shared with the input.
+    /// Reads `length` bytes that share the input's memory.
     pub(crate) fn slice(&mut self, field: &'static str, length: u64) -> Result<Bytes, WireError> {
         let start = self.offset;
         self.skip(field, length)?;
         Ok(self.bytes.slice(start..self.offset))
     }
 
-    /// All that is left.
+    /// Reads all remaining bytes.
     pub(crate) fn rest(&mut self) -> Bytes {
         let start = self.offset;
         self.offset = self.bytes.len();

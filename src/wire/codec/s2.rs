@@ -1,7 +1,7 @@
-//! S2, the compression of messages, in one block.
+//! The S2 block format, which compresses messages.
 //!
-//! The claimed size is checked against a limit before memory is taken. Compressed bytes are not
-//! the same from one compressor to the next; only what they unpack to is.
+//! The claimed size is checked against a limit before allocating. Different compressors produce
+//! different bytes; only the decompressed contents are the same.
 
 use alloc::vec::Vec;
 
@@ -9,10 +9,11 @@ use super::varint;
 use crate::wire::error::{Fault, WireError};
 
 const FORMAT: &str = "s2_block";
-/// Bytes that are packed at once: the compressor writes a wrong length for a repetition of many more.
+/// Maximum bytes compressed in one call. The compressor writes a wrong length for a repetition that
+/// is much longer.
 const PIECE: usize = 16 << 20;
 
-/// Unpacks a block. Takes as much memory as it claims to unpack to, `limit` bytes at most.
+/// Decompresses a block. Allocates the size that the block claims, at most `limit` bytes.
 ///
 /// # Errors
 /// [`WireError`] if the block claims more than `limit` bytes, or is corrupt.
@@ -22,8 +23,8 @@ pub fn decode_block(block: &[u8], limit: u64) -> Result<Vec<u8>, WireError> {
     Ok(decompressed)
 }
 
-/// Unpacks a block in place of what `unpacked` holds, which grows to what the block claims to
-/// unpack to, `limit` bytes at most. After an error it holds anything.
+/// Decompresses a block into `decompressed`, replacing its contents. The vector grows to the size
+/// that the block claims, at most `limit` bytes. After an error its contents are unspecified.
 ///
 /// # Errors
 /// As [`decode_block`].
@@ -40,7 +41,7 @@ pub fn decode_block_into(
         return Err(error("length", 0, fault));
     }
     if decompressed.capacity() < length {
-        // Memory that comes zeroed is cheaper than memory that has to be.
+        // Allocating zeroed memory is cheaper than zeroing it afterwards.
         *decompressed = alloc::vec![0; length];
     }
     decompressed.resize(length, 0);
@@ -49,7 +50,7 @@ pub fn decode_block_into(
     Ok(())
 }
 
-/// Packs a block. Takes as much memory as [`encoded_len_max`] says, and 64 KiB for the time of the call.
+/// Compresses a block. Allocates [`encoded_len_max`] bytes, plus 64 KiB temporarily.
 ///
 /// # Errors
 /// As [`encoded_len_max`].
@@ -62,17 +63,17 @@ pub fn encode_block(contents: &[u8]) -> Result<Vec<u8>, WireError> {
     varint::put(&mut block, contents.len() as u64);
     for piece in contents.chunks(PIECE) {
         let compressed = minlz::encode(piece);
-        // Behind its length a piece begins with bytes as they are, and refers to none before them.
+        // After its length, a piece starts with a literal and never refers to earlier pieces.
         let length = varint::len(piece.len() as u64);
         block.extend_from_slice(&compressed[length..]);
     }
     Ok(block)
 }
 
-/// How many bytes the block of so many has at most: a thirtieth more, about.
+/// The maximum size of a block for `contents` input bytes: about 1/30 more than the input.
 ///
 /// # Errors
-/// [`WireError`] if that could pass 4 GiB, which the format cannot say.
+/// [`WireError`] if the size could exceed 4 GiB, which the format cannot represent.
 pub fn encoded_len_max(contents: usize) -> Result<usize, WireError> {
     let max_len = |bytes| {
         minlz::max_encoded_len(bytes).map_err(|_| {

@@ -1,8 +1,8 @@
-//! The S2 stream format: chunks of compressed bytes with checksums, which carries large
-//! assignments (a message's body is a single block instead, see [`s2`](super::s2)).
+//! The S2 stream format: checksummed chunks of compressed bytes, used for large assignments. A
+//! message body uses a single block instead; see [`s2`](super::s2).
 //!
-//! A chunk is a kind u8, a length u24 and that many bytes. Upstream uses `s2.NewWriter` and
-//! `s2.NewReader` of `github.com/klauspost/compress`. An empty stream is zero bytes.
+//! A chunk is a kind (u8), a length (u24) and that many bytes. An empty stream is zero bytes.
+//! Upstream: `s2.NewWriter` and `s2.NewReader` of `github.com/klauspost/compress`.
 
 use alloc::vec::Vec;
 
@@ -12,34 +12,35 @@ use super::buffer::Buffer;
 use super::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "s2_stream";
 
-/// A chunk of a checksum and an S2 block.
+/// A chunk that holds a checksum and an S2 block.
 const COMPRESSED: u8 = 0;
-/// A chunk of a checksum and the bytes themselves.
+/// A chunk that holds a checksum and uncompressed bytes.
 const UNCOMPRESSED: u8 = 1;
-/// Kinds from here to the identifier's may be passed over; those below may not.
+/// Kinds from this one up to, but excluding, `IDENTIFIER` may be skipped. Lower kinds may not.
 const SKIPPABLE: u8 = 0x80;
-/// The chunk that a stream begins with.
+/// The chunk that starts a stream.
 const IDENTIFIER: u8 = 0xff;
 const IDENTIFIERS: [&[u8]; 2] = [b"S2sTwO", b"sNaPpY"];
-/// Bytes that one chunk may unpack to, by the format.
+/// The format's limit on the decompressed size of one chunk, in bytes.
 const CHUNK_MAX: u64 = 4 << 20;
-/// Bytes that we pack into one chunk, as upstream does.
+/// Input bytes per chunk when compressing, as in nats-server.
 const CHUNK: usize = 1 << 20;
 const CHECKSUM: usize = 4;
-/// A chunk's kind and length.
+/// The size of a chunk's kind and length.
 const HEAD: usize = 4;
 
-/// Unpacks a stream to at most `limit` bytes. Takes as much memory as its chunks claim to unpack to, at once.
+/// Decompresses a stream to at most `limit` bytes. Allocates once, for the total size that the
+/// chunks claim.
 ///
 /// # Errors
-/// [`WireError`] if it does not begin with an identifier, would unpack to more than `limit` or
-/// one chunk of it to more than 4 MiB, has a chunk that is cut off, corrupt or of a kind that
-/// must be understood, or a checksum that does not match.
+/// [`WireError`] if the stream does not start with an identifier; it would decompress to more than
+/// `limit`, or one chunk to more than 4 MiB; a chunk is truncated, corrupt or of an unknown kind
+/// that cannot be skipped; or a checksum does not match.
 pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
-    // No vector is longer.
+    // A `Vec` cannot be longer than this.
     let limit = limit.min(isize::MAX as u64);
     let mut found = 0;
     for_each_chunk(stream, |reader, chunk| {
@@ -54,7 +55,8 @@ pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
     Ok(decompressed)
 }
 
-/// Hands over the chunks that have contents, in order, each with the reader behind it. Takes no memory.
+/// Calls `take` for each data chunk in order, with the reader positioned after the chunk. Does not
+/// allocate.
 fn for_each_chunk(
     stream: &Bytes,
     mut take: impl FnMut(&Reader<'_>, Chunk<'_>) -> Result<(), WireError>,
@@ -84,17 +86,17 @@ fn for_each_chunk(
     Ok(())
 }
 
-/// A chunk with contents, not yet unpacked.
+/// A data chunk that has not been decompressed yet.
 struct Chunk<'a> {
     kind: u8,
     checksum: u32,
     compressed: &'a [u8],
-    /// Bytes that it claims to unpack to, [`CHUNK_MAX`] at most.
+    /// The claimed decompressed size in bytes, at most [`CHUNK_MAX`].
     length: usize,
 }
 
 impl<'a> Chunk<'a> {
-    /// Of the body that the reader has just passed.
+    /// Parses the chunk body that `reader` has just consumed.
     fn new(reader: &Reader<'_>, kind: u8, body: &'a [u8]) -> Result<Self, WireError> {
         let short = Fault::Short { expected: CHECKSUM as u64, found: body.len() };
         let (checksum, compressed) =
@@ -111,7 +113,7 @@ impl<'a> Chunk<'a> {
         Ok(Self { kind, checksum: u32::from_le_bytes(*checksum), compressed, length })
     }
 
-    /// Appends what it holds.
+    /// Appends the chunk's contents and verifies the checksum.
     fn decompress(&self, reader: &Reader<'_>, decompressed: &mut Vec<u8>) -> Result<(), WireError> {
         let start = decompressed.len();
         if self.kind == COMPRESSED {
@@ -129,14 +131,14 @@ impl<'a> Chunk<'a> {
     }
 }
 
-/// How many bytes [`encode_stream`] appends for so many at most.
+/// The maximum number of bytes that [`encode_stream`] appends for `contents` input bytes.
 pub const fn encoded_len_max(contents: usize) -> usize {
     let heads = (1 + contents.div_ceil(CHUNK)) * HEAD;
     heads + IDENTIFIERS[0].len() + contents.div_ceil(CHUNK) * CHECKSUM + contents
 }
 
-/// Appends a stream of these contents; nothing for no contents. Takes memory for one chunk of a MiB, packed, for the
-/// time of the call.
+/// Appends `contents` as a stream, or nothing if `contents` is empty. Temporarily allocates one
+/// compressed 1 MiB chunk.
 pub fn encode_stream(contents: &[u8], out: &mut impl Buffer) {
     for (number, raw) in contents.chunks(CHUNK).enumerate() {
         if number == 0 {
@@ -155,7 +157,7 @@ pub fn encode_stream(contents: &[u8], out: &mut impl Buffer) {
     }
 }
 
-/// The head of a chunk, whose length is that of [`CHUNK`] and a checksum at most.
+/// Appends a chunk header. `length` is at most [`CHUNK`] plus the checksum.
 fn put_head(kind: u8, length: usize, out: &mut impl Buffer) {
     out.put_u8(kind);
     out.put_uint_le(length as u64, 3);

@@ -1,4 +1,4 @@
-//! How far a restored or moved consumer is to begin with: a part of its assignment, as JSON.
+//! The starting state of a restored or moved consumer, as JSON in its assignment.
 //!
 //! Upstream: `consumerAssignment.State` in `server/jetstream_cluster.go`.
 
@@ -11,7 +11,7 @@ use super::state::ConsumerState;
 use crate::wire::codec::go_json::{self, Framing};
 use crate::wire::error::WireError;
 
-/// A consumer's state as an assignment carries it, with whatever a newer server says in it.
+/// A consumer's state as an assignment carries it, including unknown fields from newer servers.
 ///
 /// ```
 /// use jetwake::wire::{ConsumerState, InitialState};
@@ -20,19 +20,20 @@ use crate::wire::error::WireError;
 /// ```
 #[derive(Clone, Debug)]
 pub struct InitialState {
-    /// Few assignments have one, so it takes no room in the others.
+    /// Boxed, because few assignments have a state.
     known: Box<ConsumerState>,
-    /// It as it came, if it says more. A place for newer fields in each pending message would burden every consumer.
+    /// The original JSON, if it has unknown fields. Keeping them per pending message would cost
+    /// memory in every consumer.
     original: Option<Box<RawValue>>,
 }
 
 impl InitialState {
-    /// What we understand of it.
+    /// The fields that this version understands.
     pub fn known(&self) -> &ConsumerState {
         &self.known
     }
 
-    /// Reads the `state` that stands in a `document`.
+    /// Decodes `state`, which must be borrowed from `document`.
     pub(in crate::wire) fn read(
         format: &'static str,
         framing: Framing,
@@ -45,7 +46,7 @@ impl InitialState {
         Ok(Self { known, original: unknown.map(|_| go_json::escape_like_go(state.to_owned())) })
     }
 
-    /// As it came where it says more than we know, else anew.
+    /// The original JSON if it had unknown fields, or else a fresh encoding.
     pub(in crate::wire) fn to_raw(&self) -> Box<RawValue> {
         self.original.clone().unwrap_or_else(|| go_json::to_raw(&self.known))
     }

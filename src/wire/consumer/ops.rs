@@ -1,9 +1,9 @@
-//! What a consumer's group replicates: deliveries, acknowledgements, skips, requests that wait and resets.
+//! The log entries of a consumer's group: deliveries, acknowledgements, skips, pending pull
+//! requests and resets.
 //!
 //! Upstream: `updateDelivered`, `updateAcks`, `updateSkipped`, `addClusterPendingRequest`,
-//! `removeClusterPendingRequest` and `resetStartingSeq` in `server/consumer.go`; ops 7 and 8 as
-//! variable-length numbers, 10 and 18 with a sequence of eight bytes, little-endian, 12 and 13 as a
-//! subject.
+//! `removeClusterPendingRequest` and `resetStartingSeq` in `server/consumer.go`. Ops 7 and 8 carry
+//! varints, 10 and 18 an eight-byte little-endian sequence, 12 and 13 a subject.
 
 use bytes::{Bytes, BytesMut};
 
@@ -14,72 +14,73 @@ use crate::wire::codec::varint;
 use crate::wire::error::{Fault, WireError};
 use crate::wire::op::Op;
 
-/// One step of a consumer. A copy costs no allocation.
+/// One replicated change to a consumer's state. Cloning does not allocate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ConsumerOp {
     /// A message was delivered (op 7).
     Delivered {
-        /// The delivery, counted by the consumer.
+        /// The consumer sequence.
         consumer: Sequence,
-        /// The message, in its stream.
+        /// The stream sequence.
         stream: Sequence,
-        /// How often it has been delivered by now.
+        /// The number of times the message has been delivered so far.
         count: u64,
-        /// When, in nanoseconds since 1970.
+        /// The delivery time in nanoseconds since the Unix epoch.
         timestamp: i64,
     },
     /// A message was acknowledged (op 8).
     Acks {
-        /// The delivery, counted by the consumer.
+        /// The consumer sequence.
         consumer: Sequence,
-        /// The message, in its stream.
+        /// The stream sequence.
         stream: Sequence,
     },
-    /// Messages that the consumer does not want were passed over (op 10).
+    /// The consumer skipped messages that it does not want (op 10).
     Skip {
-        /// The next message to look at, in its stream.
+        /// The next stream sequence to examine.
         stream: Sequence,
     },
-    /// A pull request waits for messages (op 12). Followers remember whom to tell if the leader changes.
+    /// A pull request is waiting for messages (op 12). Followers record it so that the client can
+    /// be notified after a leader change.
     AddPendingRequest {
-        /// Where the client awaits the messages. Shares the memory of the entry.
+        /// The client's inbox. Shares the entry's memory.
         reply: Bytes,
     },
-    /// A pull request waits no more (op 13).
+    /// A pull request is no longer waiting (op 13).
     RemovePendingRequest {
-        /// Where the client awaited the messages. Shares the memory of the entry.
+        /// The client's inbox. Shares the entry's memory.
         reply: Bytes,
     },
-    /// The consumer starts anew (op 18).
+    /// The consumer is reset to a stream sequence (op 18).
     ResetSequence {
-        /// The next message to deliver, in its stream.
+        /// The next stream sequence to deliver.
         stream: Sequence,
-        /// Whom to tell; empty for nobody. Shares the memory of the entry.
+        /// The reply subject, or empty if there is none. Shares the entry's memory.
         reply: Bytes,
     },
-    /// A step of a newer server, kept so that it can be passed on. Whoever should apply it must
-    /// stop, as it cannot know what it would miss.
+    /// An op from a newer server, preserved so that it can be forwarded. A replica that has to
+    /// apply it must stop, because the effect is unknown.
     Unknown {
         /// The op.
         op: Op,
-        /// All of the data, op byte first. Shares the memory of the entry.
+        /// The entry's complete data, including the op byte. Shares the entry's memory.
         bytes: Bytes,
     },
 }
 
 impl ConsumerOp {
-    /// Reads an entry's data, op byte first. Constant time, no memory.
+    /// Decodes an entry's data, including its op byte, in constant time and without allocating.
     ///
     /// # Errors
-    /// [`WireError`] for an op that is another group's, and if the bytes end early (upstream reads
-    /// a missing number as zero, or panics) or are left.
+    /// [`WireError`] if the op belongs to another kind of group, the data is truncated (nats-server
+    /// reads a missing number as zero, or panics), or there are trailing bytes.
     pub fn decode(data: &Bytes) -> Result<Self, WireError> {
         Self::read(data, |part| data.slice_ref(part))
     }
 
-    /// As [`decode`](Self::decode), but shares nothing: a reply, or a step of a newer server, is copied.
-    /// Those are rare, and a share costs more than to read any other step.
+    /// Like [`decode`](Self::decode), but copies a reply subject or an unknown op instead of
+    /// sharing it. Those are rare, and sharing the input costs more than decoding any other op.
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
@@ -124,7 +125,7 @@ impl ConsumerOp {
         Ok(step)
     }
 
-    /// The op byte of this step.
+    /// The op that encodes this change.
     pub const fn op(&self) -> Op {
         match self {
             Self::Delivered { .. } => Op::Delivered,
@@ -137,7 +138,7 @@ impl ConsumerOp {
         }
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         let body = match self {
             Self::Delivered { consumer, stream, count, timestamp } => {
@@ -157,7 +158,8 @@ impl ConsumerOp {
         1 + body
     }
 
-    /// Appends the entry's data, op byte first. One growth at most, and nothing besides.
+    /// Appends the entry's data, including its op byte. Allocates only to grow `buffer`, at most
+    /// once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         if let Self::Unknown { bytes, .. } = self {
@@ -183,12 +185,12 @@ impl ConsumerOp {
                 buffer.put_u64_le(stream.get());
                 buffer.put_slice(reply);
             }
-            // Was appended as it came.
+            // Already appended above.
             Self::Unknown { .. } => {}
         }
     }
 
-    /// The entry's data in a buffer of its own.
+    /// Encodes the entry's data into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);

@@ -1,7 +1,7 @@
-//! How far a consumer is.
+//! A consumer's delivery and acknowledgement state.
 //!
-//! Upstream: `ConsumerState` in `server/store.go`. As JSON it is a part of the assignment of a
-//! restored consumer.
+//! Upstream: `ConsumerState` in `server/store.go`. Its JSON form is part of a restored consumer's
+//! assignment.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -12,47 +12,47 @@ use serde::{Deserialize, Serialize, Serializer};
 use crate::ids::Sequence;
 use crate::wire::codec::go_json::is_zero;
 
-/// What a consumer has delivered, and what of that is not acknowledged.
+/// A consumer's delivery position and its unacknowledged messages.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConsumerState {
     /// The last delivery.
     pub delivered: SequencePair,
-    /// The last delivery up to which all is acknowledged.
+    /// The last delivery up to which everything is acknowledged.
     pub ack_floor: SequencePair,
-    /// The messages that wait for their acknowledgement, by their sequence in the stream.
+    /// The messages awaiting acknowledgement, by stream sequence.
     #[serde(skip_serializing_if = "is_zero", serialize_with = "by_text")]
     pub pending: BTreeMap<Sequence, Pending>,
-    /// How often messages were delivered again, by their sequence in the stream.
+    /// Redelivery counts, by stream sequence.
     #[serde(skip_serializing_if = "is_zero", serialize_with = "by_text")]
     pub redelivered: BTreeMap<Sequence, u64>,
 }
 
-/// A delivery's number, and the message that it delivered.
+/// The consumer sequence and stream sequence of a delivery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SequencePair {
-    /// The number of the delivery.
+    /// The consumer sequence.
     #[serde(rename = "consumer_seq")]
     pub consumer: Sequence,
-    /// The message's sequence in the stream.
+    /// The stream sequence.
     #[serde(rename = "stream_seq")]
     pub stream: Sequence,
 }
 
-/// A message that waits for its acknowledgement.
+/// A message awaiting acknowledgement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Pending {
-    /// The number of its delivery.
+    /// The consumer sequence of its delivery.
     #[serde(rename = "Sequence")]
     pub sequence: Sequence,
-    /// When it was delivered: nanoseconds since the Unix epoch.
+    /// The delivery time in nanoseconds since the Unix epoch.
     #[serde(rename = "Timestamp")]
     pub timestamp: i64,
 }
 
-/// A map in the order of its keys' digits, as Go writes it: 10 comes before 9.
+/// Serializes a map with its keys sorted as strings, as Go does: 10 comes before 9.
 fn by_text<S: Serializer, V: Serialize>(
     map: &BTreeMap<Sequence, V>,
     serializer: S,

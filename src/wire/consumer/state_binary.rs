@@ -1,8 +1,9 @@
-//! The binary form of a consumer's state, in its group's snapshots and in its store.
+//! The binary form of a consumer's state, used in its group's snapshots and in its store.
 //!
 //! Upstream: `encodeConsumerState` in `server/store.go`, `decodeConsumerState` in
-//! `server/filestore.go`: 22, version, then variable-length numbers: ack floor, delivered,
-//! pending messages, redelivered ones. Times are seconds; sequences count from the ack floor.
+//! `server/filestore.go`. Magic 22 and the version are followed by varints: ack floor, delivered,
+//! pending messages, redelivered messages. Times are in seconds, and sequences are relative to the
+//! ack floor.
 
 use bytes::{Bytes, BytesMut};
 
@@ -20,19 +21,21 @@ const OLD_VERSION: u8 = 1;
 const SECOND: i64 = 1_000_000_000;
 
 impl ConsumerState {
-    /// Reads a state of version 1 or 2, and the second since 1970 from which its times are
-    /// counted (zero if nothing is pending), with which [`encode`](Self::encode) makes the same
-    /// bytes of a state of version 2 again, but for the order of messages: upstream's comes from
-    /// a hash map, ours rises.
+    /// Decodes a state of version 1 or 2. Also returns the base of its timestamps in Unix seconds,
+    /// or zero if nothing is pending. With that base, [`encode`](Self::encode) reproduces the bytes
+    /// of a version 2 state, except for the order of messages: nats-server writes them in hash map
+    /// order, jetwake in ascending order.
     ///
-    /// Takes at most 64 bytes for each message that is pending or redelivered, which have at
-    /// least two on the wire. Deliveries of version 1 have no number: zero. Redeliveries at the ack
-    /// floor, or of a count of zero, are kept: upstream writes them, and passes them over when it reads.
+    /// Allocates at most 64 bytes per pending or redelivered message, each of which takes at least
+    /// two bytes on the wire. Version 1 has no consumer sequences for pending messages, so they
+    /// decode as zero. Redeliveries at the ack floor or with a count of zero are kept; nats-server
+    /// writes them but skips them when reading.
     ///
     /// # Errors
-    /// [`WireError`] if magic or version are others, the bytes end early, a count is larger than
-    /// the bytes that are left allow, a message is named twice, a time does not fit, a pending
-    /// sequence is zero, a floor is above 2^63 (where upstream refuses it), or bytes are left.
+    /// [`WireError`] if the magic or version is wrong, the input is truncated, a count is too large
+    /// for the remaining bytes, a message is listed twice, a time overflows, a pending sequence is
+    /// zero, the stream sequence of `ack_floor` or `delivered` is 2^63 or more (which nats-server
+    /// rejects too), or there are trailing bytes.
     pub fn decode(bytes: &Bytes) -> Result<(Self, i64), WireError> {
         let mut reader = Reader::new(FORMAT, bytes);
         reader.constant("magic", MAGIC, "22")?;
@@ -45,7 +48,7 @@ impl ConsumerState {
         let ack_floor = read_pair(&mut reader, "ack floor")?;
         let mut delivered = read_pair(&mut reader, "delivered")?;
         if old {
-            // The old version counts deliveries from the floor, and names the next of them.
+            // Version 1 stores the next delivery, relative to the ack floor.
             delivered.consumer = above(ack_floor.consumer.previous(), delivered.consumer.get());
             delivered.stream = above(ack_floor.stream.previous(), delivered.stream.get());
         }
@@ -104,16 +107,17 @@ impl ConsumerState {
         Ok(())
     }
 
-    /// How many bytes [`encode`](Self::encode) appends with this base. Walks the messages once.
+    /// The number of bytes that [`encode`](Self::encode) appends with this base. Makes one pass
+    /// over the messages.
     pub fn encoded_len(&self, base_seconds: i64) -> usize {
         let mut length = 2;
         self.numbers(base_seconds, |number| length += varint::len(number));
         length
     }
 
-    /// Appends the state, in version 2, its messages rising. Times of deliveries are cut to
-    /// seconds, and written as the distance from `base_seconds` since 1970: upstream takes the
-    /// present. Walks the messages twice; one growth at most.
+    /// Appends the state in version 2, with messages in ascending order. Delivery times are
+    /// truncated to seconds and written relative to `base_seconds`, a Unix time; nats-server uses
+    /// the current time. Makes two passes over the messages and grows `buffer` at most once.
     pub fn encode(&self, base_seconds: i64, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len(base_seconds));
         buffer.put_u8(MAGIC);
@@ -121,14 +125,14 @@ impl ConsumerState {
         self.numbers(base_seconds, |number| varint::put(buffer, number));
     }
 
-    /// The state in a buffer of its own; see [`encode`](Self::encode).
+    /// Like [`encode`](Self::encode), but into a new buffer.
     pub fn to_bytes(&self, base_seconds: i64) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len(base_seconds));
         self.encode(base_seconds, &mut buffer);
         buffer.freeze()
     }
 
-    /// Hands over every number behind the version, in order.
+    /// Calls `take` with every number after the version, in wire order.
     fn numbers(&self, base_seconds: i64, mut take: impl FnMut(u64)) {
         let floor = &self.ack_floor;
         let from = |floor: Sequence, sequence: Sequence| sequence.get().wrapping_sub(floor.get());
@@ -143,7 +147,7 @@ impl ConsumerState {
         for (stream, pending) in &self.pending {
             take(from(floor.stream, *stream));
             take(from(floor.consumer, pending.sequence));
-            // Wraps back where it is read, should the base be that far away.
+            // If this wraps because the base is far away, the decoder wraps it back.
             take(varint::zigzag(base_seconds.wrapping_sub(pending.timestamp / SECOND)));
         }
         take(self.redelivered.len() as u64);
@@ -160,7 +164,7 @@ fn read_pair(reader: &mut Reader<'_>, field: &'static str) -> Result<SequencePai
     Ok(SequencePair { consumer, stream })
 }
 
-/// A count of things that take so many bytes each at least.
+/// Reads a count of items that each take at least `bytes_each` of the remaining bytes.
 fn read_count(
     reader: &mut Reader<'_>,
     field: &'static str,
@@ -174,8 +178,8 @@ fn read_count(
     Ok(count)
 }
 
-/// The sequence so far above the floor. Upstream writes what lies below it as a number that
-/// wraps, and so reads it back.
+/// Returns `floor + distance`, wrapping. nats-server encodes a sequence below the floor as a
+/// wrapped distance and decodes it the same way.
 const fn above(floor: Sequence, distance: u64) -> Sequence {
     Sequence::new(floor.get().wrapping_add(distance))
 }

@@ -1,9 +1,9 @@
-//! The state by which a server of this kind ends a stream's catchup: NATS has no format for that.
+//! The state with which a jetwake node ends a stream catchup that it serves.
 //!
-//! Op 255, the last record that the server has applied, how many messages it has served and the sum of
-//! their hashes ([`RangeDigest`]), each a little-endian number of 64 bits; then what its stream holds as
-//! snapshots say it since 2.10. A follower gets it that asked for it (see
-//! [`SyncRequest::state`](crate::wire::SyncRequest::state)), and its store remembers it by the same bytes.
+//! Op 255 is followed by three little-endian `u64`s: the server's applied index, the number of
+//! messages served, and the sum of their hashes ([`RangeDigest`]). Then comes the stream state, in
+//! the snapshot format of nats-server 2.10 and later. A follower receives it only on request (see
+//! [`SyncRequest::state`](crate::wire::SyncRequest::state)), and its store persists the same bytes.
 
 use bytes::{Bytes, BytesMut};
 
@@ -16,34 +16,34 @@ use crate::wire::error::{Fault, WireError};
 use crate::wire::stream::state::StreamState;
 
 const FORMAT: &str = "catchup_state";
-/// The first byte: the last that upstream would ever give to an op.
+/// The op byte: the last number that nats-server would assign to an op.
 const OP: u8 = 0xff;
-/// Bytes before the state: the op, the record and the digest.
+/// Bytes before the state: the op, the applied index and the digest.
 const HEAD: usize = 1 + 3 * 8;
 
-/// What a stream holds as of a record of its log.
+/// A stream's state as of an index in its log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatchupState {
-    /// The last record that is applied.
+    /// The index of the last applied record.
     pub applied: Index,
-    /// What the messages come to that were served before.
+    /// The digest of the messages served in this catchup.
     pub served: RangeDigest,
-    /// What the stream holds then.
+    /// The stream's state at `applied`.
     pub state: StreamState,
 }
 
 impl CatchupState {
-    /// Whether a catchup's message begins as such a state does.
+    /// Whether a catchup message starts with this format's op byte.
     pub fn is_one(message: &[u8]) -> bool {
         message.first() == Some(&OP)
     }
 
-    /// Reads a message. Checks all of it and takes what [`StreamState::decode`] takes: no memory, if
-    /// the state's sets are as this encodes them.
+    /// Decodes and fully validates a message. Allocates like [`StreamState::decode`]: not at all
+    /// for sets that jetwake encoded.
     ///
     /// # Errors
-    /// [`WireError`] for another op, if the record ends early, the state is one that
-    /// [`StreamState::decode`] refuses, or if it begins more than one behind its last sequence.
+    /// [`WireError`] if the op is wrong, the header is truncated, [`StreamState::decode`] rejects
+    /// the state, or `first > last + 1`.
     pub fn decode(message: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, message);
         reader.constant("op", OP, "255")?;
@@ -59,12 +59,12 @@ impl CatchupState {
         Ok(Self { applied, served, state })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         HEAD + self.state.encoded_len()
     }
 
-    /// Appends the message, with one growth at most.
+    /// Appends the message. Grows `buffer` at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_u8(OP);
@@ -74,7 +74,7 @@ impl CatchupState {
         self.state.encode(buffer);
     }
 
-    /// The message in a buffer of its own.
+    /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);

@@ -1,6 +1,6 @@
-//! What the members of a stream say to each other to find out whether they have the same: NATS has no
-//! format for that. In its [`Envelope`] is a postcard value of fixed fields, so that reading one takes
-//! no memory.
+//! The messages with which a stream's replicas check that they hold the same data (scrubbing). The
+//! [`Envelope`] holds a postcard value without variable-length fields, so decoding does not
+//! allocate.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -17,71 +17,75 @@ const ENVELOPE: Envelope = Envelope {
     description: "a message that compares replicas",
 };
 
-/// A message about some sequences of a stream.
+/// A consistency check message about a range of a stream's sequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Comparison {
-    /// Who sends it.
+    /// The sender.
     pub sender: PeerId,
-    /// The first sequence that it speaks of.
+    /// The first sequence of the range.
     pub first: Sequence,
-    /// The last one.
+    /// The last sequence of the range.
     pub last: Sequence,
-    /// What it says.
+    /// The message's content.
+    #[doc(alias = "message")]
     pub says: ComparisonMessage,
 }
 
-/// What a message says that compares replicas.
+/// The content of a [`Comparison`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ComparisonMessage {
-    /// A leader: what have you there, once you have applied this record?
+    /// The leader requests a member's digest of the range.
+    #[doc(alias = "Request")]
     Asks {
-        /// The record.
+        /// The index that the member must have applied before it computes the digest.
         applied: Index,
     },
-    /// A member: this.
+    /// A member responds with its digest.
+    #[doc(alias = "Response")]
     Has {
-        /// What its messages come to.
+        /// The digest of the member's messages in the range.
         digest: RangeDigest,
-        /// The last record that it had applied then.
+        /// The member's applied index at that time.
         applied: Index,
     },
-    /// A leader: most of the members have the same there, and this one has not.
+    /// The leader reports that a majority agrees on the range and that one member differs.
     Differs {
-        /// Who has to fetch the messages from another.
+        /// The member that must fetch the messages from another replica.
         of: PeerId,
-        /// Whether more sequences follow that differ there.
+        /// Whether more differing ranges follow for that member.
         more: bool,
     },
 }
 
 impl Comparison {
-    /// Whether these bytes are such a message, or a damaged one.
+    /// Whether `bytes` starts with this format's magic. The message may still be corrupt.
     pub fn is_one(bytes: &[u8]) -> bool {
         ENVELOPE.has_magic(bytes)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends. The message is written to be counted.
+    /// The number of bytes that [`encode`](Self::encode) appends. Serializes the message to measure
+    /// it.
     pub fn encoded_len(&self) -> usize {
         Envelope::sealed_len(self, &[])
     }
 
-    /// Appends the message. One growth at most.
+    /// Appends the message. Grows `buffer` at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         ENVELOPE.seal(self, &[], buffer);
     }
 
-    /// The message in a buffer of its own.
+    /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::new();
         self.encode(&mut buffer);
         buffer.freeze()
     }
 
-    /// Reads a message. Costs one pass for its checksum, and no memory.
+    /// Decodes a message. Makes one pass for the checksum and does not allocate.
     ///
     /// # Errors
-    /// [`WireError`] if it is not one, of another version, or damaged. The first sequence may lie
-    /// behind the last: that is for who is asked to judge.
+    /// [`WireError`] if the magic or version is wrong, or the message is corrupt. `first > last` is
+    /// not an error here; the receiver handles it.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         match ENVELOPE.open(message)? {
             (comparison, rest) if rest.is_empty() => Ok(comparison),

@@ -1,8 +1,8 @@
-//! How a stream is from an entry of its log on: operation 253 of that log, which NATS does not have.
+//! The log entry that changes a stream's configuration (op 253).
 //!
-//! JSON on one line, so that the entry can stand before other bytes: a snapshot
-//! of a stream whose log has such an entry begins with the last one, and the state follows. There it has one field
-//! more: the schedules whose messages are left, and which send nothing any more.
+//! The JSON is one line, so that other bytes can follow the entry. If a stream's log has such an
+//! entry, its snapshot starts with the latest one, followed by the stream state. In a snapshot the
+//! entry has one more field: the schedules that have ended but whose messages are still stored.
 
 use alloc::vec::Vec;
 
@@ -15,24 +15,24 @@ use crate::wire::api::stream_config::StreamConfig;
 use crate::wire::codec::go_json::{self, Framing, json_encoders};
 use crate::wire::error::WireError;
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "configure_stream";
-/// Counted from the end, where upstream's numbers will not soon be.
+/// Numbered down from 255 to stay clear of nats-server's ops.
 const OP: u8 = 253;
 const FRAMING: Framing = Framing::Operation(OP);
 
-/// The configuration that a stream has from here on.
+/// A stream's configuration from this entry on.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigureStream {
-    /// How it is.
+    /// The new configuration.
     pub config: StreamConfig,
-    /// How often it was changed before, and so: whether another is older. Zero where no meta group says how the
-    /// stream is to be.
+    /// The number of earlier updates, which orders configurations. Zero if no meta group manages
+    /// the stream.
     #[serde(default)]
     pub updates: u64,
 }
 
-/// The entry as a snapshot begins with it.
+/// The form of the entry at the start of a snapshot.
 #[derive(Serialize)]
 struct BeforeState<'a> {
     config: &'a StreamConfig,
@@ -41,7 +41,7 @@ struct BeforeState<'a> {
     ended_schedules: &'a [Sequence],
 }
 
-/// What only a snapshot says.
+/// The field that only the snapshot form has.
 #[derive(Deserialize)]
 struct InSnapshot {
     #[serde(default)]
@@ -49,19 +49,18 @@ struct InSnapshot {
 }
 
 impl ConfigureStream {
-    /// Reads an entry, its operation's byte included.
+    /// Decodes an entry, including its op byte.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode(FORMAT, FRAMING, bytes, limits)
     }
 
-    /// Appends the entry as a snapshot begins with it, with as many schedules that have ended as `most` bytes have room
-    /// for.
+    /// Appends the snapshot form of the entry, with as many ended schedules as fit in `max_bytes`.
     pub(crate) fn encode_before_state(
         &self,
         ended_schedules: impl Iterator<Item = Sequence>,
@@ -69,7 +68,8 @@ impl ConfigureStream {
         buffer: &mut BytesMut,
     ) {
         let Self { config, updates } = self;
-        // The name of the field with what is around it, and the longest number with a comma.
+        // The field's name with its punctuation takes 21 bytes, and so does the longest number with
+        // a comma.
         let max_count = max_bytes.saturating_sub(self.encoded_len() as u64 + 21) / 21;
         let max_count = usize::try_from(max_count).unwrap_or(usize::MAX);
         let ended_schedules: Vec<_> = ended_schedules.take(max_count).collect();
@@ -77,7 +77,7 @@ impl ConfigureStream {
         go_json::encode(FRAMING, &entry, buffer);
     }
 
-    /// The schedules that have ended, as the entry in front of a snapshot's state says them.
+    /// Decodes the ended schedules from the entry at the start of a snapshot.
     ///
     /// # Errors
     /// As [`decode`](Self::decode).
@@ -89,8 +89,8 @@ impl ConfigureStream {
         Ok(read.ended_schedules)
     }
 
-    /// Takes a snapshot apart: the entry that it begins with, if it does, and the state. One pass over
-    /// the entry, no memory.
+    /// Splits a snapshot into its leading configuration entry, if any, and the stream state. Makes
+    /// one pass over the entry and does not allocate.
     pub fn split(snapshot: &Bytes) -> (Option<Bytes>, Bytes) {
         if snapshot.first() != Some(&OP) {
             return (None, snapshot.clone());

@@ -1,8 +1,9 @@
-//! What stands around messages that NATS has no format for: a magic, a version, the length of the body
-//! and a checksum of all that; then the body, a postcard value and bytes behind it.
+//! The framing of jetwake's own messages: magic, version, body length, checksum and body. The body
+//! is a postcard value, optionally followed by raw bytes. The checksum covers the version, length
+//! and body.
 //!
-//! A magic begins with a byte that no append entry and no op begins with, so that these messages may
-//! arrive where those of NATS do.
+//! A magic starts with a byte that starts no append entry and is not one of nats-server's ops, so
+//! these messages can share subjects with nats-server's.
 
 use alloc::vec::Vec;
 
@@ -12,34 +13,34 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::wire::codec::buffer::Buffer;
 use crate::wire::error::{Fault, WireError};
 
-/// Magic, version, length of the body, checksum; the last two little-endian.
+/// Bytes of the magic, version, body length and checksum. The last two are little-endian.
 const HEADER: usize = 4 + 1 + 4 + 4;
 
-/// The frame of one format.
+/// The framing of one format.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
-    /// The name of the format.
+    /// The format's name in errors.
     pub(super) format: &'static str,
-    /// The first bytes of every message of it.
+    /// The first bytes of every message in this format.
     pub(super) magic: [u8; 4],
-    /// What a message of it is, in words.
+    /// Describes the format's messages in errors.
     pub(super) description: &'static str,
 }
 
 impl Envelope {
-    /// The one version that there is of any of them.
+    /// The only version of every enveloped format.
     const VERSION: u8 = 1;
 
-    /// Whether these bytes are such a message, or a damaged one.
+    /// Whether `bytes` starts with this format's magic. The message may still be corrupt.
     pub(super) fn has_magic(&self, bytes: &[u8]) -> bool {
         bytes.starts_with(&self.magic)
     }
 
-    /// Appends a message: a value, and bytes behind it. One growth at most; takes as much memory again as the value,
-    /// for the time of the call.
+    /// Appends a message that consists of the value `head` and the raw bytes `rest`. Grows `buffer`
+    /// at most once, and temporarily allocates the serialized value.
     ///
     /// # Panics
-    /// If both are longer than 4 GiB.
+    /// If the body is longer than 4 GiB.
     pub(super) fn seal(&self, head: &impl Serialize, rest: &[u8], buffer: &mut impl Buffer) {
         let head = serialize(head);
         let length = u32::try_from(head.len() + rest.len()).expect("a body fits into a message");
@@ -52,16 +53,16 @@ impl Envelope {
         buffer.extend_from_slice(rest);
     }
 
-    /// How many bytes [`seal`](Self::seal) appends. The value is written to be counted.
+    /// The number of bytes that [`seal`](Self::seal) appends. Serializes the value to measure it.
     pub(super) fn sealed_len(head: &impl Serialize, rest: &[u8]) -> usize {
         HEADER + serialize(head).len() + rest.len()
     }
 
-    /// The value in a message, and the bytes behind it, which are a slice of it. Takes no memory but
-    /// for what the value takes.
+    /// Returns a message's value and the raw bytes after it, which share the input's memory.
+    /// Allocates only what the value needs.
     ///
     /// # Errors
-    /// [`WireError`] if it is not one, of another version, or damaged.
+    /// [`WireError`] if the magic or version is wrong, or the message is corrupt.
     pub(super) fn open<T: DeserializeOwned>(
         &self,
         message: &Bytes,
@@ -92,7 +93,7 @@ impl Envelope {
         Ok((head, message.slice(message.len() - rest.len()..)))
     }
 
-    /// That bytes are left behind the value of a message.
+    /// The error for unexpected bytes after a message's value.
     pub(super) const fn trailing(&self, message: &Bytes, rest: &Bytes) -> WireError {
         self.error("body", message.len() - rest.len(), Fault::Trailing(rest.len()))
     }
@@ -102,9 +103,9 @@ impl Envelope {
     }
 }
 
-/// A value as it stands in a message.
+/// Serializes a value with postcard.
 fn serialize(head: &impl Serialize) -> Vec<u8> {
-    // Vectors grow and none of our types can fail to serialize: no error is left.
+    // This cannot fail: the vector grows as needed, and the wire types always serialize.
     postcard::to_allocvec(head).unwrap_or_default()
 }
 

@@ -1,8 +1,8 @@
-//! What the messages of a range come to, so that two replicas can tell whether they have the same.
+//! A digest of a range of messages, with which two replicas check that they hold the same data.
 //!
-//! Each message has a hash of all that a client can read of it, and the digest is the sum of them: the
-//! same in whichever order and pieces the messages were read. It finds what went wrong, not who lies:
-//! the hash has no secret key.
+//! Each message's hash covers everything that a client can read. The digest is the sum of the
+//! hashes, so it does not depend on the order or batches in which messages are read. The hash has
+//! no secret key: it detects faults, not malicious peers.
 
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_64;
@@ -10,23 +10,23 @@ use twox_hash::XxHash3_64;
 use crate::ids::Sequence;
 use crate::wire::stream::message::StreamMessageView;
 
-/// The digest of some messages of a stream.
+/// The digest of a set of stream messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct RangeDigest {
-    /// How many there are.
+    /// The number of messages.
     pub messages: u64,
-    /// The sum of their hashes, which may overflow.
+    /// The wrapping sum of their hashes.
     pub sum: u64,
 }
 
 impl RangeDigest {
-    /// Takes in a message, which has this place in its stream. Takes no memory.
+    /// Adds the message stored at `sequence`. Does not allocate.
     ///
-    /// What counts is the sequence, the time, the subject, the header and the payload; not how the
-    /// message lies on a disk, and not what it was proposed with.
+    /// The hash covers the sequence, timestamp, subject, header and payload. It does not depend on
+    /// the storage format or on the other fields of the proposal.
     pub fn add(&mut self, sequence: Sequence, message: &StreamMessageView<'_>) {
         let StreamMessageView { subject, header, payload, timestamp, .. } = *message;
-        // Each part has a hash of its own, so that it matters where one ends.
+        // Hashing each field separately makes the boundaries between them significant.
         let parts = [subject, header, payload].map(XxHash3_64::oneshot);
         let all = [sequence.get(), timestamp.cast_unsigned(), parts[0], parts[1], parts[2]];
         let hash = XxHash3_64::oneshot(all.map(u64::to_le_bytes).as_flattened());

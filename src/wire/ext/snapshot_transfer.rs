@@ -1,6 +1,6 @@
-//! A snapshot on its way in parts, between nodes of this kind: NATS has no format for that.
+//! The messages that transfer a snapshot in parts between jetwake nodes.
 //!
-//! In its [`Envelope`] is a postcard value, and behind it are the bytes of a part.
+//! The [`Envelope`] holds a postcard value, followed by the bytes of the part, if any.
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
@@ -17,57 +17,59 @@ const ENVELOPE: Envelope = Envelope {
     description: "a message about a snapshot",
 };
 
-/// Which snapshot file: one that is told from any other by what it ends with.
+/// Identifies a snapshot file. The hash at its end distinguishes it from any other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotId {
-    /// The last record that it covers.
+    /// The index of the last record that the snapshot covers.
     pub index: Index,
     /// The term of that record.
     pub term: Term,
-    /// How many bytes the file has.
+    /// The length of the file in bytes.
     pub length: u64,
-    /// Its hash.
+    /// The hash at the end of the file.
     pub seal: SnapshotSeal,
 }
 
-/// A message about a snapshot in parts.
+/// A message of a snapshot transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotTransfer {
-    /// Who sends it.
+    /// The sender.
     pub sender: PeerId,
-    /// In which term: one of another term counts for nothing.
+    /// The sender's term. The receiver ignores a message from another term.
     pub term: Term,
-    /// Of which file it speaks.
+    /// The snapshot being transferred.
     pub snapshot: SnapshotId,
-    /// What it says.
+    /// The message's content.
+    #[doc(alias = "message")]
     pub says: TransferMessage,
 }
 
-/// What a message about a snapshot says.
+/// The content of a [`SnapshotTransfer`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransferMessage {
-    /// A leader: this is what you lack; ask for parts of so many bytes at most.
+    /// The leader offers the snapshot to a follower that needs it.
     Offer {
-        /// Bytes.
+        /// Maximum number of bytes that the follower may request at once.
         part: u64,
     },
-    /// A follower: send me these bytes of the file. None are asked for to say that it goes on.
+    /// The follower requests a range of the file. A request for zero bytes is a keep-alive.
+    #[doc(alias = "Request")]
     Ask {
-        /// The first of them.
+        /// The offset of the range.
         offset: u64,
-        /// How many.
+        /// The length of the range.
         bytes: u64,
     },
-    /// A leader: bytes of the file.
+    /// The leader sends a range of the file.
     Part {
-        /// Where the first of them stands.
+        /// The offset of the range.
         offset: u64,
-        /// The bytes.
+        /// The contents of the range.
         bytes: Bytes,
     },
 }
 
-/// What stands in postcard.
+/// The postcard value in the envelope.
 #[derive(Serialize, Deserialize)]
 struct Head {
     sender: PeerId,
@@ -85,25 +87,26 @@ enum HeadKind {
         offset: u64,
         bytes: u64,
     },
-    /// The rest of the body are the bytes.
+    /// The part's bytes are the rest of the body.
     Part {
         offset: u64,
     },
 }
 
 impl SnapshotTransfer {
-    /// Whether these bytes are such a message, or a damaged one.
+    /// Whether `bytes` starts with this format's magic. The message may still be corrupt.
     pub fn is_one(bytes: &[u8]) -> bool {
         ENVELOPE.has_magic(bytes)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends. The message is written to be counted, without its part.
+    /// The number of bytes that [`encode`](Self::encode) appends. Serializes the message, without
+    /// its part, to measure it.
     pub fn encoded_len(&self) -> usize {
         let (head, part) = self.pieces();
         Envelope::sealed_len(&head, part)
     }
 
-    /// Appends the message. One growth at most; copies the part.
+    /// Appends the message. Copies the part and grows `buffer` at most once.
     ///
     /// # Panics
     /// If a part is longer than 4 GiB.
@@ -112,7 +115,7 @@ impl SnapshotTransfer {
         ENVELOPE.seal(&head, part, buffer);
     }
 
-    /// The message in a buffer of its own.
+    /// Encodes the message into a new buffer.
     ///
     /// # Panics
     /// As [`encode`](Self::encode).
@@ -122,7 +125,7 @@ impl SnapshotTransfer {
         buffer.freeze()
     }
 
-    /// What is written as a value, and the bytes behind it.
+    /// Splits the message into the postcard value and the bytes that follow it.
     fn pieces(&self) -> (Head, &[u8]) {
         let (says, part) = match &self.says {
             TransferMessage::Offer { part } => (HeadKind::Offer { part: *part }, None),
@@ -137,10 +140,10 @@ impl SnapshotTransfer {
         (Head { sender, term, snapshot, says }, part.map_or(&[][..], |part| part))
     }
 
-    /// Reads a message; the bytes of a part are a slice of it.
+    /// Decodes a message. The bytes of a part share the input's memory.
     ///
     /// # Errors
-    /// [`WireError`] if it is not one, of another version, or damaged.
+    /// [`WireError`] if the magic or version is wrong, or the message is corrupt.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let (Head { sender, term, snapshot, says }, part) = ENVELOPE.open(message)?;
         let says = match says {

@@ -1,8 +1,10 @@
-//! What an account uses of a server's JetStream, told to the others now and then.
+//! An account's JetStream usage on one server, which that server reports to the others
+//! periodically.
 //!
-//! Upstream: `sendClusterUsageUpdate` and `remoteUpdateUsage` in `server/jetstream.go`; little-endian:
-//! the first tier's memory and storage, requests and errors, how many tiers follow, the length of the
-//! first one's name and that name; then each further tier's memory, storage, length of its name and name.
+//! Upstream: `sendClusterUsageUpdate` and `remoteUpdateUsage` in `server/jetstream.go`.
+//! Little-endian: the first tier's memory and storage, requests, errors, the number of additional
+//! tiers, and the first tier's length-prefixed name; then each additional tier's memory, storage
+//! and length-prefixed name.
 
 use alloc::vec::Vec;
 
@@ -15,27 +17,27 @@ use crate::wire::error::{Fault, WireError};
 
 const FORMAT: &str = "account_usage";
 
-/// Bytes of a further tier without its name.
+/// Bytes of an additional tier, excluding its name.
 const TIER: usize = 8 + 8 + 8;
 
-/// What an account uses of one server.
+/// An account's usage of one server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountUsage {
-    /// Requests to JetStream's API, since the server was started.
+    /// The number of JetStream API requests since the server started.
     pub requests: u64,
-    /// Those of them that were refused.
+    /// The number of those requests that failed.
     pub errors: u64,
-    /// What it uses in the first of its tiers.
+    /// The usage in the first tier.
     pub first: TierUsage,
-    /// What it uses in the others, in no order that means anything.
+    /// The usage in the other tiers, in no particular order.
     pub others: Vec<TierUsage>,
 }
 
-/// What an account uses of one server in one tier.
+/// An account's usage of one server in one tier.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TierUsage {
-    /// The tier, such as `R3` for what has three replicas; empty where there are none. Shares the
-    /// memory of the message.
+    /// The tier's name, such as `R3` for assets with three replicas; empty if the account has no
+    /// tiers. Shares the input's memory.
     pub tier: Bytes,
     /// Bytes in memory.
     pub memory: i64,
@@ -44,12 +46,12 @@ pub struct TierUsage {
 }
 
 impl AccountUsage {
-    /// Reads what is used. Takes the memory of a list of the tiers: at most `limits.members` and one, as
-    /// upstream has a tier for each number of replicas.
+    /// Decodes a usage report. Allocates only the list of tiers. There are at most
+    /// `limits.members + 1`, since nats-server has one tier per replica count.
     ///
     /// # Errors
-    /// [`WireError`] if the bytes end early, as those of servers before 2.9 do, or are left, or there are
-    /// more tiers than allowed. Upstream takes what it can read of them.
+    /// [`WireError`] if the input is truncated (as from servers before 2.9), has trailing bytes or
+    /// has too many tiers. nats-server instead uses as much as it can read.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, bytes);
         let (memory, storage) = used(&mut reader)?;
@@ -73,20 +75,20 @@ impl AccountUsage {
         Ok(Self { requests, errors, first, others })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         let others = self.others.iter().map(|other| TIER + other.tier.len());
         8 + 8 + 4 + TIER + self.first.tier.len() + others.sum::<usize>()
     }
 
-    /// Appends what is used. One growth at most, and nothing besides.
+    /// Appends the report. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_i64_le(self.first.memory);
         buffer.put_i64_le(self.first.storage);
         buffer.put_u64_le(self.requests);
         buffer.put_u64_le(self.errors);
-        // No machine holds as many tiers.
+        // No machine can hold 2^32 tiers, so the cast fits.
         buffer.put_u32_le(self.others.len() as u32);
         put_name(&self.first, buffer);
         for other in &self.others {
@@ -96,7 +98,7 @@ impl AccountUsage {
         }
     }
 
-    /// What is used, in a buffer of its own.
+    /// Encodes the report into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);
@@ -104,12 +106,12 @@ impl AccountUsage {
     }
 }
 
-/// Bytes in memory and on disk.
+/// Reads the bytes used in memory and on disk.
 fn used(reader: &mut Reader<'_>) -> Result<(i64, i64), WireError> {
     Ok((reader.u64("memory")? as i64, reader.u64("storage")? as i64))
 }
 
-/// The name of a tier, behind its length.
+/// Reads a tier's length-prefixed name.
 fn name(reader: &mut Reader<'_>) -> Result<Bytes, WireError> {
     let length = reader.u64("tier length")?;
     reader.slice("tier", length)

@@ -1,4 +1,4 @@
-//! Whether we understand a configuration well enough to act on it.
+//! Decides whether this version supports a stream or consumer configuration.
 //!
 //! Upstream: `server/jetstream_versioning.go`, and `newUnsupportedStreamAssignment` in
 //! `server/jetstream_cluster.go`.
@@ -14,30 +14,31 @@ use crate::wire::api::consumer_config::{AckPolicy, ConsumerConfig};
 use crate::wire::api::stream_config::StreamConfig;
 use crate::wire::codec::go_json;
 
-/// The newest features of JetStream that we know, as upstream numbers them.
+/// The highest JetStream API level that jetwake supports.
 pub const API_LEVEL: u32 = 3;
 
-/// The key of a configuration's metadata that names the level it requires.
+/// The metadata key that holds a configuration's required API level.
 pub const REQUIRED_LEVEL: &str = "_nats.req.level";
 
-/// Why a stream or consumer is assigned and must not run here.
+/// The reason an assigned stream or consumer must not run on this node.
 ///
-/// It stays assigned, offline, until a server that understands it takes over.
+/// It stays assigned but offline until a server that supports it takes over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unsupported {
-    /// The reason, as upstream tells clients.
+    /// The reason, as nats-server reports it to clients.
     pub reason: String,
-    /// The configuration as it came, which is what an encoded assignment carries on.
+    /// The original configuration JSON, which is written unchanged when the assignment is
+    /// re-encoded.
     pub config: Bytes,
 }
 
 /// A configuration that an assignment carries.
 pub(crate) trait Configuration: Default + DeserializeOwned {
-    /// Its metadata.
+    /// The configuration's metadata.
     fn metadata(&self) -> &BTreeMap<String, String>;
-    /// What is known of one that cannot be read.
+    /// Creates a placeholder for a configuration that cannot be parsed.
     fn unreadable(name: String, metadata: BTreeMap<String, String>) -> Self;
-    /// What it wants that can be read and not be done, if anything.
+    /// Names a setting that can be parsed but is not implemented, if the configuration has one.
     fn unsupported_feature(&self) -> Option<&'static str>;
 }
 
@@ -69,7 +70,7 @@ impl Configuration for ConsumerConfig {
     }
 }
 
-/// What every configuration has, in every version.
+/// The fields that every version of a configuration has.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct Outline {
@@ -77,11 +78,11 @@ struct Outline {
     metadata: BTreeMap<String, String>,
 }
 
-/// Reads a configuration strictly, and if that fails as far as it can be read. `null` is the
-/// configuration of zeros, as in Go.
+/// Parses a configuration strictly, and falls back to a partial parse if that fails. `null` is the
+/// zero configuration, as in Go.
 ///
-/// Upstream drops an assignment whose fields are known and have values that are not; here it is
-/// kept, as unsupported, with its name and metadata.
+/// nats-server drops an assignment that has an unknown value in a known field. jetwake keeps it as
+/// unsupported, with its name and metadata.
 pub(crate) fn read<C: Configuration>(
     json: &RawValue,
 ) -> Result<(C, Option<Unsupported>), serde_json::Error> {
@@ -119,10 +120,11 @@ pub(crate) fn read<C: Configuration>(
     Ok((config, unsupported))
 }
 
-/// Why a configuration of this metadata is not supported, if it requires more than we know.
+/// The reason a configuration is unsupported, if its metadata requires a level above [`API_LEVEL`]
+/// or an invalid one.
 fn level_reason(metadata: &BTreeMap<String, String>) -> Option<String> {
     let required = metadata.get(REQUIRED_LEVEL).filter(|required| !required.is_empty())?;
-    // Upstream reads the number with `strconv.Atoi`, which takes a sign as Rust does.
+    // nats-server parses the number with `strconv.Atoi`, which accepts a sign as Rust does.
     let supported = required.parse::<i64>().is_ok_and(|level| level <= i64::from(API_LEVEL));
     (!supported).then(|| {
         alloc::format!(
@@ -131,7 +133,7 @@ fn level_reason(metadata: &BTreeMap<String, String>) -> Option<String> {
     })
 }
 
-/// Whether a configuration of this metadata requires no more than we know.
+/// Whether jetwake supports the API level that this metadata requires.
 pub fn is_supported(metadata: &BTreeMap<String, String>) -> bool {
     level_reason(metadata).is_none()
 }

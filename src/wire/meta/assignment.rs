@@ -1,11 +1,11 @@
-//! Streams and consumers assigned to servers: operations 0, 1, 2, 3, 9 and 11 of the meta group's
-//! log.
+//! Assignments of streams and consumers to servers: ops 0, 1, 2, 3, 9 and 11 of the meta group's
+//! log, and the jetwake extensions 252 and 254.
 //!
 //! Upstream: `streamAssignment` and `consumerAssignment` in
 //! `server/jetstream_cluster.go`, with their encoders and decoders.
 //!
-//! An assignment is never dropped because a newer server made it: one whose configuration we do
-//! not understand is [`Unsupported`], keeps that configuration as it came, and stays offline.
+//! An assignment is never dropped because a newer server made it. If its configuration is not
+//! supported, it is marked [`Unsupported`], keeps the original configuration and stays offline.
 
 use alloc::borrow::ToOwned;
 use alloc::boxed::Box;
@@ -35,68 +35,68 @@ use crate::wire::op::Op;
 const STREAM: &str = "assign_stream";
 const CONSUMER: &str = "assign_consumer";
 
-/// A stream, how it is meant to be, and where.
+/// A stream's configuration and placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamAssignment {
-    /// Who asked for it.
+    /// The requesting client.
     pub client: Option<ClientInfo>,
-    /// When it was created.
+    /// The creation time.
     pub created: GoTime,
-    /// How it is meant to be.
+    /// The configuration.
     pub config: StreamConfig,
-    /// Where it is.
+    /// The Raft group that hosts it.
     pub group: RaftGroup,
-    /// The subject where its leader serves catchups.
+    /// The subject on which the stream's leader serves catchups.
     pub sync: String,
     /// The subject of the request.
     pub subject: String,
-    /// Where the answer goes.
+    /// The reply subject of the request.
     pub reply: String,
-    /// What it holds to begin with, if it is restored.
+    /// The initial state, if the stream is being restored.
     pub restore: Option<StreamInfoState>,
-    /// Why it must not run here, if so.
+    /// Set if this node does not support the configuration and must keep it offline.
     pub unsupported: Option<Unsupported>,
-    /// What only newer servers know of the assignment.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     pub newer: NewerFields,
 }
 
-/// A consumer, how it is meant to be, and where.
+/// A consumer's configuration and placement.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerAssignment {
-    /// Who asked for it.
+    /// The requesting client.
     pub client: Option<ClientInfo>,
-    /// When it was created.
+    /// The creation time.
     pub created: GoTime,
-    /// Its name.
+    /// The consumer's name.
     pub name: String,
-    /// Its stream.
+    /// The stream's name.
     pub stream: String,
-    /// How it is meant to be.
+    /// The configuration.
     pub config: ConsumerConfig,
-    /// Where it is.
+    /// The Raft group that hosts it.
     pub group: RaftGroup,
     /// The subject of the request.
     pub subject: String,
-    /// Where the answer goes.
+    /// The reply subject of the request.
     pub reply: String,
-    /// How far it is to begin with, if it is restored or moved.
+    /// The initial state, if the consumer is being restored or moved.
     pub state: Option<InitialState>,
-    /// Why it must not run here, if so.
+    /// Set if this node does not support the configuration and must keep it offline.
     pub unsupported: Option<Unsupported>,
-    /// What only newer servers know of the assignment.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     pub newer: NewerFields,
 }
 
-/// What an entry does to a stream.
+/// The change that a meta entry makes to a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamChange {
-    /// It is to be (op 0).
+    /// Create the stream (op 0).
     Assign,
-    /// It is to be otherwise than before (op 11).
+    /// Update the stream (op 11).
     Update,
-    /// It is to be no more (op 2).
+    /// Remove the stream (op 2).
     Remove,
-    /// Its group has the members that it was to have, and these are they (op 252).
+    /// The group has reached its target membership, which the assignment lists (op 252).
     Resized,
 }
 
@@ -112,15 +112,15 @@ impl StreamChange {
     }
 }
 
-/// What an entry does to a consumer.
+/// The change that a meta entry makes to a consumer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConsumerChange {
-    /// It is to be, as said (op 1); see also
+    /// Create or update the consumer (op 1); see also
     /// [`encode_assign_compressed`](ConsumerAssignment::encode_assign_compressed).
     Assign,
-    /// It is to be no more (op 3).
+    /// Remove the consumer (op 3).
     Remove,
-    /// Its group has the members that it was to have, and these are they (op 254).
+    /// The group has reached its target membership, which the assignment lists (op 254).
     Resized,
 }
 
@@ -135,7 +135,8 @@ impl ConsumerChange {
     }
 }
 
-/// What lies around a stream's configuration, which is borrowed when read and owned when written.
+/// The JSON of a stream assignment. The configuration `C` is borrowed when decoding and owned when
+/// encoding.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
 struct StreamEnvelope<C> {
@@ -159,7 +160,8 @@ struct StreamEnvelope<C> {
     newer: NewerFields,
 }
 
-/// What lies around a consumer's configuration and state, which are borrowed when read and owned when written.
+/// The JSON of a consumer assignment. The configuration and state `C` are borrowed when decoding
+/// and owned when encoding.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
 struct ConsumerEnvelope<C> {
@@ -189,15 +191,16 @@ keeps_newer_fields!(StreamEnvelope<C>);
 keeps_newer_fields!(ConsumerEnvelope<C>);
 
 impl StreamAssignment {
-    /// Reads an assignment, update or removal, or the end of a change of its members, its op included;
-    /// [`Op::of`] tells which it is.
+    /// Decodes an assignment, update, removal or completed resize, including its op byte. Use
+    /// [`Op::of`] to distinguish them.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// Another op; a document that is too long, too deep or not this format. A configuration that
-    /// we cannot act on is no error but [`unsupported`](Self::unsupported).
+    /// [`WireError`] for any other op, or if the document is too long, too deeply nested or
+    /// malformed. An unsupported configuration is not an error; it sets
+    /// [`unsupported`](Self::unsupported).
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let document = Document::open(STREAM, &STREAM_OPS, bytes, limits)?;
         let envelope: StreamEnvelope<&RawValue> = document.read()?;
@@ -216,34 +219,34 @@ impl StreamAssignment {
         })
     }
 
-    /// The assignment as upstream writes it, its op and newline included.
+    /// Encodes the assignment as nats-server does, including the op byte and newline.
     pub fn encode_assign(&self) -> Bytes {
         self.to_bytes(StreamChange::Assign)
     }
 
-    /// The update as upstream writes it, its op and newline included.
+    /// Encodes the update as nats-server does, including the op byte and newline.
     pub fn encode_update(&self) -> Bytes {
         self.to_bytes(StreamChange::Update)
     }
 
-    /// The removal as upstream writes it, its op and newline included.
+    /// Encodes the removal as nats-server does, including the op byte and newline.
     pub fn encode_remove(&self) -> Bytes {
         self.to_bytes(StreamChange::Remove)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends. Costs what that costs: the document is
-    /// written to be counted.
+    /// The number of bytes that [`encode`](Self::encode) appends. Serializes the document to
+    /// measure it.
     pub fn encoded_len(&self, change: StreamChange) -> usize {
         go_json::encoded_len(change.framing(), &self.envelope())
     }
 
-    /// Appends the change as upstream writes it, its op and newline included. One growth at most;
-    /// takes a few times the memory of the document, for the time of the call.
+    /// Appends the change as nats-server encodes it, including the op byte and newline. Grows
+    /// `buffer` at most once, and temporarily allocates a few times the document's size.
     pub fn encode(&self, change: StreamChange, buffer: &mut impl Buffer) {
         go_json::encode(change.framing(), &self.envelope(), buffer);
     }
 
-    /// The change as [`encode`](Self::encode) writes it, in a buffer of its own.
+    /// Like [`encode`](Self::encode), but into a new buffer.
     pub fn to_bytes(&self, change: StreamChange) -> Bytes {
         go_json::to_bytes(change.framing(), &self.envelope())
     }
@@ -264,16 +267,17 @@ impl StreamAssignment {
 }
 
 impl ConsumerAssignment {
-    /// Reads an assignment, compressed or not, a removal, or the end of a change of its members, its op
-    /// included; [`Op::of`] tells which it is.
+    /// Decodes an assignment (compressed or not), removal or completed resize, including its op
+    /// byte. Use [`Op::of`] to distinguish them.
     ///
-    /// Costs what [`StreamAssignment::decode`] does; a compressed document is unpacked first, into as much memory as
-    /// it claims.
+    /// Costs the same as [`StreamAssignment::decode`]. A compressed document is decompressed first,
+    /// which allocates the size that it claims.
     ///
     /// # Errors
-    /// Another op; a compressed document that unpacks to more than [`Limits::decompressed`] or
-    /// [`Limits::json`]; a document that is too long, too deep or not this format. A configuration
-    /// that we cannot act on is no error but [`unsupported`](Self::unsupported).
+    /// [`WireError`] for any other op, or if the document decompresses to more than
+    /// [`Limits::decompressed`] or [`Limits::json`], or is too long, too deeply nested or
+    /// malformed. An unsupported configuration is not an error; it sets
+    /// [`unsupported`](Self::unsupported).
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let document = Document::open(CONSUMER, &CONSUMER_OPS, bytes, limits)?;
         let envelope: ConsumerEnvelope<&RawValue> = document.read()?;
@@ -293,43 +297,43 @@ impl ConsumerAssignment {
         })
     }
 
-    /// The assignment as upstream writes it, its op and newline included.
+    /// Encodes the assignment as nats-server does, including the op byte and newline.
     pub fn encode_assign(&self) -> Bytes {
         self.to_bytes(ConsumerChange::Assign)
     }
 
-    /// The removal as upstream writes it, its op and newline included.
+    /// Encodes the removal as nats-server does, including the op byte and newline.
     pub fn encode_remove(&self) -> Bytes {
         self.to_bytes(ConsumerChange::Remove)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends. Costs what that costs: the document is
-    /// written to be counted.
+    /// The number of bytes that [`encode`](Self::encode) appends. Serializes the document to
+    /// measure it.
     pub fn encoded_len(&self, change: ConsumerChange) -> usize {
         go_json::encoded_len(change.framing(), &self.envelope())
     }
 
-    /// Appends the change as upstream writes it, its op and newline included. One growth at most;
-    /// takes a few times the memory of the document, for the time of the call.
+    /// Appends the change as nats-server encodes it, including the op byte and newline. Grows
+    /// `buffer` at most once, and temporarily allocates a few times the document's size.
     pub fn encode(&self, change: ConsumerChange, buffer: &mut impl Buffer) {
         go_json::encode(change.framing(), &self.envelope(), buffer);
     }
 
-    /// The change as [`encode`](Self::encode) writes it, in a buffer of its own.
+    /// Like [`encode`](Self::encode), but into a new buffer.
     pub fn to_bytes(&self, change: ConsumerChange) -> Bytes {
         go_json::to_bytes(change.framing(), &self.envelope())
     }
 
-    /// The assignment as a compressed stream, its op included. What it unpacks to is what
-    /// upstream writes; the compressed bytes may differ.
+    /// Encodes the assignment as an S2 stream, including the op byte. The decompressed bytes equal
+    /// nats-server's; the compressed bytes may differ.
     pub fn encode_assign_compressed(&self) -> Bytes {
         let mut out = BytesMut::new();
         self.encode_assign_compressed_into(&mut out);
         out.freeze()
     }
 
-    /// Appends what [`encode_assign_compressed`](Self::encode_assign_compressed) gives. One growth at most; takes a
-    /// few times the memory of the document, for the time of the call.
+    /// Appends the result of [`encode_assign_compressed`](Self::encode_assign_compressed). Grows
+    /// `buffer` at most once, and temporarily allocates a few times the document's size.
     pub fn encode_assign_compressed_into(&self, buffer: &mut impl Buffer) {
         let document = self.line();
         buffer.reserve(1 + s2_stream::encoded_len_max(document.len()));
@@ -337,13 +341,14 @@ impl ConsumerAssignment {
         s2_stream::encode_stream(&document, buffer);
     }
 
-    /// How many bytes [`encode_assign_compressed_into`](Self::encode_assign_compressed_into) appends at most. The
-    /// document is written to be counted.
+    /// The maximum number of bytes that
+    /// [`encode_assign_compressed_into`](Self::encode_assign_compressed_into) appends. Serializes
+    /// the document to measure it.
     pub fn assign_compressed_len_max(&self) -> usize {
         1 + s2_stream::encoded_len_max(self.line().len())
     }
 
-    /// The document that is compressed.
+    /// The input of compression: the document and a newline.
     fn line(&self) -> BytesMut {
         let mut document = BytesMut::new();
         go_json::encode(Framing::Bare, &self.envelope(), &mut document);
@@ -372,18 +377,19 @@ const STREAM_OPS: [Op; 4] =
 const CONSUMER_OPS: [Op; 4] =
     [Op::AssignConsumer, Op::RemoveConsumer, Op::AssignCompressedConsumer, Op::ConsumerResized];
 
-/// Where a stream or consumer is; all else of its assignment is passed over.
+/// The group of a stream or consumer assignment. All other fields are skipped.
 #[derive(Deserialize)]
 struct GroupOnly {
     #[serde(default, deserialize_with = "group_or_null::deserialize")]
     group: RaftGroup,
 }
 
-/// The group that an entry of the meta group names; none in one of another kind. Costs a small part of what it
-/// costs to read all of the entry.
+/// Returns the Raft group in a meta entry, or `None` if the entry is not an assignment. Much
+/// cheaper than decoding the entire entry.
 ///
 /// # Errors
-/// As [`StreamAssignment::decode`] and [`ConsumerAssignment::decode`], but for what is wrong beside the group.
+/// As [`StreamAssignment::decode`] and [`ConsumerAssignment::decode`], except that invalid values
+/// outside the group are not detected.
 pub(crate) fn group_in(bytes: &Bytes, limits: &Limits) -> Result<Option<RaftGroup>, WireError> {
     let op = Op::of(bytes)?;
     let assignment: GroupOnly = match op {
@@ -398,7 +404,7 @@ pub(crate) fn group_in(bytes: &Bytes, limits: &Limits) -> Result<Option<RaftGrou
     Ok(Some(assignment.group))
 }
 
-/// The JSON of an entry, unpacked where it came compressed.
+/// The JSON of an entry, decompressed if necessary.
 struct Document {
     format: &'static str,
     framing: Framing,
@@ -406,7 +412,7 @@ struct Document {
 }
 
 impl Document {
-    /// That of an entry whose op is one of these, checked to be within its bounds.
+    /// Opens an entry whose op must be in `ops`, and checks it against `limits`.
     fn open(
         format: &'static str,
         ops: &[Op],
@@ -424,7 +430,7 @@ impl Document {
         Ok(Self { format, framing, bytes })
     }
 
-    /// The document without what stands before it.
+    /// The document without the op byte.
     fn json(&self) -> &[u8] {
         if self.framing == Framing::Bare { &self.bytes } else { &self.bytes[1..] }
     }
@@ -433,22 +439,22 @@ impl Document {
         go_json::parse(self.format, self.framing, self.json())
     }
 
-    /// Reads the configuration that stands in it.
+    /// Decodes a configuration borrowed from this document.
     fn config<C>(&self, config: &RawValue, read: ReadConfig<C>) -> Result<Read<C>, WireError> {
         let within = |error| config_error(self.format, self.framing, self.json(), config, &error);
         read(config).map_err(within)
     }
 
-    /// Reads the consumer's state that stands in it.
+    /// Decodes a consumer state borrowed from this document.
     fn state(&self, state: &RawValue) -> Result<InitialState, WireError> {
         InitialState::read(self.format, self.framing, self.json(), state)
     }
 }
 
-/// How a consumer's assignment is framed whose document is compressed.
+/// The framing of a compressed consumer assignment.
 const COMPRESSED: Framing = Framing::Operation(Op::AssignCompressedConsumer.as_u8());
 
-/// The framing of a message whose op is one of these.
+/// The framing of a message whose op must be in `ops`.
 fn framing_of(format: &'static str, bytes: &Bytes, ops: &[Op]) -> Result<Framing, WireError> {
     let op = Op::of(bytes)?;
     if ops.contains(&op) {
@@ -458,12 +464,13 @@ fn framing_of(format: &'static str, bytes: &Bytes, ops: &[Op]) -> Result<Framing
     Err(WireError { format, field: "op", offset: 0, fault })
 }
 
-/// Who asked, without what others need not keep. Upstream: `forProposal`.
+/// The requesting client without its credentials, which are not replicated. Upstream:
+/// `forProposal`.
 fn without_credentials(client: &ClientInfo) -> ClientInfo {
     ClientInfo { jwt: String::new(), issuer_key: String::new(), ..client.clone() }
 }
 
-/// A configuration as JSON: as it came where we do not understand it, else anew.
+/// A configuration as JSON: the original if it is unsupported, or else a fresh encoding.
 pub(super) fn raw_config<C: Serialize>(
     config: &C,
     unsupported: Option<&Unsupported>,
@@ -474,12 +481,12 @@ pub(super) fn raw_config<C: Serialize>(
     original.unwrap_or_else(|| go_json::to_raw(config))
 }
 
-/// A configuration, and why it cannot be acted on if so.
+/// A configuration and, if it is unsupported, the reason.
 type Read<C> = (C, Option<Unsupported>);
 type ReadConfig<C> = fn(&RawValue) -> Result<Read<C>, serde_json::Error>;
 
-/// The configuration of an assigned stream. A mirror's duplicate window is taken for zero, as old servers gave
-/// mirrors one by mistake. Upstream: `decodeStreamAssignmentConfig`.
+/// Decodes an assigned stream's configuration. A mirror's duplicate window is reset to zero,
+/// because old servers set one by mistake. Upstream: `decodeStreamAssignmentConfig`.
 pub(super) fn read_stream_config(json: &RawValue) -> Result<Read<StreamConfig>, serde_json::Error> {
     let (mut config, unsupported): Read<StreamConfig> = api_level::read(json)?;
     if config.mirror.is_some() {
@@ -488,7 +495,7 @@ pub(super) fn read_stream_config(json: &RawValue) -> Result<Read<StreamConfig>, 
     Ok((config, unsupported))
 }
 
-/// What was wrong with a configuration that stands in a document.
+/// Converts an error in a configuration borrowed from `document` to a [`WireError`].
 pub(super) fn config_error(
     format: &'static str,
     framing: Framing,

@@ -1,8 +1,9 @@
-//! What a server tells the leader of the meta group of a stream or consumer that is assigned to it.
+//! A server's report to the meta leader about a stream or consumer assigned to that server.
 //!
-//! Upstream: `streamAssignmentResult` and `consumerAssignmentResult` in `server/jetstream_cluster.go`; since 2.15 also
-//! `streamAssignmentReconcile`, `consumerAssignmentReconcile`, `consumerAssignmentCreate` and
-//! `consumerAssignmentDelete`. The subject says which of them it is: see [`Report`](crate::subject::Report).
+//! Upstream: `streamAssignmentResult` and `consumerAssignmentResult` in
+//! `server/jetstream_cluster.go`; since 2.15 also `streamAssignmentReconcile`,
+//! `consumerAssignmentReconcile`, `consumerAssignmentCreate` and `consumerAssignmentDelete`. The
+//! subject identifies the type: see [`Report`](crate::subject::Report).
 
 use alloc::string::String;
 
@@ -17,7 +18,7 @@ use crate::wire::codec::s2_stream;
 use crate::wire::error::WireError;
 
 const FORMAT: &str = "assignment_report";
-/// What stands before a report that is compressed.
+/// The first byte of a compressed report.
 const COMPRESSED: u8 = 1;
 
 /// A report on a stream or consumer.
@@ -40,32 +41,32 @@ pub struct AssignmentReport {
     pub account: String,
     /// The stream.
     pub stream: String,
-    /// The consumer, if it is about one.
+    /// The consumer, if the report is about one.
     #[serde(skip_serializing_if = "is_zero")]
     pub consumer: Option<String>,
-    /// All else that it says, field by field.
+    /// All other fields of the report.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(AssignmentReport);
 
-/// An answer that would go to who asked for the stream or consumer.
+/// The embedded API response for the client that requested the stream or consumer.
 #[derive(Deserialize)]
 struct Response {
     error: Option<ApiError>,
 }
 
 impl AssignmentReport {
-    /// Reads a report, compressed or not.
+    /// Decodes a report, compressed or not.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
-    /// length, for lists of very small elements (see [`Limits::json`]). A compressed one is unpacked first, into as
-    /// much memory as it claims.
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
+    /// length, for lists of very small elements (see [`Limits::json`]). A compressed report is
+    /// decompressed first, which allocates the size that it claims.
     ///
     /// # Errors
-    /// A document that unpacks to more than [`Limits::decompressed`] or [`Limits::json`]; one that is too long, too
-    /// deep or not this format.
+    /// [`WireError`] if the document decompresses to more than [`Limits::decompressed`] or
+    /// [`Limits::json`], or is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         if bytes.first() != Some(&COMPRESSED) {
             return go_json::decode(FORMAT, Framing::Bare, bytes, limits);
@@ -75,7 +76,7 @@ impl AssignmentReport {
         go_json::decode(FORMAT, Framing::Bare, &document, limits)
     }
 
-    /// Why the server cannot have the stream or consumer, if that is what it says.
+    /// The reason the server cannot host the stream or consumer, if the report contains one.
     pub fn error(&self) -> Option<ApiError> {
         let responses = ["create_response", "restore_response", "response"];
         let mut fields = self.newer.iter();

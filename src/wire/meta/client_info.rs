@@ -1,4 +1,4 @@
-//! Who asked for something, in upstream's JSON: a part of purges, deletes and assignments.
+//! The client that made a request, in nats-server's JSON. Part of purges, deletes and assignments.
 //!
 //! Upstream: `ClientInfo` in `server/events.go`.
 
@@ -15,19 +15,19 @@ use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct ClientInfo {
-    /// When it connected.
+    /// The time at which it connected.
     #[serde(skip_serializing_if = "is_zero")]
     pub start: Option<GoTime>,
     /// Its address.
     #[serde(skip_serializing_if = "is_zero")]
     pub host: String,
-    /// Its connection's number.
+    /// Its connection id.
     #[serde(skip_serializing_if = "is_zero")]
     pub id: u64,
     /// Its account.
     #[serde(rename = "acc", skip_serializing_if = "is_zero")]
     pub account: String,
-    /// The account that it speaks for, where that is another.
+    /// The account on whose behalf it acts, if that is not its own.
     #[serde(rename = "svc", skip_serializing_if = "is_zero")]
     pub service: String,
     /// Its user.
@@ -51,37 +51,37 @@ pub struct ClientInfo {
     /// The cluster of that server.
     #[serde(skip_serializing_if = "is_zero")]
     pub cluster: String,
-    /// Other clusters, by distance.
+    /// Alternate clusters, nearest first.
     #[serde(rename = "alts", skip_serializing_if = "is_zero")]
     pub alternates: Vec<String>,
-    /// When it disconnected.
+    /// The time at which it disconnected.
     #[serde(skip_serializing_if = "is_zero")]
     pub stop: Option<GoTime>,
-    /// Its credentials, which upstream removes from what it replicates.
+    /// Its user JWT, which nats-server removes before replicating.
     #[serde(skip_serializing_if = "is_zero")]
     pub jwt: String,
-    /// Who issued them.
+    /// The key that issued the JWT.
     #[serde(skip_serializing_if = "is_zero")]
     pub issuer_key: String,
-    /// The name that they are tagged with.
+    /// The name tag in the JWT.
     #[serde(skip_serializing_if = "is_zero")]
     pub name_tag: String,
-    /// Their other tags.
+    /// The other tags in the JWT.
     #[serde(skip_serializing_if = "is_zero")]
     pub tags: Vec<String>,
-    /// What kind of connection it is.
+    /// The kind of connection.
     #[serde(skip_serializing_if = "is_zero")]
     pub kind: String,
-    /// What protocol it speaks.
+    /// The client protocol.
     #[serde(skip_serializing_if = "is_zero")]
     pub client_type: String,
-    /// Its name in MQTT.
+    /// Its MQTT client id.
     #[serde(rename = "client_id", skip_serializing_if = "is_zero")]
     pub mqtt_client: String,
     /// The challenge that it signed.
     #[serde(skip_serializing_if = "is_zero")]
     pub nonce: String,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -89,10 +89,11 @@ pub struct ClientInfo {
 keeps_newer_fields!(ClientInfo);
 
 impl ClientInfo {
-    /// The account of whoever belongs to none of its own.
+    /// The account of clients that have no other.
     pub const GLOBAL_ACCOUNT: &str = "$G";
 
-    /// The account that a request counts for: the one it speaks for, else its own, else the global one.
+    /// The account that a request is attributed to: `service`, or else `account`, or else the
+    /// global account.
     ///
     /// Upstream: `serviceAccount`.
     pub fn service_account(&self) -> &str {
@@ -102,7 +103,8 @@ impl ClientInfo {
         }
     }
 
-    /// The account of whoever asked; the global one if that is not said.
+    /// The [`service_account`](Self::service_account) of `client`, or the global account for
+    /// `None`.
     pub fn account_of(client: Option<&Self>) -> &str {
         client.map_or(Self::GLOBAL_ACCOUNT, Self::service_account)
     }

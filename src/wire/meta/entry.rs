@@ -1,4 +1,4 @@
-//! The data of an entry of the meta group, by its op: what is assigned, and what no more.
+//! Decodes a log entry of the meta group according to its op.
 //!
 //! Upstream: `applyMetaEntries` in `server/jetstream_cluster.go`.
 
@@ -11,40 +11,41 @@ use crate::limits::Limits;
 use crate::wire::error::WireError;
 use crate::wire::op::Op;
 
-/// What an entry of the meta group asks for.
+/// The operation in a log entry of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum MetaOp {
     /// Assign a stream (op 0).
     AssignStream(Box<StreamAssignment>),
-    /// Change a stream that is assigned (op 11).
+    /// Update an assigned stream (op 11).
     UpdateStream(Box<StreamAssignment>),
     /// Remove a stream, and its consumers with it (op 2).
     RemoveStream(Box<StreamAssignment>),
-    /// Assign a consumer, or change one (ops 1 and 9).
+    /// Assign or update a consumer (ops 1 and 9).
     AssignConsumer(Box<ConsumerAssignment>),
     /// Remove a consumer (op 3).
     RemoveConsumer(Box<ConsumerAssignment>),
-    /// The group of a stream has the members that it was to have, and these are they (op 252).
+    /// A stream's group has reached its target membership, which the assignment lists (op 252).
     StreamResized(Box<StreamAssignment>),
-    /// The group of a consumer has the members that it was to have, and these are they (op 254).
+    /// A consumer's group has reached its target membership, which the assignment lists (op 254).
     ConsumerResized(Box<ConsumerAssignment>),
-    /// An op that is not the meta group's, or of a newer server. It is kept so that it can be
-    /// passed on; whoever should apply it must stop, as it cannot know what it would miss.
+    /// An op that does not belong to the meta group or comes from a newer server, preserved so that
+    /// it can be forwarded. A replica that has to apply it must stop, because the effect is
+    /// unknown.
     Unknown {
         /// The op.
         op: Op,
-        /// All of the data, op byte first.
+        /// The entry's complete data, including the op byte.
         bytes: Bytes,
     },
 }
 
 impl MetaOp {
-    /// Reads an entry's data. Takes memory for what the document says.
+    /// Decodes an entry's data. Allocates for the document's contents.
     ///
     /// # Errors
-    /// [`WireError`] if there is no op, or as [`StreamAssignment::decode`] and
-    /// [`ConsumerAssignment::decode`] say.
+    /// [`WireError`] if `data` is empty, or as for [`StreamAssignment::decode`] and
+    /// [`ConsumerAssignment::decode`].
     pub fn decode(data: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let stream = || StreamAssignment::decode(data, limits).map(Box::new);
         let consumer = || ConsumerAssignment::decode(data, limits).map(Box::new);

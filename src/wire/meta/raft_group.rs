@@ -1,4 +1,4 @@
-//! The group of servers that hold a stream or consumer: a part of their assignments.
+//! The Raft group of a stream or consumer, as part of its assignment.
 //!
 //! Upstream: `raftGroup` in `server/jetstream_cluster.go`.
 
@@ -13,7 +13,7 @@ use crate::wire::codec::go_json::is_zero;
 use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::peer_text;
 
-/// The servers that hold a stream or consumer.
+/// The servers that host a stream or consumer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct RaftGroup {
@@ -22,84 +22,88 @@ pub struct RaftGroup {
     /// Its members.
     #[serde(with = "peer_text::list")]
     pub peers: Vec<PeerId>,
-    /// Where its log is kept.
+    /// The storage type of its log.
     #[serde(rename = "store")]
     pub storage: StorageType,
     /// The cluster that its members belong to.
     #[serde(skip_serializing_if = "is_zero")]
     pub cluster: String,
-    /// The member that should lead first.
+    /// The preferred first leader.
     #[serde(with = "peer_text", skip_serializing_if = "is_zero")]
     pub preferred: Option<PeerId>,
-    /// Whether it grows, so that new members wait for the old ones.
+    /// Whether the group is scaling up, so that new members wait for the existing ones.
     #[serde(skip_serializing_if = "is_zero")]
     pub scale_up: bool,
-    /// How often other members were wanted. Ours, and left out while there was no such wish: it tells
-    /// the end of a change from that of an earlier one.
+    /// The number of membership changes requested so far. It distinguishes the completion of the
+    /// current change from that of an earlier one. A jetwake extension, omitted while zero.
     #[serde(skip_serializing_if = "is_zero")]
     pub resizes: u64,
-    /// The members that it was made with. Ours, and left out before other members were wanted, and again when it
-    /// has told that it has those.
+    /// The initial members. A jetwake extension, present only from the first requested membership
+    /// change until the group reports that it has reached its target membership.
     #[serde(with = "peer_text::list", skip_serializing_if = "is_zero")]
+    #[doc(alias = "initial_members")]
     pub founders: Vec<PeerId>,
-    /// How often the configuration of the stream was changed. Ours, and left out while it was not: a server that
-    /// knows an old one must not bring it back.
+    /// The number of updates to the stream's configuration, which keeps a server from restoring an
+    /// outdated one. A jetwake extension, omitted while zero.
     #[serde(skip_serializing_if = "is_zero")]
     pub updates: u64,
-    /// Who was let go. Ours, and left out while that is nobody.
+    /// The members removed from the group. A jetwake extension, omitted while there are none.
     #[serde(skip_serializing_if = "is_zero")]
+    #[doc(alias = "removed_peers")]
     pub let_go: LetGo,
-    /// What only newer servers know of it, as it came: since 2.15 where it is to move to (`desired`), and whom it
-    /// must not come to again (`excluded`).
+    /// Unknown fields from newer servers, preserved for re-encoding. Since nats-server 2.15 they
+    /// include the target placement (`desired`) and the servers that the group must not return to
+    /// (`excluded`).
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(RaftGroup);
 
-/// Servers that a group let go, each of which may still have a copy of it, and how far the group's own log went
-/// when its leader told of that last. A copy that ends there or before is not needed; one that goes further may
-/// be.
+/// Servers that were removed from a group and may still have a replica, with the end of the group's
+/// log at the time its leader last reported a removal. A replica whose log ends at or before that
+/// position is not needed; one that extends further may be.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
+#[doc(alias = "RemovedPeers")]
 pub struct LetGo {
-    /// The servers.
+    /// The removed servers.
     #[serde(with = "peer_text::list")]
     pub peers: Vec<PeerId>,
-    /// The term of the log's last record.
+    /// The term of the last record in the group's log.
     pub term: Term,
-    /// That record.
+    /// The index of that record.
     pub index: Index,
 }
 
 impl RaftGroup {
-    /// Whether a server is to have a copy, or may still have one.
+    /// Whether `server` is a member, or was removed and may still have a replica.
     pub fn may_be_on(&self, server: PeerId) -> bool {
         self.peers.contains(&server) || self.let_go.peers.contains(&server)
     }
 
-    /// The members that it begins with, if nothing of it is there yet; none where that is not known.
+    /// The members to bootstrap the group with if it has no state yet. Empty if they are unknown.
     pub fn founded_by(&self) -> &[PeerId] {
         if self.resizes == 0 { &self.peers } else { &self.founders }
     }
 
-    /// Other members are wanted than `before`.
+    /// Records that this group requests a membership change from `before`.
     pub fn count_resize(&mut self, before: &Self) {
         self.founders = before.founded_by().to_vec();
         self.resizes = before.resizes.saturating_add(1);
     }
 
-    /// The servers that are to have so many replicas in the end: the last. Those that stand before them are
-    /// to go, once the group has the others as its members and no more.
+    /// The target members for `replicas` replicas: the last ones in `peers`. The peers before them
+    /// are dropped once the group's membership equals the target.
     ///
-    /// Upstream marks the servers of a stream that is moved in the same way (`calcMigration`).
+    /// nats-server marks the servers of a moving stream in the same way (`calcMigration`).
     pub fn staying(&self, replicas: i64) -> &[PeerId] {
         let count = usize::try_from(replicas).unwrap_or(0).max(1);
         &self.peers[self.peers.len().saturating_sub(count)..]
     }
 }
 
-/// A group without a name is none, which Go writes as `null`.
+/// Represents the default (nameless) group as `null`, like a nil pointer in Go.
 pub(super) mod group_or_null {
     use serde::{Deserializer, Serialize, Serializer};
 

@@ -1,7 +1,7 @@
-//! All that the meta group assigned, in one snapshot: JSON in one S2 block.
+//! The meta group's snapshot: all assignments, as JSON in one S2 block.
 //!
-//! Upstream: `encodeMetaSnapshot` and `decodeMetaSnapshot` in `server/jetstream_cluster.go`. No
-//! stream at all is zero bytes.
+//! Upstream: `encodeMetaSnapshot` and `decodeMetaSnapshot` in `server/jetstream_cluster.go`. A
+//! snapshot without streams is zero bytes.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -29,15 +29,15 @@ use crate::wire::error::{Fault, WireError};
 
 const FORMAT: &str = "meta_snapshot";
 
-/// Bytes of memory that the lists of a snapshot may take, for each that it may unpack to. A stream or consumer
-/// is counted with less for each that is written of it, however little it says. A list that grows takes three
-/// times its size for a moment, which leaves room within the 32 that are stated.
+/// Bytes of memory that a snapshot's lists may use per byte of `Limits::decompressed`. Even the
+/// smallest stream or consumer that a server writes is charged less than this per encoded byte. A
+/// growing list briefly uses three times its size, which stays within the documented factor of 32.
 const MEMORY_FACTOR: u64 = 10;
 
-/// Every stream that is assigned, with its consumers.
+/// Every assigned stream, with its consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MetaSnapshot {
-    /// The streams, in no order that means anything.
+    /// The streams, in no particular order.
     pub streams: Vec<MetaStream>,
 }
 
@@ -50,7 +50,7 @@ pub struct MetaStream {
     pub consumers: Vec<ConsumerAssignment>,
 }
 
-/// A stream as the snapshot has it. Its configuration is borrowed when read and owned when written.
+/// A stream in the snapshot's JSON. `C` is borrowed when decoding and owned when encoding.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
 struct StreamJson<C> {
@@ -64,14 +64,14 @@ struct StreamJson<C> {
     group: RaftGroup,
     #[serde(default)]
     sync: String,
-    // Named, as the derived code would want a default of `C` too.
+    // An explicit default, because the derive would otherwise require `C: Default`.
     #[serde(rename = "Consumers", default = "Vec::new", deserialize_with = "null_as_default")]
     consumers: Vec<ConsumerJson<C>>,
     #[serde(flatten, skip_deserializing)]
     newer: NewerFields,
 }
 
-/// A consumer as the snapshot has it.
+/// A consumer in the snapshot's JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(remote = "Self")]
 struct ConsumerJson<C> {
@@ -97,14 +97,15 @@ keeps_newer_fields!(StreamJson<C>);
 keeps_newer_fields!(ConsumerJson<C>);
 
 impl MetaSnapshot {
-    /// Reads a snapshot. Takes memory for what the block unpacks to, [`Limits::decompressed`] at most, and up to
-    /// 32 times that for what it says.
+    /// Decodes a snapshot. Allocates the decompressed size, at most [`Limits::decompressed`], and
+    /// up to 32 times that for the decoded values.
     ///
     /// # Errors
-    /// A block that is corrupt or unpacks to more than is allowed; JSON that is too deep, not this format, or of
-    /// so many streams and consumers that they would take more than ten times what a block may unpack to, which
-    /// those of a nats-server never do; a consumer that names no stream, of one whose name is longer than any may be.
-    /// Configurations that we cannot act on are no error: see [`StreamAssignment::unsupported`].
+    /// [`WireError`] if the block is corrupt or decompresses past the limit; the JSON is too deeply
+    /// nested or malformed; the streams and consumers would use more than ten times
+    /// [`Limits::decompressed`], which never happens with nats-server's snapshots; or a consumer
+    /// without a stream name would inherit one that is too long. An unsupported configuration is
+    /// not an error: see [`StreamAssignment::unsupported`].
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         if bytes.is_empty() {
             return Ok(Self::default());
@@ -121,11 +122,11 @@ impl MetaSnapshot {
         Ok(Self { streams })
     }
 
-    /// The snapshot. What it unpacks to is what upstream writes for the streams in this order;
-    /// the compressed bytes may differ. Takes a few times the memory of the document, for the time of the call.
+    /// Encodes the snapshot. The decompressed bytes equal nats-server's for streams in this order;
+    /// the compressed bytes may differ. Temporarily allocates a few times the document's size.
     ///
     /// # Errors
-    /// [`WireError`] near 4 GiB and above, which the compression cannot say.
+    /// [`WireError`] if the document is near or above 4 GiB, which an S2 block cannot represent.
     pub fn encode(&self) -> Result<Bytes, WireError> {
         if self.streams.is_empty() {
             return Ok(Bytes::new());
@@ -133,16 +134,18 @@ impl MetaSnapshot {
         s2::encode_block(&self.document()).map(Bytes::from)
     }
 
-    /// Appends what [`encode`](Self::encode) gives, which is packed apart and copied. One growth at most.
+    /// Appends the result of [`encode`](Self::encode), which is compressed separately and then
+    /// copied. Grows `buffer` at most once.
     ///
     /// # Errors
-    /// As [`encode`](Self::encode); nothing is appended then.
+    /// As [`encode`](Self::encode). Nothing is appended on error.
     pub fn encode_into(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         buffer.extend_from_slice(&self.encode()?);
         Ok(())
     }
 
-    /// How many bytes [`encode_into`](Self::encode_into) appends at most. The document is written to be counted.
+    /// The maximum number of bytes that [`encode_into`](Self::encode_into) appends. Serializes the
+    /// document to measure it.
     ///
     /// # Errors
     /// As [`encode`](Self::encode).
@@ -150,7 +153,7 @@ impl MetaSnapshot {
         if self.streams.is_empty() { Ok(0) } else { s2::encoded_len_max(self.document().len()) }
     }
 
-    /// The JSON, before it is compressed.
+    /// The uncompressed JSON.
     pub fn document(&self) -> BytesMut {
         let write = |one: &MetaStream| write_stream(&one.stream, &one.consumers);
         let written: Vec<_> = self.streams.iter().map(write).collect();
@@ -161,21 +164,22 @@ impl MetaSnapshot {
 }
 
 impl StreamAssignment {
-    /// Bytes that it adds to the document of a snapshot at most, without its consumers. It is written to be counted.
+    /// The maximum bytes that this stream adds to a snapshot's JSON, excluding its consumers.
+    /// Serializes it to measure it.
     pub(crate) fn len_in_snapshot(&self) -> usize {
         1 + go_json::encoded_len(Framing::Bare, &write_stream(self, &[]))
     }
 }
 
 impl ConsumerAssignment {
-    /// Bytes that it adds to the document of a snapshot at most. It is written to be counted.
+    /// The maximum bytes that this consumer adds to a snapshot's JSON. Serializes it to measure it.
     pub(crate) fn len_in_snapshot(&self) -> usize {
         1 + go_json::encoded_len(Framing::Bare, &write_consumer(self))
     }
 }
 
-/// Refuses a document whose lists would take too much memory, before any is taken for them: of a few bytes an
-/// element may have, it becomes hundreds or thousands.
+/// Rejects a document whose lists would use too much memory, before allocating them. An element of
+/// a few bytes can decode to hundreds or thousands.
 fn check_lists(document: &[u8], limits: &Limits) -> Result<(), WireError> {
     let limit = limits.decompressed.get().saturating_mul(MEMORY_FACTOR);
     let found = memory_of_lists(document);
@@ -186,8 +190,8 @@ fn check_lists(document: &[u8], limits: &Limits) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Bytes of memory that a document's fields, and the objects and texts in its lists, are counted with.
-/// One pass, which takes none.
+/// Estimates the memory in bytes for a document's fields and for the objects and strings in its
+/// lists. Makes one pass and does not allocate.
 fn memory_of_lists(document: &[u8]) -> u64 {
     let (mut open, mut before, mut bytes) = (0_usize, b'[', 0_u64);
     for byte in go_json::structure(document).filter(|byte| !byte.is_ascii_whitespace()) {
@@ -197,9 +201,9 @@ fn memory_of_lists(document: &[u8]) -> u64 {
                 3 => size_of::<ConsumerAssignment>(),
                 _ => size_of::<StreamSource>(),
             },
-            // Of a text the structure shows nothing.
+            // `structure` skips strings, so a string element appears as an empty slot.
             (b'[' | b',', b',' | b']') => size_of::<String>(),
-            // It may be a newer one, which is kept in a list.
+            // Any field may be an unknown one, which is kept in a list.
             (_, b':') => size_of::<(String, Box<RawValue>)>(),
             _ => 0,
         };
@@ -239,8 +243,8 @@ fn read_stream(document: &[u8], written: StreamJson<&RawValue>) -> Result<MetaSt
     Ok(MetaStream { stream, consumers })
 }
 
-/// A stream's name for a consumer that names none. Each has a copy, which the document pays nothing for.
-/// An error is told with the `offset` of the stream's configuration.
+/// Copies the stream's name for a consumer that has none. The length is limited because the copies
+/// take no space in the document. An error reports `offset`, that of the stream's configuration.
 fn inherited_name(name: &str, offset: usize) -> Result<String, WireError> {
     if name.len() > LONGEST_NAME {
         let fault = Fault::TooLarge { limit: LONGEST_NAME as u64, found: name.len() as u64 };
@@ -282,7 +286,7 @@ fn write_stream(
         group: stream.group.clone(),
         sync: stream.sync.clone(),
         consumers: consumers.iter().map(write_consumer).collect(),
-        // An entry may say what only a snapshot has a place for.
+        // An entry may have carried this as an unknown field, which would now be a duplicate.
         newer: stream.newer.without("Consumers"),
     }
 }
@@ -300,7 +304,8 @@ fn write_consumer(consumer: &ConsumerAssignment) -> ConsumerJson<Box<RawValue>> 
     }
 }
 
-/// What a snapshot keeps of who asked. Upstream: `forAssignmentSnap`.
+/// The part of the requesting client's information that a snapshot keeps. Upstream:
+/// `forAssignmentSnap`.
 fn snapshot_client(client: Option<&ClientInfo>) -> ClientInfo {
     let Some(client) = client else { return ClientInfo::default() };
     ClientInfo {

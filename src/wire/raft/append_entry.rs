@@ -1,8 +1,9 @@
-//! Append entries: what a leader sends to its group, and what a group's log keeps.
+//! The append entry: the message with which a leader replicates entries. A group's log stores each
+//! one as a record, at one index.
 //!
-//! Upstream: `appendEntry` in `server/raft.go`. Little-endian: leader, term, commit, previous
-//! term, previous index, count of entries; each entry as length, kind and data; last the
-//! leader's term as a variable-length number, which servers before 2.11 leave out.
+//! Upstream: `appendEntry` in `server/raft.go`. Little-endian: leader, term, commit, previous term,
+//! previous index, entry count; each entry as length, kind and data; finally the leader's term as a
+//! varint, which servers before 2.11 omit.
 
 use alloc::vec::Vec;
 
@@ -19,35 +20,35 @@ const FORMAT: &str = "append_entry";
 /// Bytes before the first entry.
 const HEAD: usize = 8 + 4 * 8 + 2;
 
-/// Bytes of an entry before its data: the length, and the kind that the length includes.
+/// Bytes before an entry's data: the length and the kind. The length includes the kind.
 const ENTRY_HEAD: usize = 4 + 1;
 
-/// Bytes of one entry's data at most; upstream refuses to send more.
+/// Maximum bytes of one entry's data. nats-server refuses to send more.
 const DATA_MAX: usize = i32::MAX as usize;
 
-/// What an entry's data means.
+/// The type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum EntryKind {
-    /// A proposal; the first byte of the data tells which.
+    /// A proposal. The first byte of the data is its op.
     Normal,
-    /// A snapshot of servers before 2.9, which new ones read as [`Snapshot`](Self::Snapshot).
+    /// A snapshot from a server before 2.9. Newer servers read it as [`Snapshot`](Self::Snapshot).
     OldSnapshot,
     /// The group's members.
     PeerState,
-    /// A member that joins.
+    /// Adds a member.
     AddPeer,
-    /// A member that goes.
+    /// Removes a member.
     RemovePeer,
-    /// The member that should lead next.
+    /// Names the target of a leadership transfer.
     LeaderTransfer,
-    /// The state of all entries before.
+    /// A snapshot that covers all earlier entries.
     Snapshot,
-    /// A kind of a newer server, kept so that it can be passed on. It must not be applied.
+    /// A kind from a newer server, preserved so that it can be forwarded. It must not be applied.
     Unknown(u8),
 }
 
 impl EntryKind {
-    /// The kind of this byte.
+    /// Converts a wire byte to a kind.
     pub const fn from_u8(byte: u8) -> Self {
         match byte {
             0 => Self::Normal,
@@ -61,7 +62,7 @@ impl EntryKind {
         }
     }
 
-    /// The byte of this kind.
+    /// The wire byte of this kind.
     pub const fn as_u8(self) -> u8 {
         match self {
             Self::Normal => 0,
@@ -79,58 +80,57 @@ impl EntryKind {
 /// One entry of an append entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// What the data means.
+    /// The entry's type.
     pub kind: EntryKind,
-    /// The data, which shares the memory of the message it came in.
+    /// The data, which shares the memory of the decoded message.
     pub data: Bytes,
 }
 
-/// The entries of one append entry, checked once and cut out one by one as they are asked for.
+/// The entries of one append entry, validated once and sliced out on demand.
 ///
-/// A copy costs no allocation.
+/// Cloning does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
-    /// Every length in here has been checked: the entries fill it exactly.
+    /// Every length has been validated, and the entries fill the region exactly.
     region: Bytes,
     count: u16,
 }
 
 impl Entries {
-    /// No entries: a heartbeat's.
+    /// No entries, as in a heartbeat.
     pub const fn empty() -> Self {
         Self { region: Bytes::new(), count: 0 }
     }
 
-    /// How many there are.
+    /// The number of entries.
     pub const fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether there are none.
+    /// Whether there are no entries.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The entries as the wire carries them.
+    /// The encoded entries.
     pub const fn as_bytes(&self) -> &Bytes {
         &self.region
     }
 
-    /// The entries in order. Each costs one slice of the message and no allocation; who only looks
-    /// takes [`views`](Self::views).
+    /// Iterates over the entries. Each is a shared slice of the message, without allocation. Use
+    /// [`views`](Self::views) if borrowing is enough.
     pub fn iter(&self) -> EntriesIter<'_> {
         EntriesIter { region: &self.region, rest: &self.region, left: self.count }
     }
 
-    /// The entries in order, as kind and data, for those who only look: costs no count of
-    /// owners.
+    /// Iterates over each entry's kind and borrowed data, without updating a reference count.
     pub fn views(&self) -> impl Iterator<Item = (EntryKind, &[u8])> {
         let mut rest: &[u8] = &self.region;
         core::iter::from_fn(move || next_view(&mut rest))
     }
 
-    /// The data of the entries of this kind, in order, for those who keep it: one allocation, and one
-    /// slice of the message for each.
+    /// Collects the data of all entries of `kind`, in order. Allocates once; each item is a shared
+    /// slice of the message.
     pub fn data_of(&self, kind: EntryKind) -> Vec<Bytes> {
         let mut all = Vec::with_capacity(self.len());
         let mut rest: &[u8] = &self.region;
@@ -144,7 +144,7 @@ impl Entries {
     }
 }
 
-/// How many bytes so many entries take; none if one of them has no kind, or ends behind these bytes.
+/// The total length of `count` entries, or `None` if one has no kind or extends past `bytes`.
 fn entries_len(bytes: &[u8], count: u16) -> Option<usize> {
     let mut rest = bytes;
     for _ in 0..count {
@@ -158,10 +158,10 @@ fn entries_len(bytes: &[u8], count: u16) -> Option<usize> {
     Some(bytes.len() - rest.len())
 }
 
-/// Cuts the next entry off.
+/// Splits the next entry off `rest`.
 #[inline]
 fn next_view<'a>(rest: &mut &'a [u8]) -> Option<(EntryKind, &'a [u8])> {
-    // The entries were checked when they were decoded, so they end with one.
+    // The entries were validated during decoding, so `rest` ends on an entry boundary.
     let (length, entries) = rest.split_first_chunk()?;
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let (entry, more) = entries.split_at_checked(length)?;
@@ -178,11 +178,11 @@ impl<'a> IntoIterator for &'a Entries {
     }
 }
 
-/// Cuts entries out of a message, in order.
+/// An iterator over [`Entries`].
 #[derive(Clone, Debug)]
 pub struct EntriesIter<'a> {
     region: &'a Bytes,
-    /// The end of the region that has not been cut yet.
+    /// The unread tail of the region.
     rest: &'a [u8],
     left: u16,
 }
@@ -205,36 +205,39 @@ impl Iterator for EntriesIter<'_> {
 
 impl ExactSizeIterator for EntriesIter<'_> {}
 
-/// What a leader sends: its entries, where they follow on, and how far the group has committed.
+/// A leader's AppendEntries RPC: the entries, the log position that they follow, and the commit
+/// index.
 ///
 /// Without entries it is a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppendEntry {
-    /// Who sends it, as leader or from its log.
+    /// The leader that sends the entries, or that created them if they come from a log.
     pub leader: Option<PeerId>,
     /// The term in which the entries were proposed.
     pub term: Term,
-    /// How far the sender knows the log to be committed.
+    /// The sender's commit index.
     pub commit: Index,
-    /// The term of the append entry before this.
+    /// The term of the preceding record.
     pub previous_term: Term,
-    /// The index of the append entry before this; the entries are at the next.
+    /// The index of the preceding record. The entries are stored at the next index.
     pub previous_index: Index,
     /// The entries, at most 65,535.
     pub entries: Entries,
-    /// The term of the leader that serves a catchup from its log; zero otherwise.
+    /// The leader's current term if it sends this record as part of a catchup; zero otherwise.
     pub leader_term: Term,
-    /// Whether `leader_term` stands on the wire: servers before 2.11 leave it out.
+    /// Whether `leader_term` is present on the wire. Servers before 2.11 omit it.
     pub has_leader_term: bool,
 }
 
 impl AppendEntry {
-    /// Reads a message, checking every length. Takes no memory; the entries share the message's.
+    /// Decodes a message and validates every length. Does not allocate; the entries share the
+    /// message's memory.
     ///
-    /// Bytes behind the leader's term are refused, which upstream overlooks.
+    /// Bytes after the leader's term are an error, although nats-server ignores them.
     ///
     /// # Errors
-    /// [`WireError`] if the bytes end early, an entry has no kind, or bytes are left.
+    /// [`WireError`] if the message is truncated, an entry has no kind, or there are trailing
+    /// bytes.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, message);
         let leader = reader.peer("leader")?;
@@ -260,15 +263,15 @@ impl AppendEntry {
         })
     }
 
-    /// Walks the entries by their lengths alone.
+    /// Validates the entries by their lengths alone.
     fn decode_entries(
         reader: &mut Reader<'_>,
         message: &Bytes,
         count: u16,
     ) -> Result<Entries, WireError> {
         let start = reader.offset();
-        // What is well formed is walked without a thought of errors, which are large; the rest is
-        // walked again, to say what is wrong with it.
+        // The fast path builds no errors, which are large. Malformed input is walked again to find
+        // the error.
         match entries_len(reader.as_slice(), count) {
             Some(length) => reader.skip("entries", length as u64)?,
             None => Self::explain_entries(reader, count)?,
@@ -291,14 +294,14 @@ impl AppendEntry {
         Ok(())
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         let leader_term =
             if self.has_leader_term { varint::len(self.leader_term.get()) } else { 0 };
         HEAD + self.entries.region.len() + leader_term
     }
 
-    /// Appends the message. The entries are copied at once.
+    /// Appends the message. The entries are copied in one piece.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_slice(&self.head());
@@ -308,7 +311,7 @@ impl AppendEntry {
         }
     }
 
-    /// The message in a buffer of its own.
+    /// Encodes the message into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);
@@ -348,11 +351,11 @@ fn head(
     head
 }
 
-/// A leader's append entry while it grows: proposals are written straight into the message, so
-/// that each is copied once.
+/// Builds a leader's append entry. Proposals are written directly into the message, so that each is
+/// copied only once.
 #[derive(Debug)]
 pub struct AppendEntryBuilder {
-    /// Begins with room for the head, which is only known at the end.
+    /// Starts with space for the header, which is known only at the end.
     message: Vec<u8>,
     count: u16,
 }
@@ -364,13 +367,13 @@ impl Default for AppendEntryBuilder {
 }
 
 impl AppendEntryBuilder {
-    /// An empty one, with room for a heartbeat.
+    /// Creates an empty builder with enough capacity for a heartbeat.
     pub fn new() -> Self {
         Self::with_capacity(0)
     }
 
-    /// An empty one, with room for so many bytes of entries before it must grow. They, the head,
-    /// and the leader's term of zero that a live message has, fill one piece of memory exactly.
+    /// Creates an empty builder with capacity for `entries` bytes of entries. Those bytes, the
+    /// header and the zero leader term of a live (non-catchup) message fill the allocation exactly.
     #[inline]
     pub fn with_capacity(entries: usize) -> Self {
         let capacity = HEAD.saturating_add(entries).saturating_add(varint::len(0));
@@ -379,13 +382,13 @@ impl AppendEntryBuilder {
         Self { message, count: 0 }
     }
 
-    /// How many bytes an entry with so much data adds.
+    /// The encoded length of an entry with `data` bytes of data.
     pub const fn entry_len(data: usize) -> usize {
         data.saturating_add(ENTRY_HEAD)
     }
 
-    /// Appends an entry, and says whether it was taken: not if 65,535 are in already, or the
-    /// data is longer than upstream takes (2 GiB).
+    /// Appends an entry. Returns `false`, without appending, if the builder already has 65,535
+    /// entries or the data exceeds nats-server's limit of 2 GiB.
     #[inline]
     #[must_use]
     pub fn push(&mut self, kind: EntryKind, data: &[u8]) -> bool {
@@ -396,11 +399,11 @@ impl AppendEntryBuilder {
         accepted
     }
 
-    /// Appends an entry whose data `write` appends to the message, `exact_len` bytes of it; says
-    /// whether it was taken, as [`push`](Self::push) does. If it was not, `write` was not called.
+    /// Appends an entry whose data is the `exact_len` bytes that `write` appends to the message.
+    /// Returns `false` in the same cases as [`push`](Self::push), without calling `write`.
     ///
     /// # Panics
-    /// If `write` does anything but append `exact_len` bytes: the message would be corrupt.
+    /// If `write` does not append exactly `exact_len` bytes, which would corrupt the message.
     #[inline]
     #[must_use]
     pub fn push_with(
@@ -418,40 +421,40 @@ impl AppendEntryBuilder {
         true
     }
 
-    /// Writes an entry's length and kind, if there is room for it, and counts it.
+    /// Writes an entry's length and kind and counts it. Returns `false` if it exceeds a limit.
     #[inline]
     fn begin(&mut self, kind: EntryKind, data: usize) -> bool {
         if self.count == u16::MAX || data > DATA_MAX {
             return false;
         }
         self.count += 1;
-        // The check above leaves room for the kind's byte in 32 bits.
+        // The check above ensures that the length, including the kind byte, fits in 32 bits.
         let [a, b, c, d] = (data as u32 + 1).to_le_bytes();
         self.message.extend_from_slice(&[a, b, c, d, kind.as_u8()]);
         true
     }
 
-    /// How many entries are in.
+    /// The number of entries.
     pub const fn len(&self) -> usize {
         self.count as usize
     }
 
-    /// Whether no entry is in.
+    /// Whether there are no entries.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// Bytes of the message so far, head included.
+    /// The current length of the message in bytes, including the header.
     pub const fn byte_len(&self) -> usize {
         self.message.len()
     }
 
-    /// Bytes of the entries so far.
+    /// The current length of the entries in bytes.
     pub const fn entries_len(&self) -> usize {
         self.message.len().saturating_sub(HEAD)
     }
 
-    /// Writes the head in its place and the leader's term at the end.
+    /// Fills in the header, appends the leader's term and returns the message.
     #[inline]
     pub fn finish(
         mut self,
@@ -463,11 +466,11 @@ impl AppendEntryBuilder {
         leader_term: Term,
     ) -> Bytes {
         let head = head(leader.into(), term, commit, previous_term, previous_index, self.count);
-        // The room was put there when the builder was made, and entries only append.
+        // The constructor reserved these bytes, and entries are only appended after them.
         self.message[..HEAD].copy_from_slice(&head);
         varint::put(&mut self.message, leader_term.get());
         if self.message.capacity() / 2 > self.message.len() {
-            // It is kept for long, and so is all of its memory.
+            // The message is long-lived and would pin its unused capacity.
             self.message.shrink_to_fit();
         }
         Bytes::from(self.message)

@@ -1,4 +1,4 @@
-//! The answer to an append entry.
+//! The response to an append entry.
 //!
 //! Upstream: `appendEntryResponse` in `server/raft.go`; 25 bytes, little-endian.
 
@@ -9,29 +9,29 @@ use crate::wire::codec::buffer::Buffer;
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
-/// What a follower says about an append entry.
+/// A follower's response to an append entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendResponse {
     /// The follower's term.
     pub term: Term,
-    /// The index up to which its log agrees; on failure, where it ends.
+    /// The index up to which the follower's log matches. On failure, the end of its log.
     pub index: Index,
-    /// Who answers.
+    /// The follower.
     pub peer: PeerId,
-    /// Whether the append entry was taken. If not, the message's reply subject is the inbox in
-    /// which the follower waits for a catchup.
+    /// Whether the follower accepted the append entry. If not, the message's reply subject is the
+    /// follower's catchup inbox.
     pub success: bool,
 }
 
 impl AppendResponse {
-    /// Bytes of every answer.
+    /// The encoded length in bytes.
     pub const LEN: usize = 8 + 8 + 8 + 1;
 
-    /// Reads an answer. Constant time, no memory.
+    /// Decodes a response in constant time, without allocating.
     ///
     /// # Errors
-    /// [`WireError`] if there are not exactly 25 bytes, nobody answers, or success is neither 0
-    /// nor 1 (upstream reads all but 1 as failure).
+    /// [`WireError`] if the length is not 25 bytes, the peer id is zero, or `success` is neither 0
+    /// nor 1 (nats-server reads anything but 1 as failure).
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("append_entry_response", message);
         let response = Self {
@@ -44,12 +44,12 @@ impl AppendResponse {
         Ok(response)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         Self::LEN
     }
 
-    /// Appends the answer. One growth at most, and nothing besides.
+    /// Appends the response. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(Self::LEN);
         buffer.put_u64_le(self.term.get());
@@ -58,7 +58,7 @@ impl AppendResponse {
         buffer.put_u8(u8::from(self.success));
     }
 
-    /// The answer in a buffer of its own.
+    /// Encodes the response into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(Self::LEN);
         self.encode(&mut buffer);

@@ -1,8 +1,8 @@
-//! The one server that something is about: eight bytes.
+//! A payload that consists of one eight-byte peer id.
 //!
-//! The data of entries that add a peer, remove one or hand leadership over, and what a member sends to its leader
-//! that wants one removed. Upstream: `EntryAddPeer`, `EntryRemovePeer`, `EntryLeaderTransfer` and
-//! `ForwardProposal` in `server/raft.go`.
+//! It is the data of entries that add a peer, remove a peer or transfer leadership, and of the
+//! removal request that a member forwards to its leader. Upstream: `EntryAddPeer`,
+//! `EntryRemovePeer`, `EntryLeaderTransfer` and `ForwardProposal` in `server/raft.go`.
 
 use bytes::Bytes;
 
@@ -13,18 +13,18 @@ use crate::wire::error::WireError;
 
 const FORMAT: &str = "peer";
 
-/// A server that is to be added, to be removed or to lead.
+/// The server to add, remove or transfer leadership to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NamedPeer(pub PeerId);
 
 impl NamedPeer {
-    /// Bytes of every such message.
+    /// The encoded length in bytes.
     pub const LEN: usize = 8;
 
-    /// Reads a peer. Takes no memory.
+    /// Decodes a peer id without allocating.
     ///
     /// # Errors
-    /// [`WireError`] unless there are eight bytes that name somebody.
+    /// [`WireError`] if the length is not eight bytes or the id is zero.
     pub fn decode(bytes: &[u8]) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, bytes);
         let peer = reader.required_peer("peer")?;
@@ -32,17 +32,17 @@ impl NamedPeer {
         Ok(Self(peer))
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         Self::LEN
     }
 
-    /// Appends the peer, with one growth at most.
+    /// Appends the peer id. Grows `buffer` at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.extend_from_slice(self.0.as_bytes());
     }
 
-    /// The peer in a buffer of its own.
+    /// Encodes the peer id into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.0.as_bytes())
     }

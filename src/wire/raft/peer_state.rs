@@ -1,7 +1,7 @@
-//! Who belongs to a group.
+//! A group's membership.
 //!
-//! Upstream: `peerState` in `server/raft.go`; little-endian: cluster size, count, peers, and
-//! the state of the JetStream domain, which old servers leave out.
+//! Upstream: `peerState` in `server/raft.go`. Little-endian: cluster size, count, peers, and the
+//! state of the JetStream domain, which old servers omit.
 
 use alloc::vec::Vec;
 
@@ -15,22 +15,22 @@ use crate::wire::error::{Fault, WireError};
 
 const FORMAT: &str = "peer_state";
 
-/// Whether a group's JetStream domain reaches over leaf nodes.
+/// Whether a group's JetStream domain extends over leaf nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum DomainState {
-    /// Not found out yet.
+    /// Not determined yet.
     #[default]
     Undetermined,
-    /// It does.
+    /// The domain is extended.
     Extended,
-    /// It does not.
+    /// The domain is not extended.
     NotExtended,
-    /// A state of a newer server, kept so that it can be passed on.
+    /// A state from a newer server, preserved so that it can be forwarded.
     Unknown(u16),
 }
 
 impl DomainState {
-    /// The state of this number.
+    /// Converts a wire value to a state.
     pub const fn from_u16(number: u16) -> Self {
         match number {
             0 => Self::Undetermined,
@@ -40,7 +40,7 @@ impl DomainState {
         }
     }
 
-    /// The number of this state.
+    /// The wire value of this state.
     pub const fn as_u16(self) -> u16 {
         match self {
             Self::Undetermined => 0,
@@ -51,26 +51,26 @@ impl DomainState {
     }
 }
 
-/// The members of a group, and how many there should be.
+/// A group's members and its expected size.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PeerState {
-    /// How many members the group is made for: its quorum follows from this. More than are
-    /// named is usual while a group forms; fewer is accepted too, as upstream does.
+    /// The expected number of members, which determines the quorum. It usually exceeds
+    /// `peers.len()` while a group forms. A smaller value is accepted too, as in nats-server.
     pub cluster_size: u32,
-    /// The members, each once.
+    /// The members, without duplicates.
     pub peers: Vec<PeerId>,
     /// The state of the JetStream domain.
     pub domain: DomainState,
 }
 
 impl PeerState {
-    /// Reads a peer state. Takes eight bytes of memory a peer, at most `limits.members` of them.
+    /// Decodes a peer state. Allocates eight bytes per peer, for at most `limits.members` peers.
     ///
-    /// An omitted domain is undetermined, and is written when the state is encoded again.
+    /// An omitted domain decodes as undetermined, and is included when the state is re-encoded.
     ///
     /// # Errors
-    /// [`WireError`] if the bytes do not fit the count, there are more peers than allowed, a
-    /// peer is nobody or named twice (upstream counts such a peer twice), or bytes are left.
+    /// [`WireError`] if the length does not match the count, there are too many peers, a peer id is
+    /// zero or duplicated (nats-server counts a duplicate twice), or there are trailing bytes.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, bytes);
         let cluster_size = reader.u32("cluster size")?;
@@ -99,16 +99,16 @@ impl PeerState {
         Ok(Self { cluster_size, peers, domain })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         4 + 4 + 8 * self.peers.len() + 2
     }
 
-    /// Appends the state. One growth at most, and nothing besides.
+    /// Appends the state. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_u32_le(self.cluster_size);
-        // No machine holds 32 GiB of peers.
+        // Overflowing the cast would take 32 GiB of peers.
         buffer.put_u32_le(self.peers.len() as u32);
         for peer in &self.peers {
             buffer.put_slice(peer.as_bytes());
@@ -116,7 +116,7 @@ impl PeerState {
         buffer.put_u16_le(self.domain.as_u16());
     }
 
-    /// The state in a buffer of its own.
+    /// Encodes the state into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);

@@ -1,8 +1,8 @@
-//! The snapshot file of a group, sealed with a hash.
+//! A group's snapshot file, protected by a hash.
 //!
-//! Upstream: `encodeSnapshot` and `loadLastSnapshot` in `server/raft.go`; little-endian: last
-//! term, last index, length of the peer state, peer state, data, and the `HighwayHash-64` of all
-//! before, keyed with the SHA-256 of the group's name.
+//! Upstream: `encodeSnapshot` and `loadLastSnapshot` in `server/raft.go`. Little-endian: last term,
+//! last index, length of the peer state, peer state, data, and the `HighwayHash-64` of all
+//! preceding bytes, keyed with the SHA-256 of the group's name.
 
 use bytes::{Bytes, BytesMut};
 use highway::{HighwayHash, HighwayHasher, Key};
@@ -16,29 +16,29 @@ use crate::wire::error::{Fault, WireError};
 pub(super) const FORMAT: &str = "raft_snapshot";
 pub(super) const HASH: usize = 8;
 
-/// The state of a group's log up to an index.
+/// A snapshot of a group's state as of a log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaftSnapshot {
-    /// The term of the last append entry that it stands for.
+    /// The term of the last record that the snapshot covers.
     pub last_term: Term,
-    /// The index of that append entry. nats-server 2.9.12 could write zero, and later ones
-    /// delete such a file; here it decodes, and means that nothing is covered.
+    /// The index of that record. nats-server 2.9.12 could write zero, and later versions delete
+    /// such a file. Here it decodes, and means that the snapshot covers nothing.
     pub last_index: Index,
     /// The encoded [`PeerState`](crate::wire::PeerState).
     pub peer_state: Bytes,
-    /// What the group's entries add up to; its owner knows the format.
+    /// The state machine's state, in a format that the state machine defines.
     pub data: Bytes,
 }
 
 impl RaftSnapshot {
-    /// Bytes of a snapshot with neither peers nor data.
+    /// The length in bytes of a snapshot with an empty peer state and no data.
     pub const LEN_MIN: usize = 8 + 8 + 4 + HASH;
 
-    /// Checks the hash and reads the file. Takes no memory; costs one pass of hashing.
+    /// Verifies the hash and decodes the file. Makes one hashing pass and does not allocate.
     ///
     /// # Errors
-    /// [`WireError`] if the file is too short, the hash does not fit (a damaged file, or one of
-    /// another group), or the peer state does not fit in.
+    /// [`WireError`] if the file is too short, the hash does not match (the file is corrupt or
+    /// belongs to another group), or the peer state extends past the end.
     pub fn decode(file: &Bytes, group: &GroupName) -> Result<Self, WireError> {
         let error = |field, offset, fault| WireError { format: FORMAT, field, offset, fault };
         if file.len() < Self::LEN_MIN {
@@ -58,15 +58,15 @@ impl RaftSnapshot {
         Ok(Self { last_term, last_index, peer_state, data: reader.rest() })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         Self::LEN_MIN + self.peer_state.len() + self.data.len()
     }
 
-    /// Appends the file, with its hash, which reads all that was appended once more.
+    /// Appends the file. Computing the hash makes one more pass over the appended bytes.
     ///
     /// # Panics
-    /// If the peer state is longer than 4 GiB, which no group's is.
+    /// If the peer state is longer than 4 GiB, which no real group reaches.
     pub fn encode(&self, group: &GroupName, buffer: &mut impl Buffer) {
         let peer_state = u32::try_from(self.peer_state.len())
             .expect("a peer state has ten bytes and eight for each of its few members");
@@ -81,7 +81,7 @@ impl RaftSnapshot {
         buffer.extend_from_slice(&seal);
     }
 
-    /// The file in a buffer of its own.
+    /// Encodes the file into a new buffer.
     ///
     /// # Panics
     /// As [`encode`](Self::encode).
@@ -92,12 +92,12 @@ impl RaftSnapshot {
     }
 }
 
-/// The hash of these bytes in a snapshot of this group.
+/// The snapshot hash of `bytes` for `group`.
 fn hash(group: &GroupName, bytes: &[u8]) -> [u8; HASH] {
     HighwayHasher::new(key(group)).hash64(bytes).to_le_bytes()
 }
 
-/// The key of a group's hashes.
+/// The hash key of a group.
 pub(super) fn key(group: &GroupName) -> Key {
     let digest = Sha256::digest(group.as_str().as_bytes());
     let mut key = [0; 4];

@@ -1,6 +1,7 @@
-//! A snapshot file that is written and read in parts, and never whole in memory.
+//! Reads and writes a snapshot file in parts, without holding all of it in memory.
 //!
-//! The same bytes as [`RaftSnapshot`](crate::wire::RaftSnapshot) has, with the hash as it goes.
+//! The bytes are the same as those of [`RaftSnapshot`](crate::wire::RaftSnapshot); the hash is
+//! computed incrementally.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -21,21 +22,21 @@ const FIXED: usize = 8 + 8 + 4;
 /// The hash at the end of a snapshot file.
 pub type SnapshotSeal = [u8; HASH];
 
-/// The hash of a snapshot file, as its parts come.
+/// Computes the hash of a snapshot file incrementally.
 pub struct SnapshotHash(Box<HighwayHasher>);
 
 impl SnapshotHash {
-    /// Of no bytes yet.
+    /// Starts a hash keyed for `group`.
     pub fn new(group: &GroupName) -> Self {
         Self(Box::new(HighwayHasher::new(key(group))))
     }
 
-    /// Takes in what follows.
+    /// Hashes the next bytes of the file.
     pub fn append(&mut self, bytes: &[u8]) {
         self.0.append(bytes);
     }
 
-    /// What stands behind all that was taken in.
+    /// Returns the hash to write after all appended bytes.
     pub fn seal(self) -> SnapshotSeal {
         self.0.finalize64().to_le_bytes()
     }
@@ -47,27 +48,27 @@ impl fmt::Debug for SnapshotHash {
     }
 }
 
-/// What stands in a snapshot file before its data.
+/// The header of a snapshot file: everything before the data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotHead {
-    /// The term of the last append entry that it stands for.
+    /// The term of the last record that the snapshot covers.
     pub last_term: Term,
-    /// The index of that append entry.
+    /// The index of that record.
     pub last_index: Index,
     /// The encoded [`PeerState`](crate::wire::PeerState).
     pub peer_state: Bytes,
 }
 
 impl SnapshotHead {
-    /// How many bytes [`to_bytes`](Self::to_bytes) gives.
+    /// The number of bytes that [`to_bytes`](Self::to_bytes) returns.
     pub const fn encoded_len(&self) -> usize {
         FIXED + self.peer_state.len()
     }
 
-    /// The beginning of the file.
+    /// Encodes the header.
     ///
     /// # Panics
-    /// If the peer state is longer than 4 GiB, which no group's is.
+    /// If the peer state is longer than 4 GiB, which no real group reaches.
     pub fn to_bytes(&self) -> Bytes {
         let peer_state = u32::try_from(self.peer_state.len())
             .expect("a peer state has ten bytes and eight for each of its few members");
@@ -80,28 +81,28 @@ impl SnapshotHead {
     }
 }
 
-/// Reads a snapshot file whose parts come one behind the other, and checks its hash with the last.
+/// Reads a snapshot file from consecutive parts, and verifies its hash at the last part.
 ///
-/// It keeps the head and the hash, and none of the data.
+/// It retains the header and the hash, but no data.
 #[derive(Debug)]
 pub struct SnapshotReader {
     length: u64,
     read: u64,
-    /// Bytes of a peer state at most.
+    /// Maximum length of the peer state in bytes.
     max_peer_state_len: u64,
     head_bytes: BytesMut,
     head: Option<SnapshotHead>,
     hash: Option<SnapshotHash>,
     seal: Vec<u8>,
-    /// What is wrong with the file, once that is known.
+    /// The first header or hash error, which is permanent.
     failure: Option<Box<WireError>>,
 }
 
 impl SnapshotReader {
-    /// Before the first byte of a file of this length.
+    /// Creates a reader for a file of `length` bytes.
     ///
     /// # Errors
-    /// [`WireError`] if it is too short for a snapshot.
+    /// [`WireError`] if `length` is too short for a snapshot.
     pub fn new(group: &GroupName, length: u64, limits: &Limits) -> Result<Self, WireError> {
         let expected = RaftSnapshot::LEN_MIN as u64;
         if length < expected {
@@ -120,28 +121,30 @@ impl SnapshotReader {
         })
     }
 
-    /// How many bytes of the file it was given: where the next part begins.
+    /// The number of bytes pushed so far, which is the offset of the next part.
     pub const fn read(&self) -> u64 {
         self.read
     }
 
-    /// How many bytes the file has.
+    /// The length of the file in bytes.
     pub const fn length(&self) -> u64 {
         self.length
     }
 
-    /// Whether it was given all parts.
+    /// Whether all parts have been pushed.
+    #[doc(alias = "is_complete")]
     pub const fn is_whole(&self) -> bool {
         self.read == self.length
     }
 
-    /// Takes the next part in, and gives back what is data in it: a slice. Nothing is verified
-    /// before the last part was taken.
+    /// Consumes the next part and returns the slice of it that is snapshot data. The data is
+    /// unverified until the last part has been pushed.
     ///
     /// # Errors
-    /// [`WireError`] if the part is empty before the end or goes beyond it, or if the head cannot be
-    /// read; and of the last part, if the hash does not fit: a damaged file, or one of another group.
-    /// An error of the head or the hash is final: every later call gives it again.
+    /// [`WireError`] if the part is empty before the end of the file or extends past it, if the
+    /// header is invalid, or if the hash does not match at the last part (the file is corrupt or
+    /// belongs to another group). Header and hash errors are permanent: every later call returns
+    /// them again.
     pub fn push(&mut self, part: &Bytes) -> Result<Bytes, WireError> {
         if let Some(error) = self.failure.as_deref() {
             return Err(error.clone());
@@ -158,12 +161,12 @@ impl SnapshotReader {
         self.take_part(part).inspect_err(|error| self.failure = Some(Box::new(error.clone())))
     }
 
-    /// The data in a part that lies within the file.
+    /// Consumes a part that lies within the file, and returns its data.
     fn take_part(&mut self, part: &Bytes) -> Result<Bytes, WireError> {
         let bytes = part.len() as u64;
         let sealed = self.length - HASH as u64;
         let sealed = sealed.saturating_sub(self.read).min(bytes);
-        // No more than the part has.
+        // `sealed` is at most the part's length.
         let mut data = part.clone();
         let seal = data.split_off(sealed as usize);
         if let Some(hash) = &mut self.hash {
@@ -183,7 +186,7 @@ impl SnapshotReader {
         Ok(data)
     }
 
-    /// Whether there is anything to go on with.
+    /// Moves header bytes out of `data`. Returns `false` if it needs more input.
     fn read_head(&mut self, data: &mut Bytes) -> Result<bool, WireError> {
         let peers = match self.head_bytes.first_chunk::<FIXED>() {
             None => 0,
@@ -219,10 +222,10 @@ impl SnapshotReader {
         Ok(true)
     }
 
-    /// What the file begins and ends with.
+    /// Returns the file's header and hash.
     ///
     /// # Errors
-    /// [`WireError`] if parts are missing, or the head or the hash was refused.
+    /// [`WireError`] if parts are missing, or the header or hash was invalid.
     pub fn finish(self) -> Result<(SnapshotHead, SnapshotSeal), WireError> {
         if let Some(error) = self.failure {
             return Err(*error);

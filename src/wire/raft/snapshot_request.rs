@@ -1,7 +1,7 @@
-//! A follower's wish for a newer snapshot, where answers to append entries come.
+//! A follower's request for a newer snapshot, sent to the inbox for append entry responses.
 //!
-//! Upstream since 2.15.3: `appendEntryResponse` in `server/raft.go` without its last byte, which is why
-//! servers before refuse it; 24 bytes, little-endian.
+//! Upstream (since 2.15.3): `appendEntryResponse` in `server/raft.go` without its last byte, which
+//! makes older servers reject it; 24 bytes, little-endian.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,28 +10,29 @@ use crate::wire::codec::buffer::Buffer;
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
-/// What a follower asks for whose log grows while its machine takes nothing: with a newer snapshot it can
-/// let go of records. It says nothing of what it has on disk.
+/// A request from a follower whose log keeps growing while its state machine applies nothing. A
+/// newer snapshot lets it compact the log. The request does not acknowledge any record as durable.
 ///
-/// The message's reply subject is the inbox in which it waits for the snapshot, as an append entry.
+/// The message's reply subject is the inbox at which the follower expects the snapshot, as an
+/// append entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotRequest {
     /// The follower's term.
     pub term: Term,
-    /// The last record that its own snapshot covers.
+    /// The last index that the follower's own snapshot covers.
     pub index: Index,
-    /// Who asks.
+    /// The follower.
     pub peer: PeerId,
 }
 
 impl SnapshotRequest {
-    /// Bytes of every request.
+    /// The encoded length in bytes.
     pub const LEN: usize = 8 + 8 + 8;
 
-    /// Reads a request. Constant time, no memory.
+    /// Decodes a request in constant time, without allocating.
     ///
     /// # Errors
-    /// [`WireError`] if there are not exactly 24 bytes, or nobody asks.
+    /// [`WireError`] if the length is not 24 bytes or the peer id is zero.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("snapshot_request", message);
         let request = Self {
@@ -43,12 +44,12 @@ impl SnapshotRequest {
         Ok(request)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         Self::LEN
     }
 
-    /// Appends the request. One growth at most, and nothing besides.
+    /// Appends the request. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(Self::LEN);
         buffer.put_u64_le(self.term.get());
@@ -56,7 +57,7 @@ impl SnapshotRequest {
         buffer.put_slice(self.peer.as_bytes());
     }
 
-    /// The request in a buffer of its own.
+    /// Encodes the request into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(Self::LEN);
         self.encode(&mut buffer);

@@ -1,7 +1,7 @@
-//! The file in which a member keeps its term and its vote.
+//! The file that persists a member's term and vote.
 //!
-//! Upstream: `writeTermVote` in `server/raft.go`, file `tav.idx`: the term, and the peer voted
-//! for unless there was none.
+//! Upstream: `writeTermVote` in `server/raft.go`, file `tav.idx`: the term, followed by the peer
+//! voted for, if any.
 
 use bytes::{Bytes, BytesMut};
 
@@ -10,21 +10,22 @@ use crate::wire::codec::buffer::Buffer;
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::WireError;
 
-/// A member's term, and whom it voted for in it.
+/// A member's current term and its vote in that term.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TermAndVote {
     /// The highest term seen.
     pub term: Term,
-    /// Who has the vote of this term.
+    /// The candidate voted for in this term.
     pub vote: Option<PeerId>,
 }
 
 impl TermAndVote {
-    /// Reads the file: 8 bytes without a vote, 16 with. Constant time, no memory.
+    /// Decodes the file, which has 8 bytes without a vote and 16 with one. Takes constant time and
+    /// does not allocate.
     ///
     /// # Errors
-    /// [`WireError`] at every other length (upstream takes a short file for term zero, which
-    /// would let a member vote twice), and for a vote that nobody has.
+    /// [`WireError`] for any other length (nats-server reads a short file as term zero, which could
+    /// let a member vote twice), or if the vote is an all-zero peer id.
     pub fn decode(file: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("term_and_vote", file);
         let term = Term::new(reader.u64("term")?);
@@ -36,12 +37,12 @@ impl TermAndVote {
         Ok(Self { term, vote })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         if self.vote.is_some() { 16 } else { 8 }
     }
 
-    /// Appends the file. One growth at most, and nothing besides.
+    /// Appends the file. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_u64_le(self.term.get());
@@ -50,7 +51,7 @@ impl TermAndVote {
         }
     }
 
-    /// The file in a buffer of its own.
+    /// Encodes the file into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);

@@ -1,4 +1,4 @@
-//! Votes: a candidate's request, and the answer.
+//! Vote requests and responses.
 //!
 //! Upstream: `voteRequest` and `voteResponse` in `server/raft.go`; 32 and 17 bytes,
 //! little-endian.
@@ -10,27 +10,27 @@ use crate::wire::codec::buffer::Buffer;
 use crate::wire::codec::reader::Reader;
 use crate::wire::error::{Fault, WireError};
 
-/// A candidate asks for a vote.
+/// A candidate's request for a vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteRequest {
-    /// The term in which it wants to lead.
+    /// The candidate's term.
     pub term: Term,
-    /// The term of the last append entry in its log.
+    /// The term of the last record in the candidate's log.
     pub last_term: Term,
-    /// The index of the last append entry in its log.
+    /// The index of the last record in the candidate's log.
     pub last_index: Index,
-    /// Who asks.
+    /// The candidate.
     pub candidate: PeerId,
 }
 
 impl VoteRequest {
-    /// Bytes of every request.
+    /// The encoded length in bytes.
     pub const LEN: usize = 8 + 8 + 8 + 8;
 
-    /// Reads a request. Constant time, no memory.
+    /// Decodes a request in constant time, without allocating.
     ///
     /// # Errors
-    /// [`WireError`] if there are not exactly 32 bytes, or nobody asks.
+    /// [`WireError`] if the length is not 32 bytes or the candidate's id is zero.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("vote_request", message);
         let request = Self {
@@ -43,12 +43,12 @@ impl VoteRequest {
         Ok(request)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         Self::LEN
     }
 
-    /// Appends the request. One growth at most, and nothing besides.
+    /// Appends the request. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(Self::LEN);
         buffer.put_u64_le(self.term.get());
@@ -57,7 +57,7 @@ impl VoteRequest {
         buffer.put_slice(self.candidate.as_bytes());
     }
 
-    /// The request in a buffer of its own.
+    /// Encodes the request into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(Self::LEN);
         self.encode(&mut buffer);
@@ -68,28 +68,28 @@ impl VoteRequest {
 const GRANTED: u8 = 1;
 const EMPTY: u8 = 2;
 
-/// The answer to a candidate.
+/// The response to a [`VoteRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VoteResponse {
     /// The voter's term.
     pub term: Term,
-    /// Who answers.
+    /// The voter.
     pub peer: PeerId,
-    /// Whether the vote is given.
+    /// Whether the vote is granted.
     pub granted: bool,
-    /// Whether the voter's log is empty: such votes alone do not elect a leader.
+    /// Whether the voter's log is empty. Such votes alone do not elect a leader.
     pub empty: bool,
 }
 
 impl VoteResponse {
-    /// Bytes of every answer.
+    /// The encoded length in bytes.
     pub const LEN: usize = 8 + 8 + 1;
 
-    /// Reads an answer. Constant time, no memory.
+    /// Decodes a response in constant time, without allocating.
     ///
     /// # Errors
-    /// [`WireError`] if there are not exactly 17 bytes, nobody answers, or a flag is set whose
-    /// meaning is not known: such a vote is not safe to count.
+    /// [`WireError`] if the length is not 17 bytes, the peer id is zero, or an unknown flag is set,
+    /// since such a vote is not safe to count.
     pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         let mut reader = Reader::new("vote_response", message);
         let term = Term::new(reader.u64("term")?);
@@ -107,12 +107,12 @@ impl VoteResponse {
         Ok(Self { term, peer, granted: flags & GRANTED != 0, empty: flags & EMPTY != 0 })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         Self::LEN
     }
 
-    /// Appends the answer. One growth at most, and nothing besides.
+    /// Appends the response. Allocates only to grow `buffer`, at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(Self::LEN);
         buffer.put_u64_le(self.term.get());
@@ -122,7 +122,7 @@ impl VoteResponse {
         buffer.put_u8(granted | empty);
     }
 
-    /// The answer in a buffer of its own.
+    /// Encodes the response into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(Self::LEN);
         self.encode(&mut buffer);

@@ -1,8 +1,9 @@
-//! A message of a batch, all of whose messages are stored, or none.
+//! A message of an atomic batch. Either all messages of a batch are stored, or none.
 //!
 //! Upstream: `encodeStreamMsgAllowCompressAndBatch` and `decodeBatchMsg` in
-//! `server/jetstream_cluster.go`; op 16, or 17 for the last one: the batch's id with its length
-//! u16, the message's place as a variable-length number, then the message with its op byte.
+//! `server/jetstream_cluster.go`. Op 16, or 17 for the last message, is followed by the batch id
+//! with its length (u16), the batch sequence as a varint, and the inner message with its own op
+//! byte.
 
 use core::fmt;
 
@@ -18,21 +19,21 @@ use crate::wire::op::Op;
 
 const FORMAT: &str = "batch_msg";
 
-/// A message of a batch: its fields, wherever they lie. It is what is encoded.
+/// A batch message with borrowed fields. It is the input of encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchMessageView<'a> {
-    /// Names the batch. 1 to 65,535 bytes.
+    /// The batch id, 1 to 65,535 bytes.
     pub batch_id: &'a [u8],
-    /// The message's place in the batch; the first is 1.
+    /// The message's position in the batch, starting at 1.
     pub batch_sequence: u64,
-    /// Whether it is the last one, with which the batch is to be stored.
+    /// Whether this is the last message, which commits the batch.
     pub commit: bool,
     /// The message.
     pub message: StreamMessageView<'a>,
 }
 
 impl BatchMessageView<'_> {
-    /// Whether every field fits its length on the wire. Upstream clips those that do not.
+    /// Checks that every field fits its length prefix. nats-server truncates fields that do not.
     ///
     /// # Errors
     /// [`WireError`] with the field, its length and its limit.
@@ -46,7 +47,7 @@ impl BatchMessageView<'_> {
         }
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         self.head_len() + self.message.encoded_len()
     }
@@ -55,11 +56,11 @@ impl BatchMessageView<'_> {
         1 + 2 + self.batch_id.len() + varint::len(self.batch_sequence)
     }
 
-    /// Appends the message with its op byte, 16 or 17. One copy of each field, one growth at
-    /// most.
+    /// Appends the message with op byte 16 or 17. Copies each field once and grows `buffer` at most
+    /// once.
     ///
     /// # Errors
-    /// As [`check`](Self::check); nothing is appended then.
+    /// As [`check`](Self::check). Nothing is appended on error.
     pub fn encode(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         self.check()?;
         buffer.reserve(self.encoded_len());
@@ -67,11 +68,11 @@ impl BatchMessageView<'_> {
         self.message.encode(buffer)
     }
 
-    /// Appends the message as [`encode`](Self::encode) does, the inner one as
+    /// Like [`encode`](Self::encode), but encodes the inner message with
     /// [`StreamMessageView::encode_allow_compress`].
     ///
     /// # Errors
-    /// As [`check`](Self::check); nothing is appended then.
+    /// As [`check`](Self::check). Nothing is appended on error.
     pub fn encode_allow_compress(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         self.check()?;
         buffer.reserve(self.head_len());
@@ -79,7 +80,7 @@ impl BatchMessageView<'_> {
         self.message.encode_allow_compress(buffer)
     }
 
-    /// The message in a buffer of its own, not compressed.
+    /// Encodes the message, uncompressed, into a new buffer.
     ///
     /// # Errors
     /// As [`check`](Self::check).
@@ -99,9 +100,9 @@ impl BatchMessageView<'_> {
     }
 }
 
-/// A message of a batch that shares its bytes with what it was decoded from.
+/// A batch message that shares its bytes with the decoded input.
 ///
-/// A copy costs no allocation.
+/// Cloning does not allocate.
 #[derive(Clone)]
 pub struct BatchMessage {
     batch_id: Bytes,
@@ -111,11 +112,11 @@ pub struct BatchMessage {
 }
 
 impl BatchMessage {
-    /// Reads a message with its op byte, 16 or 17. Takes no memory, but for a compressed
-    /// message what it unpacks to, `limits.decompressed` at most.
+    /// Decodes a message that starts with op byte 16 or 17. Allocates only for a compressed inner
+    /// message: its decompressed size, at most `limits.decompressed` bytes.
     ///
     /// # Errors
-    /// [`WireError`] as [`decode_body`](Self::decode_body), and for another op.
+    /// [`WireError`] as for [`decode_body`](Self::decode_body), and for any other op.
     pub fn decode(message: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let mut reader = Reader::new(FORMAT, message);
         let commit = match Op::from_u8(reader.u8("op")?) {
@@ -130,13 +131,13 @@ impl BatchMessage {
         Self::read(&mut reader, message, commit, limits)
     }
 
-    /// Reads what follows the op byte; `commit` says which one that was. Takes no memory, unless the message is
-    /// compressed: then what it unpacks to.
+    /// Decodes the bytes after the op byte; `commit` is whether the op was 17. Allocates only to
+    /// decompress a compressed inner message.
     ///
     /// # Errors
-    /// [`WireError`] if a field ends early, the id is empty (upstream reads such a batch and
-    /// never writes one), the message's op is missing (upstream panics) or neither 4 nor 14, or
-    /// the message is bad.
+    /// [`WireError`] if a field is truncated, the id is empty (nats-server accepts that but never
+    /// writes it), the inner op is missing (nats-server panics) or is neither 4 nor 14, or the
+    /// inner message is invalid.
     pub fn decode_body(body: &Bytes, commit: bool, limits: &Limits) -> Result<Self, WireError> {
         Self::read(&mut Reader::new(FORMAT, body), body, commit, limits)
     }
@@ -158,10 +159,10 @@ impl BatchMessage {
         Ok(Self { batch_id, batch_sequence, commit, message })
     }
 
-    /// Where the inner message begins, its op byte first. Takes no memory.
+    /// The offset of the inner message's op byte. Does not allocate.
     ///
     /// # Errors
-    /// [`WireError`] if what stands before it ends early.
+    /// [`WireError`] if the batch header is truncated.
     pub fn inner_offset(message: &[u8]) -> Result<usize, WireError> {
         let mut reader = Reader::at(FORMAT, message, 1);
         let length = reader.u16("batch id length")?;
@@ -170,7 +171,7 @@ impl BatchMessage {
         Ok(reader.offset())
     }
 
-    /// Its fields, to be looked at or encoded. It was decoded, so every field fits its length.
+    /// Borrows the fields. They were decoded, so each fits its length prefix.
     pub fn view(&self) -> BatchMessageView<'_> {
         BatchMessageView {
             batch_id: &self.batch_id,

@@ -1,39 +1,40 @@
-//! What the two sides of a stream's catchup say to each other beside messages: nothing, or a reason.
+//! The control messages of a stream catchup: an empty message, or a reason to stop.
 //!
-//! Upstream: the ends of `runCatchup`, and `notifyLeaderStopCatchup` of `processSnapshot`, in
-//! `server/jetstream_cluster.go`. It has no op: an op's message is never empty.
+//! Upstream: the exits of `runCatchup`, and `notifyLeaderStopCatchup` in `processSnapshot`, in
+//! `server/jetstream_cluster.go`. A note has no op byte; a message with an op is never empty.
 
 use bytes::Bytes;
 
 use crate::wire::codec::buffer::Buffer;
 
-/// A message without an op.
+/// A catchup control message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CatchupNote {
-    /// From the server: that was all. From the follower: what came with this reply subject is stored.
+    /// From the server: the catchup is complete. From the follower: the message that carried this
+    /// reply subject is stored.
     Done,
-    /// From the follower: send no more, because of this, in words. Never empty.
+    /// From the follower: stop sending, for the given reason. The text is never empty.
     Stop(Bytes),
 }
 
 impl CatchupNote {
-    /// Whether a server's message ends its catchup.
+    /// Whether a message from the server ends the catchup.
     pub const fn is_done(message: &[u8]) -> bool {
         message.is_empty()
     }
 
-    /// A follower's reason to stop; one that has no words is told as such.
+    /// Creates a follower's request to stop. An empty reason is replaced by "no reason".
     pub fn stop(reason: &str) -> Self {
         let reason = if reason.is_empty() { "no reason" } else { reason };
         Self::Stop(Bytes::copy_from_slice(reason.as_bytes()))
     }
 
-    /// Reads what a follower says: any bytes are a note. The reason is a slice of them, and takes no memory.
+    /// Decodes a follower's note; any input is valid. The reason shares the input's memory.
     pub fn decode(message: &Bytes) -> Self {
         if message.is_empty() { Self::Done } else { Self::Stop(message.clone()) }
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub const fn encoded_len(&self) -> usize {
         match self {
             Self::Done => 0,
@@ -41,12 +42,12 @@ impl CatchupNote {
         }
     }
 
-    /// Appends the note, with one growth at most.
+    /// Appends the note. Grows `buffer` at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.extend_from_slice(&self.to_bytes());
     }
 
-    /// The note; a reason is shared, not copied.
+    /// Returns the encoded note. A reason is shared, not copied.
     pub fn to_bytes(&self) -> Bytes {
         match self {
             Self::Done => Bytes::new(),

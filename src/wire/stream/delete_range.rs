@@ -1,5 +1,5 @@
-//! A run of deleted messages, as one message of a stream's catchup, or, since 2.15, as one entry of a mirror's
-//! log: operation 15.
+//! A range of deleted messages (op 15). It is a message of a stream catchup or, since nats-server
+//! 2.15, an entry in a mirror's log.
 //!
 //! Upstream: `encodeDeleteRange` and `decodeDeleteRange` in `server/jetstream_cluster.go`.
 
@@ -12,21 +12,21 @@ use crate::wire::codec::go_json::{self, Framing, json_encoders};
 use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::{Fault, WireError};
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "delete_range";
 const FRAMING: Framing = Framing::Operation(15);
 
-/// `count` deleted messages from `first` on.
+/// `count` deleted messages, starting at `first`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct DeleteRange {
-    /// The first of them.
+    /// The first deleted sequence.
     #[serde(rename = "First")]
     pub first: Sequence,
-    /// How many.
+    /// The number of deleted sequences.
     #[serde(rename = "Num")]
     pub count: u64,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -34,28 +34,30 @@ pub struct DeleteRange {
 keeps_newer_fields!(DeleteRange);
 
 impl DeleteRange {
-    /// The range of `count` messages from `first` on.
+    /// Creates the range of `count` messages that starts at `first`.
     pub fn new(first: Sequence, count: u64) -> Self {
         Self { first, count, newer: NewerFields::default() }
     }
 
-    /// The last of them; nothing for a range that is empty or passes the largest sequence.
+    /// The last deleted sequence, or `None` if the range is empty or overflows.
     pub fn last(&self) -> Option<Sequence> {
-        // Upstream counts up to the sequence behind the range, so that one has to exist too.
+        // nats-server iterates up to the sequence after the range, so that one must not overflow
+        // either.
         let end = self.first.get().checked_add(self.count)?;
         (self.count > 0).then(|| Sequence::new(end - 1))
     }
 
-    /// Reads a range, its operation's byte included. A range of nothing, from 0 on, is read as
-    /// upstream writes it; nobody sends it, and [`last`](Self::last) says that it has no end.
+    /// Decodes a range, including its op byte. The empty range at sequence 0 is accepted, because
+    /// nats-server's encoder can produce it. No server sends it, and [`last`](Self::last) returns
+    /// `None` for it.
     ///
-    /// Costs one pass to check the document and one to read it, and no memory but for the text of an error, and
-    /// for fields of newer servers: up to 64 times their length.
+    /// Makes one pass to check the limits and one to parse. Allocates only for an error text and
+    /// for unknown fields (up to 64 times their length).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format; another range that is empty,
-    /// begins with sequence 0 or passes the largest sequence. Upstream takes those, and then
-    /// counts around zero.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed, or if any other
+    /// range is empty, starts at sequence 0 or overflows. nats-server accepts such ranges and wraps
+    /// around.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let range: Self = go_json::decode(FORMAT, FRAMING, bytes, limits)?;
         let error = |field, expected, found| {

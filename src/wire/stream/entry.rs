@@ -1,4 +1,4 @@
-//! The data of a stream's entry, or a message of its catchup, by its op.
+//! Decodes a stream's log entry or catchup message according to its op.
 
 use alloc::boxed::Box;
 
@@ -15,38 +15,38 @@ use crate::wire::error::WireError;
 use crate::wire::ext::configure_stream::ConfigureStream;
 use crate::wire::op::Op;
 
-/// What a stream's entry, or a message of its catchup, asks for.
+/// The operation in a stream's log entry or catchup message.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum StreamOp {
-    /// Store a message (op 4), or one that came compressed (op 14).
+    /// Store a message: uncompressed (op 4) or compressed (op 14).
     Message(StreamMessage),
-    /// Keep a message of a batch (op 16), or store the batch (op 17).
+    /// Stage a message of an atomic batch (op 16), or commit the batch (op 17).
     Batch(BatchMessage),
     /// Purge the stream (op 5).
     Purge(StreamPurge),
     /// Delete a message (op 6).
     Delete(MessageDelete),
-    /// Messages that are no more (op 15).
+    /// A range of deleted messages (op 15).
     DeleteRange(DeleteRange),
-    /// Be otherwise from here on (op 253).
+    /// Change the stream's configuration from this entry on (op 253).
     Configure(Box<ConfigureStream>),
-    /// An op that is not a stream's, or of a newer server. It is kept so that it can be passed
-    /// on; whoever should apply it must stop, as it cannot know what it would miss.
+    /// An op that does not belong to streams or comes from a newer server, preserved so that it can
+    /// be forwarded. A replica that has to apply it must stop, because the effect is unknown.
     Unknown {
         /// The op.
         op: Op,
-        /// All of the data, op byte first.
+        /// The entry's complete data, including the op byte.
         bytes: Bytes,
     },
 }
 
 impl StreamOp {
-    /// Reads an entry's data, or a catchup's message. Takes no memory for messages that are not
-    /// compressed; else what the formats say.
+    /// Decodes an entry's data or a catchup message. Does not allocate for uncompressed messages;
+    /// for other ops, see their formats.
     ///
     /// # Errors
-    /// [`WireError`] if there is no op, or as the op's format says.
+    /// [`WireError`] if `data` is empty or invalid for its op.
     pub fn decode(data: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         Ok(match Op::of(data)? {
             Op::Message | Op::CompressedMessage => {
@@ -63,8 +63,8 @@ impl StreamOp {
         })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends: of a message that it may compress, at most. Documents are
-    /// written to be counted.
+    /// The number of bytes that [`encode`](Self::encode) appends, or an upper limit for a message
+    /// that may be compressed. Serializes JSON documents to measure them.
     pub fn encoded_len_max(&self) -> usize {
         match self {
             Self::Message(message) => message.encoded_len(),
@@ -77,11 +77,11 @@ impl StreamOp {
         }
     }
 
-    /// Appends the data again, byte for byte but for compressed messages, which are compressed anew
-    /// where that makes them smaller. Costs what the op's format says.
+    /// Appends the data. The bytes equal the decoded input, except that messages are compressed
+    /// again if that makes them smaller. The cost is that of the op's format.
     ///
     /// # Errors
-    /// As the op's format says; nothing is appended then.
+    /// As for the op's format. Nothing is appended on error.
     pub fn encode(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         match self {
             Self::Message(message) => message.encode_allow_compress(buffer),
@@ -95,7 +95,8 @@ impl StreamOp {
         Ok(())
     }
 
-    /// The data as [`encode`](Self::encode) appends it, in a buffer of its own; that of an unknown op is shared.
+    /// Like [`encode`](Self::encode), but into a new buffer. The data of an unknown op is shared,
+    /// not copied.
     ///
     /// # Errors
     /// As [`encode`](Self::encode).

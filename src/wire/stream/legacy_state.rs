@@ -1,4 +1,4 @@
-//! The state of a stream as snapshots had it before 2.10, for peers that know no other.
+//! The JSON stream state in snapshots before nats-server 2.10, for peers that support no other.
 //!
 //! Upstream: `streamSnapshot` in `server/jetstream_cluster.go`.
 
@@ -13,16 +13,16 @@ use crate::wire::codec::go_json::{self, Framing, is_zero, json_encoders};
 use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::{Fault, WireError};
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "stream_snapshot_legacy";
 
-/// A stream's counts, and every deleted sequence of its range.
+/// A stream's counts and a list of its interior deletes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct LegacyStreamState {
-    /// How many messages it holds.
+    /// The number of messages.
     pub messages: u64,
-    /// Their bytes.
+    /// The total size of the messages in bytes.
     pub bytes: ByteCount,
     /// The first sequence.
     #[serde(rename = "first_seq")]
@@ -30,13 +30,14 @@ pub struct LegacyStreamState {
     /// The last sequence.
     #[serde(rename = "last_seq")]
     pub last: Sequence,
-    /// How many proposals were committed and then refused, which shifts sequences.
+    /// The number of proposals that were committed and then rejected, which offsets later
+    /// sequences.
     #[serde(rename = "clfs")]
     pub failed: u64,
-    /// The deleted sequences, one by one.
+    /// The deleted sequences, listed individually.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub deleted: Vec<Sequence>,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -44,15 +45,15 @@ pub struct LegacyStreamState {
 keeps_newer_fields!(LegacyStreamState);
 
 impl LegacyStreamState {
-    /// Reads it. Takes 8 bytes of memory for each deleted sequence, and up to as many to spare; for
-    /// fields of newer servers up to 64 times their length.
+    /// Decodes a state. Allocates 8 bytes per deleted sequence, plus up to as much spare capacity,
+    /// and up to 64 times the length of unknown fields.
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format; more deleted sequences than
-    /// [`Limits::deleted`].
+    /// [`WireError`] if the document is too long, too deeply nested or malformed, or has more
+    /// deleted sequences than [`Limits::deleted`].
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let document = go_json::open(FORMAT, Framing::Bare, bytes, limits)?;
-        // Every sequence but the last of its list is followed by a comma.
+        // A comma follows every sequence in the list except the last.
         let found = document.iter().filter(|byte| **byte == b',').count() as u64;
         let limit = limits.deleted.saturating_add(FIELDS);
         if found > limit {
@@ -65,7 +66,7 @@ impl LegacyStreamState {
 
 json_encoders!(LegacyStreamState, Framing::Bare);
 
-/// The fields of the format.
+/// The number of fields in the format.
 const FIELDS: u64 = 6;
 
 #[cfg(test)]

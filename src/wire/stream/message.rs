@@ -1,8 +1,8 @@
-//! A message of a stream, in its log and in a catchup.
+//! A stream message, as it appears in the log and in a catchup.
 //!
-//! Upstream: `encodeStreamMsg` and `decodeStreamMsg` in `server/jetstream_cluster.go`; op 4, or
-//! op 14 and the rest as an S2 block. Little-endian: sequence, time, subject, reply, header
-//! and payload with their lengths, flags as a variable-length number.
+//! Upstream: `encodeStreamMsg` and `decodeStreamMsg` in `server/jetstream_cluster.go`. Op 4 is
+//! followed by the body, op 14 by the body as an S2 block. The body is little-endian: sequence,
+//! timestamp; subject, reply, header and payload, each with its length; flags as a varint.
 
 use alloc::vec::Vec;
 use core::fmt;
@@ -19,10 +19,11 @@ use crate::wire::op::Op;
 
 const FORMAT: &str = "stream_msg";
 
-/// Bytes of everything but the four fields of variable length, and the flags.
+/// Bytes of a body, excluding the four variable-length fields and the flags.
 const FIXED: usize = 8 + 8 + 2 + 2 + 2 + 4;
 
-/// Bytes of subject, reply, header and payload above which upstream compresses a message.
+/// nats-server compresses a message if subject, reply, header and payload together exceed this many
+/// bytes.
 const COMPRESS_ABOVE: usize = 8192;
 
 /// The flag of a message that comes from a source or a mirror.
@@ -31,51 +32,52 @@ const SOURCED: u64 = 1;
 const PLAIN: u8 = Op::Message.as_u8();
 const COMPRESSED: u8 = Op::CompressedMessage.as_u8();
 
-/// A message of a stream: its fields, wherever they lie.
+/// A stream message with borrowed fields.
 ///
-/// It is what is encoded, and what decoding gives to those who only look: neither takes memory of
-/// its own. [`StreamMessage`] is one that owns its bytes.
+/// It is the input of encoding and the result of borrowed decoding, and owns no memory.
+/// [`StreamMessage`] is the owned form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamMessageView<'a> {
     /// The subject, as it was published. At most 65,535 bytes, not necessarily UTF-8.
     pub subject: &'a [u8],
     /// The reply subject. At most 65,535 bytes.
     pub reply: &'a [u8],
-    /// The header, with its first line and its end. At most 65,535 bytes.
+    /// The header block, including its version line and terminator. At most 65,535 bytes.
     pub header: &'a [u8],
     /// The payload. At most 4 GiB.
     pub payload: &'a [u8],
-    /// The wire's sequence as it is: in a log the last one before this message, counting
-    /// failed ones; in a catchup the message's own.
+    /// The raw sequence field. In a log entry it is the last sequence before this message, counting
+    /// failed proposals. In a catchup it is the message's own sequence.
     pub sequence: Sequence,
-    /// When it was stored, in nanoseconds since 1970; zero where that is still to be decided.
+    /// The time of storage in nanoseconds since the Unix epoch, or zero if not yet assigned.
     pub timestamp: i64,
     /// Whether it comes from a source or a mirror.
     pub sourced: bool,
-    /// Flags of newer servers, kept so that they can be passed on. Upstream overlooks those
-    /// that it does not know.
+    /// Flags from newer servers, preserved so that they can be forwarded. nats-server ignores
+    /// unknown flags.
     pub unknown_flags: u64,
 }
 
 impl<'a> StreamMessageView<'a> {
-    /// The place of a message that a catchup has no more: op 4 with neither subject nor time.
+    /// Creates the catchup placeholder for a deleted message: op 4 with no subject and no
+    /// timestamp.
     pub fn skip(sequence: Sequence) -> Self {
         Self { sequence, ..Self::default() }
     }
 
-    /// Whether this is the place of a message that is no more.
+    /// Whether this is the placeholder for a deleted message.
     pub const fn is_skip(&self) -> bool {
         self.subject.is_empty() && self.timestamp == 0
     }
 
-    /// Looks at a message with its op byte, 4 or 14.
+    /// Decodes a message that starts with op byte 4 or 14, borrowing its fields.
     ///
-    /// Op 4 takes no memory. Op 14 is unpacked into `unpacked`, which grows to what the message
-    /// unpacks to, `limits.decompressed` at most, and can serve one message after the other.
+    /// Op 4 does not allocate. Op 14 is decompressed into `decompressed`, which grows to at most
+    /// `limits.decompressed` bytes and can be reused for the next message.
     ///
     /// # Errors
-    /// [`WireError`] as [`decode_body`](Self::decode_body), for another op, and for a block that
-    /// is too large or corrupt. Inside of a block, offsets count from the start of the body.
+    /// [`WireError`] as for [`decode_body`](Self::decode_body), for any other op, and for a block
+    /// that is too large or corrupt. Within a block, offsets count from the start of the body.
     pub fn decode(
         message: &'a [u8],
         decompressed: &'a mut Vec<u8>,
@@ -90,22 +92,22 @@ impl<'a> StreamMessageView<'a> {
         }
     }
 
-    /// Looks at what follows an op byte of 4. Takes no memory, and shares none.
+    /// Decodes the bytes after op byte 4. Does not allocate or update a reference count.
     ///
-    /// The flags may be missing, as from old servers; they are written when the message is
-    /// encoded again. Bytes behind the flags are refused, which upstream overlooks.
+    /// Old servers omit the flags; they are included when the message is re-encoded. Bytes after
+    /// the flags are an error, although nats-server ignores them.
     ///
     /// # Errors
-    /// [`WireError`] if a field ends early, or bytes are left.
+    /// [`WireError`] if a field is truncated or there are trailing bytes.
     pub fn decode_body(body: &'a [u8]) -> Result<Self, WireError> {
         Self::read(body, 0)
     }
 
-    /// Looks at the body that begins at `offset`.
+    /// Decodes the body that starts at `offset`.
     #[inline]
     fn read(bytes: &'a [u8], offset: usize) -> Result<Self, WireError> {
-        // What is well formed is read without a thought of errors, which are large; the rest is
-        // read again, to say what is wrong with it.
+        // The fast path builds no errors, which are large. Any input that it rejects is read again
+        // by the slow path.
         match bytes.get(offset..).and_then(Self::try_read) {
             Some(view) => Ok(view),
             None => Self::explain(bytes, offset),
@@ -117,7 +119,7 @@ impl<'a> StreamMessageView<'a> {
         let (sequence, bytes) = bytes.split_first_chunk()?;
         let (timestamp, bytes) = bytes.split_first_chunk()?;
         let (subject, bytes) = short_field(bytes)?;
-        // Most messages have neither reply nor header: all lengths stand together.
+        // Most messages have neither reply nor header, so the three lengths are adjacent.
         let (reply, header, length, bytes) = match bytes.split_first_chunk::<8>()? {
             ([0, 0, 0, 0, length @ ..], bytes) => (&bytes[..0], &bytes[..0], *length, bytes),
             _ => {
@@ -129,7 +131,7 @@ impl<'a> StreamMessageView<'a> {
         };
         let length = usize::try_from(u32::from_le_bytes(length)).ok()?;
         let (payload, bytes) = bytes.split_at_checked(length)?;
-        // Flags that take more than a byte are not known yet.
+        // No known flag needs more than one byte.
         let [flags @ 0..=0x7f] = *bytes else { return None };
         Some(Self {
             subject,
@@ -147,7 +149,7 @@ impl<'a> StreamMessageView<'a> {
     fn explain(bytes: &'a [u8], offset: usize) -> Result<Self, WireError> {
         let mut reader = Reader::at(FORMAT, bytes, offset);
         let sequence = Sequence::new(reader.u64("sequence")?);
-        // The wire has the bits of a signed number.
+        // The wire value is the bit pattern of a signed number.
         let timestamp = reader.u64("time")? as i64;
         let length = reader.u16("subject length")?;
         let subject = reader.borrow("subject", u64::from(length))?;
@@ -171,7 +173,7 @@ impl<'a> StreamMessageView<'a> {
         })
     }
 
-    /// Whether every field fits its length on the wire. Upstream clips those that do not.
+    /// Checks that every field fits its length prefix. nats-server truncates fields that do not.
     ///
     /// # Errors
     /// [`WireError`] with the field, its length and its limit.
@@ -183,7 +185,7 @@ impl<'a> StreamMessageView<'a> {
         fits("payload", self.payload, u64::from(u32::MAX))
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     #[inline]
     pub const fn encoded_len(&self) -> usize {
         1 + self.body_len()
@@ -193,7 +195,7 @@ impl<'a> StreamMessageView<'a> {
         FIXED + self.variable_len() + varint::len(self.flags())
     }
 
-    /// Bytes of the four fields of variable length.
+    /// The total length of the four variable-length fields.
     const fn variable_len(&self) -> usize {
         self.subject.len() + self.reply.len() + self.header.len() + self.payload.len()
     }
@@ -203,10 +205,10 @@ impl<'a> StreamMessageView<'a> {
         self.unknown_flags & !SOURCED | sourced
     }
 
-    /// Appends the message with its op byte, 4. One copy of each field, one growth at most.
+    /// Appends the message with op byte 4. Copies each field once and grows `buffer` at most once.
     ///
     /// # Errors
-    /// As [`check`](Self::check); nothing is appended then.
+    /// As [`check`](Self::check). Nothing is appended on error.
     #[inline]
     pub fn encode(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         self.check()?;
@@ -218,19 +220,19 @@ impl<'a> StreamMessageView<'a> {
         Ok(())
     }
 
-    /// Appends the message, compressed (op 14) if it has more than 8,192 bytes of subject, reply,
-    /// header and payload and becomes smaller; else as [`encode`](Self::encode) does.
+    /// Appends the message compressed (op 14) if subject, reply, header and payload exceed 8,192
+    /// bytes and compression makes it smaller. Otherwise behaves like [`encode`](Self::encode).
     ///
-    /// Compression takes as much memory again as the message, for the time of the call.
+    /// Compression temporarily allocates a copy of the message.
     ///
     /// # Errors
-    /// As [`check`](Self::check); nothing is appended then.
+    /// As [`check`](Self::check). Nothing is appended on error.
     pub fn encode_allow_compress(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         if self.variable_len() > COMPRESS_ABOVE {
             self.check()?;
             let mut body = BytesMut::with_capacity(self.body_len());
             self.put_body(&mut body);
-            // A body of more than 4 GiB cannot be a block.
+            // A body of more than 4 GiB does not fit in a block.
             if let Ok(block) = s2::encode_block(&body)
                 && block.len() < body.len()
             {
@@ -243,7 +245,7 @@ impl<'a> StreamMessageView<'a> {
         self.encode(buffer)
     }
 
-    /// The message with its op byte, 4, in a buffer of its own.
+    /// Encodes the message, with op byte 4, into a new buffer.
     ///
     /// # Errors
     /// As [`check`](Self::check).
@@ -254,7 +256,7 @@ impl<'a> StreamMessageView<'a> {
         Ok(buffer.freeze())
     }
 
-    /// The message with bytes of its own: one allocation, one copy of each field.
+    /// Converts to an owned message, with one allocation and one copy of each field.
     ///
     /// # Errors
     /// As [`check`](Self::check).
@@ -265,13 +267,13 @@ impl<'a> StreamMessageView<'a> {
         Ok(StreamMessage { body: body.freeze(), shape: Shape::of(self) })
     }
 
-    /// Appends what follows the op byte. The lengths have been checked.
+    /// Appends the bytes after the op byte. The caller has checked the lengths.
     fn put_body(&self, buffer: &mut impl Buffer) {
         buffer.extend_from_slice(&self.body_head());
         self.put_fields(buffer);
     }
 
-    /// What stands before the subject.
+    /// The bytes before the subject.
     #[inline]
     fn body_head(&self) -> [u8; SUBJECT] {
         let mut head = [0; SUBJECT];
@@ -281,13 +283,13 @@ impl<'a> StreamMessageView<'a> {
         head
     }
 
-    /// Appends the subject and all behind it.
+    /// Appends the subject and everything after it.
     #[inline(always)]
     fn put_fields(&self, buffer: &mut impl Buffer) {
         buffer.extend_from_slice(self.subject);
         let [a, b, c, d] = (self.payload.len() as u32).to_le_bytes();
         if self.reply.is_empty() && self.header.is_empty() {
-            // Most messages have neither: their lengths go out together.
+            // Most messages have neither, so the three lengths are written together.
             buffer.extend_from_slice(&[0, 0, 0, 0, a, b, c, d]);
         } else {
             buffer.extend_from_slice(&(self.reply.len() as u16).to_le_bytes());
@@ -301,17 +303,17 @@ impl<'a> StreamMessageView<'a> {
     }
 }
 
-/// A message of a stream that owns its bytes, or shares them with what it was decoded from.
+/// A stream message that owns its bytes or shares them with the decoded input.
 ///
-/// A copy costs no allocation, and the count of one owner.
+/// Cloning increments one reference count and does not allocate.
 #[derive(Clone)]
 pub struct StreamMessage {
-    /// What follows the op byte, not compressed.
+    /// The uncompressed bytes after the op byte.
     body: Bytes,
     shape: Shape,
 }
 
-/// What was read from a body, to find its fields again.
+/// The flags and field lengths of a body, which locate its fields.
 #[derive(Clone, Copy)]
 struct Shape {
     flags: u64,
@@ -322,7 +324,7 @@ struct Shape {
 }
 
 impl Shape {
-    /// The lengths fit: they come from a body, or were checked for one.
+    /// The casts fit: the lengths were decoded from a body or checked before encoding one.
     #[inline]
     const fn of(view: &StreamMessageView<'_>) -> Self {
         Self {
@@ -336,10 +338,10 @@ impl Shape {
 }
 
 impl StreamMessage {
-    /// Reads a message with its op byte, 4 or 14.
+    /// Decodes a message that starts with op byte 4 or 14.
     ///
-    /// Op 4 takes no memory and one share of the message's. Op 14 takes what the message unpacks
-    /// to, `limits.decompressed` at most.
+    /// Op 4 shares the input's memory and does not allocate. Op 14 allocates the decompressed size,
+    /// at most `limits.decompressed` bytes.
     ///
     /// # Errors
     /// As [`StreamMessageView::decode`].
@@ -348,16 +350,18 @@ impl StreamMessage {
         Self::decode_at(message, 0, limits)
     }
 
-    /// Reads a message whose op byte is at `offset`.
-    // With two callers it would be a call, and its result be copied through memory: a third of the time.
+    /// Decodes a message whose op byte is at `offset`.
+    // With two callers this would not be inlined, and copying its result through memory would take
+    // a third of the time.
     #[inline(always)]
     pub(super) fn decode_at(
         message: &Bytes,
         offset: usize,
         limits: &Limits,
     ) -> Result<Self, WireError> {
-        // Both ways give parts, and the message is put together behind them. If the second gave all of it,
-        // it would be put together in memory on the first too, and copied from there: half of the time.
+        // Both arms return parts, and the message is assembled afterwards. If the second arm
+        // returned a complete message, the first would also build it in memory and copy it, which
+        // would take half of the time.
         let (body, shape) = match compressed(message, offset)? {
             None => Self::read(message, offset + 1)?,
             Some(block) => Self::decompress(block, limits.decompressed)?,
@@ -365,14 +369,15 @@ impl StreamMessage {
         Ok(Self { body, shape })
     }
 
-    /// Takes the one bound that it needs: for a reference to all limits they would have to be in memory.
+    /// Takes the one limit by value: a reference to `Limits` would force the whole struct into
+    /// memory.
     #[cold]
     fn decompress(block: &[u8], limit: ByteCount) -> Result<(Bytes, Shape), WireError> {
         let body = s2::decode_block(block, limit.get())?;
         Self::read(&Bytes::from(body), 0)
     }
 
-    /// Reads what follows an op byte of 4. Takes no memory and one share of the message's.
+    /// Decodes the bytes after op byte 4. Shares the input's memory and does not allocate.
     ///
     /// # Errors
     /// As [`StreamMessageView::decode_body`].
@@ -390,7 +395,7 @@ impl StreamMessage {
         Ok((bytes.slice(offset..), shape))
     }
 
-    /// Its fields. Costs no count of owners.
+    /// Borrows the fields, without updating a reference count.
     #[inline]
     pub fn view(&self) -> StreamMessageView<'_> {
         StreamMessageView {
@@ -430,19 +435,19 @@ impl StreamMessage {
     }
 
     fn field(&self, start: usize, length: usize) -> &[u8] {
-        // The body was read with these lengths, so it has the bytes.
+        // These lengths were read from the body, so the range is in bounds.
         &self.body[start..start + length]
     }
 
     fn number(&self, start: usize) -> [u8; 8] {
-        // As above.
+        // In bounds, as in `field`.
         self.body[start..].first_chunk().copied().unwrap_or_default()
     }
 
-    /// A field, or a part of one, as bytes that share the message's memory.
+    /// Returns a field, or part of one, as `Bytes` that share the message's memory.
     ///
     /// # Panics
-    /// If the bytes are not this message's.
+    /// If `part` is not a slice of this message.
     pub fn share(&self, part: &[u8]) -> Bytes {
         self.body.slice_ref(part)
     }
@@ -462,12 +467,12 @@ impl StreamMessage {
         self.view().is_skip()
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         self.view().encoded_len()
     }
 
-    /// Appends the message with its op byte, 4. One copy of each field, one growth at most.
+    /// Appends the message with op byte 4. Copies each field once and grows `buffer` at most once.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         self.view().encode(buffer).expect(FITS);
     }
@@ -477,7 +482,7 @@ impl StreamMessage {
         self.view().encode_allow_compress(buffer).expect(FITS);
     }
 
-    /// The message with its op byte, 4, in a buffer of its own.
+    /// Encodes the message, with op byte 4, into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         self.view().to_bytes().expect(FITS)
     }
@@ -485,7 +490,7 @@ impl StreamMessage {
 
 const FITS: &str = "a message that has a body fits the lengths of one";
 
-/// Where the subject begins in a body.
+/// The offset of the subject in a body.
 const SUBJECT: usize = 8 + 8 + 2;
 
 impl fmt::Debug for StreamMessage {
@@ -508,14 +513,15 @@ impl PartialEq<StreamMessageView<'_>> for StreamMessage {
     }
 }
 
-/// A field behind its length of 16 bits, and what stands behind it.
+/// Splits off a field with a 16-bit length prefix. Returns the field and the remaining bytes.
 #[inline]
 fn short_field(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, bytes) = bytes.split_first_chunk()?;
     bytes.split_at_checked(u16::from_le_bytes(*length).into())
 }
 
-/// The block of a message whose op byte is at `offset`, if it is compressed; nothing if not.
+/// Returns the S2 block of the message whose op byte is at `offset`, or `None` if it is not
+/// compressed.
 #[inline]
 fn compressed(message: &[u8], offset: usize) -> Result<Option<&[u8]>, WireError> {
     match message.get(offset..).and_then(<[u8]>::split_first) {

@@ -1,4 +1,4 @@
-//! One message of a stream deleted: operation 6 of its log.
+//! The log entry that deletes one message from a stream (op 6).
 //!
 //! Upstream: `streamMsgDelete` in `server/jetstream_cluster.go`.
 
@@ -14,30 +14,30 @@ use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::WireError;
 use crate::wire::meta::client_info::ClientInfo;
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "msg_delete";
 const FRAMING: Framing = Framing::Operation(6);
 
-/// A message to delete, and who is to be answered.
+/// The message to delete, and the request to respond to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct MessageDelete {
-    /// Who asked.
+    /// The requesting client.
     #[serde(skip_serializing_if = "is_zero")]
     pub client: Option<ClientInfo>,
     /// The stream's name.
     pub stream: String,
-    /// The message.
+    /// The message's sequence.
     #[serde(rename = "seq")]
     pub sequence: Sequence,
-    /// Whether its bytes may stay on disk.
+    /// Whether the message's bytes may stay on disk instead of being overwritten.
     #[serde(skip_serializing_if = "is_zero")]
     pub no_erase: bool,
     /// The subject of the request.
     pub subject: String,
-    /// Where the answer goes.
+    /// The reply subject of the request.
     pub reply: String,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -45,13 +45,13 @@ pub struct MessageDelete {
 keeps_newer_fields!(MessageDelete);
 
 impl MessageDelete {
-    /// Reads a delete, its operation's byte included.
+    /// Decodes a delete, including its op byte.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode(FORMAT, FRAMING, bytes, limits)
     }

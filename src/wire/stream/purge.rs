@@ -1,4 +1,4 @@
-//! A stream purged: operation 5 of its log.
+//! The log entry that purges a stream (op 5).
 //!
 //! Upstream: `streamPurge` in `server/jetstream_cluster.go` and `JSApiStreamPurgeRequest` in
 //! `server/jetstream_api.go`.
@@ -15,50 +15,50 @@ use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::WireError;
 use crate::wire::meta::client_info::ClientInfo;
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "stream_purge";
 const FRAMING: Framing = Framing::Operation(5);
 
-/// What to purge, and who is to be answered.
+/// The purge to perform, and the request to respond to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct StreamPurge {
-    /// Who asked.
+    /// The requesting client.
     #[serde(skip_serializing_if = "is_zero")]
     pub client: Option<ClientInfo>,
     /// The stream's name.
     pub stream: String,
-    /// The last sequence of the stream when it was asked; later messages stay.
+    /// The stream's last sequence at the time of the request. Later messages are kept.
     #[serde(rename = "last_seq")]
     pub last: Sequence,
     /// The subject of the request.
     pub subject: String,
-    /// Where the answer goes.
+    /// The reply subject of the request.
     pub reply: String,
-    /// What to spare; nothing if absent.
+    /// Restricts the purge. `None` purges everything.
     #[serde(skip_serializing_if = "is_zero")]
     pub request: Option<PurgeRequest>,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
 
 keeps_newer_fields!(StreamPurge);
 
-/// Which messages a purge takes. All that is absent spares nothing.
+/// Selects the messages to purge. A field with its zero value does not restrict the purge.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
 pub struct PurgeRequest {
-    /// Only messages before this one.
+    /// Purge only messages before this sequence.
     #[serde(rename = "seq", skip_serializing_if = "is_zero")]
     pub before: Sequence,
-    /// Only messages of these subjects, with wildcards.
+    /// Purge only messages that match this subject filter.
     #[serde(skip_serializing_if = "is_zero")]
     pub filter: String,
-    /// All but the last so many messages.
+    /// Keep this many of the newest messages.
     #[serde(skip_serializing_if = "is_zero")]
     pub keep: u64,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -66,13 +66,13 @@ pub struct PurgeRequest {
 keeps_newer_fields!(PurgeRequest);
 
 impl StreamPurge {
-    /// Reads a purge, its operation's byte included.
+    /// Decodes a purge, including its op byte.
     ///
-    /// Costs one pass to check the document and one to read it, and memory for what it says: up to 64 times its
+    /// Makes one pass to check the limits and one to parse. Allocates up to 64 times the document's
     /// length, for lists of very small elements (see [`Limits::json`]).
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode(FORMAT, FRAMING, bytes, limits)
     }

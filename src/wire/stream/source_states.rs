@@ -1,8 +1,9 @@
-//! How far a stream is with each that it gathers from: a part of its state, as servers since 2.15 may say it.
+//! A stream's position in each of its sources. Since nats-server 2.15 this is an optional part of
+//! the stream state.
 //!
-//! Upstream: `Sources` of `StreamReplicatedState` in `server/store.go`, which a server writes that is told to by
-//! `js_snapshot_sources`. How many there are; then of each its name, the last sequence and an identity, texts
-//! behind their lengths. All numbers are variable-length ones.
+//! Upstream: `Sources` of `StreamReplicatedState` in `server/store.go`, written if
+//! `js_snapshot_sources` is enabled. The count is followed by each source's name, last sequence and
+//! identity. Strings are length-prefixed, and all numbers are varints.
 
 use bytes::{Bytes, BytesMut};
 
@@ -12,62 +13,64 @@ use crate::wire::codec::reader::Reader;
 use crate::wire::codec::varint;
 use crate::wire::error::WireError;
 
-/// How far a stream is with another.
+/// A stream's position in one source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SourceState<'a> {
-    /// The other's name, with what is wanted of it, as upstream tells sources from one another.
+    /// The key by which nats-server distinguishes sources: the stream's name and what is requested
+    /// from it.
     pub name: &'a [u8],
-    /// The last of its sequences that was seen.
+    /// The last source sequence seen.
     pub sequence: Sequence,
-    /// Which stream of that name it was; empty if its server does not say.
+    /// Distinguishes source streams of the same name. Empty if the source's server does not report
+    /// it.
     pub identity: &'a [u8],
 }
 
-/// Such states, checked once and read one by one as they are asked for. A copy costs no allocation.
+/// Encoded source states, validated once and decoded on demand. Cloning does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SourceStates {
-    /// Every state in here has been checked.
+    /// Every state has been validated.
     region: Bytes,
     count: u64,
 }
 
 impl SourceStates {
-    /// Reads their count and checks so many: one pass, which takes no memory.
+    /// Reads the count and validates that many states, in one pass and without allocating.
     pub(super) fn read(reader: &mut Reader<'_>, bytes: &Bytes) -> Result<Self, WireError> {
         let count = reader.uvarint("sources")?;
         let start = reader.offset();
-        // Each takes three bytes at least, so that the bytes end before a count that lies.
+        // Each state takes at least three bytes, so a false count runs out of input quickly.
         for _ in 0..count {
             state(reader)?;
         }
         Ok(Self { region: bytes.slice(start..reader.offset()), count })
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub(super) fn encoded_len(&self) -> usize {
         varint::len(self.count) + self.region.len()
     }
 
-    /// Appends their count, and them as they came.
+    /// Appends the count and the encoded states.
     pub(super) fn encode(&self, buffer: &mut impl Buffer) {
         varint::put(buffer, self.count);
         buffer.put_slice(&self.region);
     }
 
-    /// Whether there are none.
+    /// Whether the list is empty.
     pub const fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The states in the order that they came in, which means nothing.
+    /// Iterates over the states in wire order, which is not significant.
     pub fn iter(&self) -> impl Iterator<Item = SourceState<'_>> {
         let mut reader = Reader::new("stream_state", &self.region);
-        // All of them were checked when they were read, or written here.
+        // The states were validated when they were decoded, or were encoded by `from_iter`.
         (0..self.count).map_while(move |_| state(&mut reader).ok())
     }
 }
 
-/// Copies the states, in one buffer that grows.
+/// Encodes the states into one growing buffer.
 impl<'a> FromIterator<SourceState<'a>> for SourceStates {
     fn from_iter<I: IntoIterator<Item = SourceState<'a>>>(states: I) -> Self {
         let (mut region, mut count) = (BytesMut::new(), 0);
@@ -83,7 +86,7 @@ impl<'a> FromIterator<SourceState<'a>> for SourceStates {
     }
 }
 
-/// The next state.
+/// Reads the next state.
 fn state<'a>(reader: &mut Reader<'a>) -> Result<SourceState<'a>, WireError> {
     let length = reader.uvarint("source's name")?;
     let name = reader.borrow("source's name", length)?;

@@ -1,9 +1,9 @@
-//! The state of a stream in a snapshot: counts, ends, and which messages in between are no more.
+//! A stream's state in a snapshot: counts, first and last sequence, and interior deletes.
 //!
-//! Upstream: `EncodedStreamState` and `DecodeStreamState` in `server/store.go`: 42, 1, then as
-//! variable-length numbers messages, bytes, first, last, failed, deleted; if that is not zero,
-//! blocks of deletes until the end. Behind 42, 2 the states of sources stand before the count of
-//! deletes. The JSON that servers before 2.10 send is another format.
+//! Upstream: `EncodedStreamState` and `DecodeStreamState` in `server/store.go`. Magic 42 and
+//! version 1 are followed by varints: messages, bytes, first, last, failed, deleted. If `deleted`
+//! is not zero, delete blocks follow until the end. Version 2 has the source states before
+//! `deleted`. Servers before 2.10 send a separate JSON format.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -19,51 +19,53 @@ use crate::wire::error::{Fault, WireError};
 const FORMAT: &str = "stream_state";
 const MAGIC: u8 = 42;
 const VERSION: u8 = 1;
-/// The version that says how far the stream is with others.
+/// The version that includes source states.
 const WITH_SOURCES: u8 = 2;
 /// The first byte of a run of deletes.
 const RUN: u8 = 33;
 
-/// What a stream holds, as its group's snapshots say it.
+/// A stream's state as stored in its group's snapshots.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StreamState {
-    /// Messages in the stream.
+    /// The number of messages in the stream.
     pub messages: u64,
-    /// Their bytes, as the store of the snapshot's maker counts them.
+    /// Their size, as counted by the store of the server that made the snapshot.
     pub bytes: ByteCount,
     /// The first sequence; one after the last if the stream is empty.
     pub first: Sequence,
-    /// The last sequence ever given.
+    /// The last sequence ever assigned.
     pub last: Sequence,
-    /// Messages that were in the log and got no sequence.
+    /// The number of messages in the log that were not assigned a sequence.
     pub failed: u64,
-    /// How far it is with each stream that it gathers from, if its maker says so: none of ours does.
+    /// The stream's position in each of its sources, if the snapshot includes them. jetwake's own
+    /// snapshots never do.
     pub sources: SourceStates,
-    /// How many sequences between first and last are no more, by upstream's count: it says one
-    /// for an empty stream in memory, and zero where the blocks are left out.
+    /// The number of deleted sequences between `first` and `last`, as nats-server counts them: it
+    /// reports one for an empty memory stream, and zero if the blocks are omitted.
     pub deleted_count: u64,
-    /// Which they are.
+    /// The deleted sequences.
     pub deleted: DeleteBlocks,
 }
 
 impl StreamState {
-    /// Whether these bytes are such a state, rather than the old JSON.
+    /// Whether `bytes` is in this format rather than the legacy JSON.
     pub fn is_encoded(bytes: &[u8]) -> bool {
         matches!(bytes, [MAGIC, VERSION | WITH_SOURCES, ..])
     }
 
-    /// Reads a state. Checks all of it, and takes no memory if its sets are as servers since
-    /// 2.10 write them; else as much as its largest set, for the time of the call.
+    /// Decodes and fully validates a state. Does not allocate if the sets are encoded as by servers
+    /// since 2.10; otherwise temporarily allocates the size of the largest set.
     ///
     /// # Errors
-    /// [`WireError`] if magic or version are others, the bytes end early, a block is unknown,
-    /// empty, past the largest sequence or not what it claims, a set is longer than
-    /// `limits.peer_message`, or bytes are left (behind a count of zero, too).
+    /// [`WireError`] if the magic or version is wrong; the input is truncated; a block is unknown,
+    /// empty, inconsistent or overflows the sequence range; a set is longer than
+    /// `limits.peer_message`; or there are trailing bytes (including after a `deleted` count of
+    /// zero).
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         Self::read(&mut Reader::new(FORMAT, bytes), bytes, limits)
     }
 
-    /// Reads a state up to the end of `bytes`, which the reader reads.
+    /// Reads a state that extends to the end of `bytes`, which must be the input of `reader`.
     pub(in crate::wire) fn read(
         reader: &mut Reader<'_>,
         bytes: &Bytes,
@@ -92,14 +94,15 @@ impl StreamState {
         Ok(state)
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         let numbers = self.numbers().map(varint::len).iter().sum::<usize>();
         let sources = if self.sources.is_empty() { 0 } else { self.sources.encoded_len() };
         2 + numbers + sources + varint::len(self.deleted_count) + self.blocks().len()
     }
 
-    /// Appends the state. The blocks are copied at once, and left out if the count is zero.
+    /// Appends the state. The blocks are copied in one piece, or omitted if `deleted_count` is
+    /// zero.
     pub fn encode(&self, buffer: &mut impl Buffer) {
         buffer.reserve(self.encoded_len());
         buffer.put_u8(MAGIC);
@@ -114,41 +117,41 @@ impl StreamState {
         buffer.put_slice(self.blocks());
     }
 
-    /// The state in a buffer of its own.
+    /// Encodes the state into a new buffer.
     pub fn to_bytes(&self) -> Bytes {
         let mut buffer = BytesMut::with_capacity(self.encoded_len());
         self.encode(&mut buffer);
         buffer.freeze()
     }
 
-    /// What stands before the sources.
+    /// The numbers that precede the source states.
     fn numbers(&self) -> [u64; 5] {
         let Self { messages, bytes, first, last, failed, .. } = self;
         [*messages, bytes.get(), first.get(), last.get(), *failed]
     }
 
-    /// The blocks as far as they are written.
+    /// The block bytes to encode.
     fn blocks(&self) -> &[u8] {
         if self.deleted_count > 0 { &self.deleted.region } else { &[] }
     }
 }
 
-/// Sequences that are no more.
+/// A block of deleted sequences.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DeleteBlock {
-    /// Neighbours.
+    /// Consecutive sequences.
     Run {
-        /// The first of them.
+        /// The first sequence.
         first: Sequence,
-        /// How many there are, at least one.
+        /// The number of sequences, at least one.
         count: u64,
     },
-    /// Any.
+    /// Arbitrary sequences.
     Set(SequenceSet),
 }
 
 impl DeleteBlock {
-    /// How many sequences there are.
+    /// The number of sequences.
     pub const fn len(&self) -> u64 {
         match self {
             Self::Run { count, .. } => *count,
@@ -156,24 +159,24 @@ impl DeleteBlock {
         }
     }
 
-    /// Whether there are none: upstream sends an empty set for an empty stream in memory.
+    /// Whether the block is empty. nats-server sends an empty set for an empty memory stream.
     pub const fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// Blocks of deletes, checked once and unpacked one by one as they are asked for.
+/// Encoded delete blocks, validated once and decoded on demand.
 ///
-/// A copy costs no allocation.
+/// Cloning does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteBlocks {
-    /// Every block in here has been checked.
+    /// Every block has been validated.
     region: Bytes,
     sequences: u64,
 }
 
 impl DeleteBlocks {
-    /// Checks blocks up to the end.
+    /// Validates blocks until the end of the input.
     fn read(reader: &mut Reader<'_>, bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let start = reader.offset();
         let mut sequences = 0_u64;
@@ -204,18 +207,18 @@ impl DeleteBlocks {
         self.region.is_empty()
     }
 
-    /// How many sequences all blocks name, counting those that two of them name twice.
+    /// The sum of the blocks' lengths. A sequence that is in two blocks counts twice.
     pub const fn sequences(&self) -> u64 {
         self.sequences
     }
 
-    /// The blocks as the wire carries them.
+    /// The encoded blocks.
     pub const fn as_bytes(&self) -> &Bytes {
         &self.region
     }
 
-    /// The blocks in order. A set is unpacked when it is reached, into 280 bytes of memory for
-    /// each 266 of the wire.
+    /// Iterates over the blocks. A set is decoded when it is reached, which allocates 280 bytes per
+    /// 266 encoded bytes.
     pub fn iter(&self) -> DeleteBlocksIter {
         DeleteBlocksIter { region: self.region.clone() }
     }
@@ -229,7 +232,7 @@ impl IntoIterator for &DeleteBlocks {
     }
 }
 
-/// Reads first and count of a run, which must be possible.
+/// Reads and validates the first sequence and count of a run.
 fn read_run(reader: &mut Reader<'_>) -> Result<(Sequence, u64), WireError> {
     let first = reader.uvarint("run's first")?;
     let count = reader.uvarint("run's count")?;
@@ -242,7 +245,7 @@ fn read_run(reader: &mut Reader<'_>) -> Result<(Sequence, u64), WireError> {
     Ok((Sequence::new(first), count))
 }
 
-/// Unpacks blocks of deletes, in order.
+/// An iterator over [`DeleteBlocks`].
 #[derive(Clone, Debug)]
 pub struct DeleteBlocksIter {
     region: Bytes,
@@ -252,7 +255,7 @@ impl Iterator for DeleteBlocksIter {
     type Item = DeleteBlock;
 
     fn next(&mut self) -> Option<DeleteBlock> {
-        // All of this was checked when the blocks were read or built.
+        // The blocks were validated when they were decoded or built.
         let mut reader = Reader::new(FORMAT, &self.region);
         let block = match reader.peek()? {
             RUN => {
@@ -274,7 +277,7 @@ impl Iterator for DeleteBlocksIter {
     }
 }
 
-/// Collects blocks of deletes for a state.
+/// Builds the delete blocks of a state.
 #[derive(Debug, Default)]
 pub struct DeleteBlocksBuilder {
     region: BytesMut,
@@ -282,7 +285,7 @@ pub struct DeleteBlocksBuilder {
 }
 
 impl DeleteBlocksBuilder {
-    /// No blocks yet.
+    /// Creates an empty builder.
     pub fn new() -> Self {
         Self::default()
     }
@@ -290,8 +293,8 @@ impl DeleteBlocksBuilder {
     /// Appends a run.
     ///
     /// # Errors
-    /// [`WireError`] if the run is empty or goes past the largest sequence; nothing is appended
-    /// then.
+    /// [`WireError`] if the run is empty or overflows the sequence range. Nothing is appended on
+    /// error.
     pub fn push_run(&mut self, first: Sequence, count: u64) -> Result<(), WireError> {
         let fits = count.checked_sub(1).and_then(|more| first.get().checked_add(more));
         if fits.is_none() {
@@ -316,7 +319,7 @@ impl DeleteBlocksBuilder {
         Ok(())
     }
 
-    /// The blocks, without another copy.
+    /// Returns the blocks without copying them.
     pub fn finish(self) -> DeleteBlocks {
         DeleteBlocks { region: self.region.freeze(), sequences: self.sequences }
     }

@@ -1,7 +1,7 @@
-//! What a follower asks of a stream's server: the messages between two sequences.
+//! A follower's request for a stream catchup.
 //!
-//! Upstream: `streamSyncRequest` in `server/jetstream_cluster.go`. Three fields are jetwake's own, left
-//! out where they say nothing; nats-server passes over them.
+//! Upstream: `streamSyncRequest` in `server/jetstream_cluster.go`. Three fields are jetwake
+//! extensions. They are omitted when unset, and nats-server ignores them.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,34 +13,36 @@ use crate::wire::codec::newer_fields::{NewerFields, keeps_newer_fields};
 use crate::wire::error::WireError;
 use crate::wire::peer_text;
 
-/// The name of the format.
+/// The format's name in errors.
 const FORMAT: &str = "sync_request";
 
 /// A request for the messages `first..=last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(remote = "Self")]
 pub struct SyncRequest {
-    /// Who asks.
+    /// The requesting peer.
     #[serde(default, with = "peer_text", skip_serializing_if = "Option::is_none")]
     pub peer: Option<PeerId>,
-    /// The first sequence wanted.
+    /// The first requested sequence.
     #[serde(rename = "first_seq")]
     pub first: Sequence,
-    /// The last sequence wanted.
+    /// The last requested sequence.
     #[serde(rename = "last_seq")]
     pub last: Sequence,
-    /// Whether runs of deleted messages may come as one range; servers before 2.10 do not say.
+    /// Whether the server may send consecutive deleted messages as one range. Absent before
+    /// nats-server 2.10.
     #[serde(default)]
     pub delete_ranges: bool,
-    /// The index that the server must have applied before it serves; servers before 2.11 do not
-    /// say.
+    /// The index that the server must have applied before it serves the request. Absent before
+    /// nats-server 2.11.
     #[serde(default)]
     pub min_applied: Index,
-    /// Whether the server's state is wanted at the end, as a
+    /// Whether the server should end the catchup with its state, as a
     /// [`CatchupState`](crate::wire::CatchupState).
     #[serde(default, rename = "jetwake_state", skip_serializing_if = "core::ops::Not::not")]
     pub state: bool,
-    /// Who is asked. All members hear a request where a NATS server carries it, and one may answer.
+    /// The peer that should serve the request. Over a NATS server every member receives the
+    /// request, but only one may respond.
     #[serde(
         default,
         rename = "jetwake_of",
@@ -48,11 +50,11 @@ pub struct SyncRequest {
         skip_serializing_if = "Option::is_none"
     )]
     pub of: Option<PeerId>,
-    /// The term of the record `min_applied`, if that is known to be committed; else zero. Who has that very
-    /// record need not wait for a leader to say so.
+    /// The term of the record at `min_applied` if that record is known to be committed, or else
+    /// zero. A peer that has the same record need not wait for a leader to confirm the commit.
     #[serde(default, rename = "jetwake_term", skip_serializing_if = "is_unknown")]
     pub term: Term,
-    /// What only newer servers know of it.
+    /// Unknown fields from newer servers, preserved for re-encoding.
     #[serde(flatten, skip_deserializing)]
     pub newer: NewerFields,
 }
@@ -60,17 +62,18 @@ pub struct SyncRequest {
 keeps_newer_fields!(SyncRequest);
 
 impl SyncRequest {
-    /// Reads a request. Costs no memory beyond that of the answer.
+    /// Decodes a request. Allocates nothing beyond the result.
     ///
     /// # Errors
-    /// A document that is too long, too deep or not this format; a peer, be it who asks or who is
-    /// asked, that is not eight visible characters. `first` may lie behind `last`: that is for the server to judge.
+    /// [`WireError`] if the document is too long, too deeply nested or malformed, or if `peer` or
+    /// `of` is not eight printable ASCII characters. `first > last` is not an error here; the
+    /// server handles it.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         go_json::decode(FORMAT, Framing::Bare, bytes, limits)
     }
 }
 
-/// Whether a term is left out.
+/// Whether the term is omitted from the JSON.
 fn is_unknown(term: &Term) -> bool {
     *term == Term::ZERO
 }

@@ -25,9 +25,9 @@ const OLD_NODE: usize = 8 + 2 * WORDS * 8 + 2;
 struct Encoded<'a> {
     old: bool,
     size: u32,
-    /// The nodes, all of one length.
+    /// The encoded nodes, all of the same length.
     nodes: &'a [u8],
-    /// Bytes of the whole set.
+    /// The length of the entire set in bytes.
     length: usize,
 }
 
@@ -35,13 +35,13 @@ fn error(field: &'static str, offset: usize, fault: Fault) -> WireError {
     WireError { format: FORMAT, field, offset, fault }
 }
 
-/// The little-endian number at `offset`, if it is in.
+/// The little-endian `u32` at `offset`, if it is in bounds.
 fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
     bytes.get(offset..)?.first_chunk().map(|chunk| u32::from_le_bytes(*chunk))
 }
 
 impl<'a> Encoded<'a> {
-    /// Checks head and length of the set that `bytes` begin with.
+    /// Checks the header and length of the set at the start of `bytes`.
     fn new(bytes: &'a [u8], limits: &Limits) -> Result<Self, WireError> {
         let short = |expected: usize| {
             error("set", 0, Fault::Short { expected: expected as u64, found: bytes.len() })
@@ -62,7 +62,7 @@ impl<'a> Encoded<'a> {
         };
         let length = (count as usize).saturating_mul(node).saturating_add(HEAD);
         let nodes = bytes.get(HEAD..length).ok_or_else(|| short(length))?;
-        // What it takes to unpack a set follows from its bytes, however many sequences they say.
+        // The cost of decoding depends on the encoded length, not on the number of sequences.
         let (limit, found) = (limits.peer_message.get(), length as u64);
         if found > limit {
             return Err(error("set", 0, Fault::TooLarge { limit, found }));
@@ -70,13 +70,14 @@ impl<'a> Encoded<'a> {
         Ok(Self { old, size, nodes, length })
     }
 
-    /// Whether the nodes are a tree of aligned, distinct bitmaps: none is counted twice then.
+    /// Whether the nodes form a tree of aligned, distinct bitmaps, so that no sequence counts
+    /// twice.
     fn is_tree(&self) -> bool {
         let mut order = RootFirstOrder::new();
         !self.old && self.nodes.chunks_exact(NODE).all(|node| order.take(base(node)).is_some())
     }
 
-    /// How many bits are set in all bitmaps together.
+    /// The number of set bits in all bitmaps.
     fn bits(&self) -> u64 {
         let node = if self.old { OLD_NODE } else { NODE };
         self.nodes
@@ -99,13 +100,13 @@ fn words(node: &[u8]) -> impl Iterator<Item = u64> {
     node[8..].as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word))
 }
 
-/// Bits of one bitmap.
+/// The number of set bits in one bitmap.
 fn count_bits(bitmap: &[u8]) -> u32 {
     bitmap.as_chunks::<8>().0.iter().map(|word| u64::from_le_bytes(*word).count_ones()).sum()
 }
 
-/// Checks the set that `bytes` begin with; how many bytes it takes, and how many sequences are
-/// in. Takes no memory for a set as servers since 2.10 write it.
+/// Validates the set at the start of `bytes`. Returns its length in bytes and its number of
+/// sequences. Does not allocate for a set encoded as by servers since 2.10.
 pub(in crate::wire) fn verify_prefix(
     bytes: &[u8],
     limits: &Limits,
@@ -121,7 +122,7 @@ pub(in crate::wire) fn verify_prefix(
     Ok((encoded.length, encoded.size))
 }
 
-/// Reads the set that `bytes` begin with, and says how many bytes it takes.
+/// Decodes the set at the start of `bytes`. Also returns its length in bytes.
 pub(in crate::wire) fn decode_prefix(
     bytes: &[u8],
     limits: &Limits,
@@ -132,7 +133,7 @@ pub(in crate::wire) fn decode_prefix(
 
 fn decode(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     let size = u64::from(encoded.size);
-    // Checked first, so that no more is unpacked than was promised.
+    // Check this first, so that no more is decoded than the header declares.
     if encoded.bits() != size {
         return Err(encoded.wrong_size());
     }
@@ -140,11 +141,11 @@ fn decode(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
         Some(set) => set,
         None => insert_all(encoded)?,
     };
-    // Bitmaps that overlap have fewer sequences than bits.
+    // Overlapping bitmaps have fewer sequences than bits.
     if set.len != size { Err(encoded.wrong_size()) } else { Ok(set) }
 }
 
-/// Takes the nodes as they are, if they are a tree with right heights: one allocation.
+/// Links the nodes unchanged, with one allocation, if they form a tree with correct heights.
 fn link(encoded: &Encoded<'_>) -> Option<SequenceSet> {
     if encoded.old {
         return None;
@@ -178,7 +179,7 @@ fn link(encoded: &Encoded<'_>) -> Option<SequenceSet> {
     Some(SequenceSet { tree: Tree::from_linked(nodes), len: u64::from(encoded.size), balanced })
 }
 
-/// Whether the tree is balanced; none if a height is wrong, or too high to walk.
+/// Returns whether the tree is balanced, or `None` if a height is wrong or too great to traverse.
 fn check_heights(nodes: &[Node]) -> Option<bool> {
     let height = |index: u32| nodes.get(index as usize).map_or(0, |node| node.height);
     let mut balanced = true;
@@ -192,11 +193,11 @@ fn check_heights(nodes: &[Node]) -> Option<bool> {
     (usize::from(height(0)) < HEIGHT_MAX).then_some(balanced)
 }
 
-/// Builds a tree anew from bitmaps of the old version, or of an unusual shape.
+/// Rebuilds the tree from bitmaps of the old version or of an irregular shape.
 fn insert_all(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     let node = if encoded.old { OLD_NODE } else { NODE };
     let mut set = SequenceSet::new();
-    // A bitmap that begins within a node ends in one more.
+    // An unaligned bitmap spills into one additional node.
     let bitmaps = encoded.nodes.chunks_exact(node);
     let shifted = bitmaps.clone().filter(|bytes| !base(bytes).is_multiple_of(SPAN)).count();
     set.tree.reserve(bitmaps.len() * if encoded.old { 2 } else { 1 } + shifted);
@@ -214,14 +215,14 @@ fn insert_all(encoded: &Encoded<'_>) -> Result<SequenceSet, WireError> {
     Ok(set)
 }
 
-/// 64 neighbours that need not begin at a multiple of 64.
+/// A bitmap of 64 consecutive sequences that need not start at a multiple of 64.
 struct Word {
     start: Option<u64>,
     bits: u64,
 }
 
 impl Word {
-    /// Puts the sequences in; none if one is past the largest.
+    /// Inserts the sequences. Returns `None` if one overflows `u64`.
     fn insert(&self, set: &mut SequenceSet) -> Option<()> {
         if self.bits == 0 {
             return Some(());
@@ -237,15 +238,15 @@ impl Word {
 }
 
 impl SequenceSet {
-    /// Reads a set of version 1 or 2. Takes 280 bytes for each node in one allocation. One of the
-    /// old version counts as two, and one whose base is no multiple of 2,048 as one more.
+    /// Decodes a set of version 1 or 2. Allocates once, 280 bytes per node. A version 1 node counts
+    /// as two, and a node whose base is not a multiple of 2,048 as one more.
     ///
-    /// Bases that are no multiples of 2,048 and wrong heights, which upstream accepts, are
-    /// put right.
+    /// Unaligned bases and wrong heights, which nats-server accepts, are corrected.
     ///
     /// # Errors
-    /// [`WireError`] if the bytes do not fit the count, the size is not that of the bitmaps
-    /// (upstream believes it), the set is longer than `limits.peer_message`, bitmaps overlap, or bytes are left.
+    /// [`WireError`] if the length does not match the node count, the declared size does not match
+    /// the bitmaps (nats-server trusts it), the set is longer than `limits.peer_message`, bitmaps
+    /// overlap, or there are trailing bytes.
     pub fn decode(bytes: &Bytes, limits: &Limits) -> Result<Self, WireError> {
         let (set, length) = decode_prefix(bytes, limits)?;
         match bytes.len() - length {
@@ -254,16 +255,16 @@ impl SequenceSet {
         }
     }
 
-    /// How many bytes [`encode`](Self::encode) appends.
+    /// The number of bytes that [`encode`](Self::encode) appends.
     pub fn encoded_len(&self) -> usize {
         HEAD + self.tree.node_count() as usize * NODE
     }
 
-    /// Appends the set, in version 2. One copy of each node.
+    /// Appends the set in version 2. Copies each node once.
     ///
     /// # Errors
-    /// [`WireError`] if the set has more than 2^32 - 1 sequences, which the format cannot say;
-    /// nothing is appended then.
+    /// [`WireError`] if the set has more than 2^32 - 1 sequences, which the format cannot
+    /// represent. Nothing is appended on error.
     pub fn encode(&self, buffer: &mut impl Buffer) -> Result<(), WireError> {
         let Ok(size) = u32::try_from(self.len) else {
             let fault = Fault::TooLarge { limit: u64::from(u32::MAX), found: self.len };
@@ -280,7 +281,7 @@ impl SequenceSet {
         Ok(())
     }
 
-    /// The set in a buffer of its own.
+    /// Encodes the set into a new buffer.
     ///
     /// # Errors
     /// As [`encode`](Self::encode).

@@ -1,8 +1,8 @@
-//! A set of sequences: bitmaps of 2,048 neighbours in a balanced tree.
+//! A set of sequences: a balanced tree of bitmaps, each covering 2,048 consecutive sequences.
 //!
-//! Upstream: `server/avl/seqset.go`. Encoded: magic 22, version 2, count of nodes u32, size
-//! u32, then the nodes, root first: base u64, 32 words of bitmap, height u16; little-endian.
-//! Version 1 had 64 words a node. The same inserts make the same tree, and the same bytes.
+//! Upstream: `server/avl/seqset.go`. Little-endian: magic 22, version 2, node count (u32), size
+//! (u32), then the nodes in pre-order, each as base (u64), 32 bitmap words and height (u16).
+//! Version 1 had 64 words per node. The same inserts produce the same tree and the same bytes.
 
 mod codec;
 mod order;
@@ -16,14 +16,14 @@ use tree::{Ascending, Node, Tree, WORDS, word_of};
 
 use crate::ids::Sequence;
 
-/// Sequences, each at most once. Takes 280 bytes of memory for 2,048 neighbours, at least one
-/// of which is in.
+/// A set of sequences. Uses 280 bytes for each aligned range of 2,048 sequences that has at least
+/// one member.
 #[derive(Clone)]
 pub struct SequenceSet {
     tree: Tree,
     len: u64,
-    /// Whether the tree is balanced. Upstream's deletes leave some that are not; they are kept
-    /// as they came until they change.
+    /// Whether the tree is balanced. nats-server's deletes can leave a tree unbalanced; such a tree
+    /// keeps its decoded shape until it is modified.
     balanced: bool,
 }
 
@@ -34,30 +34,29 @@ impl Default for SequenceSet {
 }
 
 impl SequenceSet {
-    /// A set of none.
+    /// Creates an empty set.
     pub const fn new() -> Self {
         Self { tree: Tree::new(), len: 0, balanced: true }
     }
 
-    /// How many sequences are in.
+    /// The number of sequences in the set.
     pub const fn len(&self) -> u64 {
         self.len
     }
 
-    /// Whether none is in.
+    /// Whether the set is empty.
     pub const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Puts a sequence in; whether it was not in before. Logarithmic; memory is taken once for
-    /// 2,048 neighbours.
+    /// Inserts a sequence, and returns whether it is new. O(log n); allocates at most one node.
     pub fn insert(&mut self, sequence: Sequence) -> bool {
         let sequence = sequence.get();
         self.insert_word(sequence & !63, 1 << (sequence % 64)) == 1
     }
 
-    /// Puts `count` sequences in, from `first` on; how many were not in before. Stops at the
-    /// largest sequence. Logarithmic for each 64; takes memory for each 2,048.
+    /// Inserts `count` sequences starting at `first`, up to the maximum sequence, and returns how
+    /// many are new. O(log n) per 64 sequences; allocates one node per 2,048.
     pub fn insert_run(&mut self, first: Sequence, count: u64) -> u64 {
         let Some(more) = count.checked_sub(1) else { return 0 };
         let last = first.plus(more).get();
@@ -72,32 +71,31 @@ impl SequenceSet {
             }
             added += u64::from(self.insert_word(start, bits));
             bits = u64::MAX;
-            // Below the last sequence, so that there is a next word.
+            // `end < last`, so this cannot overflow.
             start = end + 1;
         }
     }
 
-    /// Puts in those of 2,048 neighbours whose bit is set, lowest first; `base` is the first of them, a
-    /// multiple of 2,048. Logarithmic, once for all of them.
+    /// Inserts the sequences of a 2,048-bit bitmap, lowest bit first. `base` is the sequence of the
+    /// lowest bit, a multiple of 2,048. O(log n) for the entire bitmap.
     pub(crate) fn insert_bits(&mut self, base: Sequence, bits: &[u64; WORDS]) {
         self.make_balanced();
         self.len += u64::from(self.tree.set_all(base.get(), bits));
     }
 
-    /// The sequences as bits of 2,048 neighbours each, rising: the first of them, and a bit for each,
-    /// lowest first.
+    /// Iterates over the bitmaps in ascending order, each as its base and 2,048 bits, lowest first.
     pub(crate) fn bits(&self) -> impl Iterator<Item = (Sequence, &[u64; WORDS])> + '_ {
         self.tree.ascending().map(|node| (Sequence::new(node.base), &node.words))
     }
 
-    /// Puts in all sequences of another set. Logarithmic for each 64.
+    /// Inserts all sequences of `other`. O(log n) per 64 sequences.
     pub fn insert_set(&mut self, other: &Self) {
         for (start, bits) in other.words() {
             self.insert_word(start, bits);
         }
     }
 
-    /// Sets bits of the aligned word that begins at `start`; how many were not set before.
+    /// Sets bits in the aligned word at `start`, and returns how many are new.
     fn insert_word(&mut self, start: u64, bits: u64) -> u32 {
         self.make_balanced();
         let added = self.tree.set(start, bits);
@@ -105,7 +103,7 @@ impl SequenceSet {
         added
     }
 
-    /// Takes a sequence out; whether it was in. Logarithmic.
+    /// Removes a sequence, and returns whether it was present. O(log n).
     pub fn remove(&mut self, sequence: Sequence) -> bool {
         self.make_balanced();
         let sequence = sequence.get();
@@ -114,7 +112,7 @@ impl SequenceSet {
         removed == 1
     }
 
-    /// Takes out all sequences below `first`. Logarithmic for each 64.
+    /// Removes all sequences below `first`. O(log n) per 64 sequences.
     pub fn remove_below(&mut self, first: Sequence) {
         self.make_balanced();
         let first = first.get();
@@ -132,7 +130,7 @@ impl SequenceSet {
         }
     }
 
-    /// Whether a sequence is in. Logarithmic.
+    /// Whether the set contains `sequence`. O(log n).
     pub fn contains(&self, sequence: Sequence) -> bool {
         let sequence = sequence.get();
         self.tree
@@ -145,7 +143,7 @@ impl SequenceSet {
         self.iter().next()
     }
 
-    /// The highest sequence. Logarithmic.
+    /// The highest sequence. O(log n).
     pub fn last(&self) -> Option<Sequence> {
         let mut node = self.tree.node(self.tree.root())?;
         while let Some(right) = self.tree.node(node.right) {
@@ -156,13 +154,13 @@ impl SequenceSet {
         Some(Sequence::new(node.base + 64 * position as u64 + bit))
     }
 
-    /// The sequences, rising. Takes no memory.
+    /// Iterates over the sequences in ascending order, without allocating.
     pub fn iter(&self) -> Iter<'_> {
         Iter { words: self.words(), start: 0, bits: 0 }
     }
 
-    /// The sequences as runs of neighbours: the first of each and how many; rising. Takes no
-    /// memory.
+    /// Iterates over the runs of consecutive sequences as `(first, count)`, in ascending order and
+    /// without allocating.
     pub fn runs(&self) -> Runs<'_> {
         Runs { words: self.words(), start: 0, bits: 0 }
     }
@@ -171,7 +169,7 @@ impl SequenceSet {
         Words { nodes: self.tree.ascending(), node: None, position: 0 }
     }
 
-    /// Builds a tree anew that upstream left out of balance, before it changes.
+    /// Rebuilds a tree that nats-server left unbalanced. Called before every modification.
     fn make_balanced(&mut self) {
         if self.balanced {
             return;
@@ -186,14 +184,14 @@ impl SequenceSet {
     }
 }
 
-/// Copies a node's sequences; how many were not in before.
+/// Inserts a node's sequences, and returns how many are new.
 fn insert_node(tree: &mut Tree, node: &Node) -> u64 {
     let starts = (node.base..).step_by(64);
     starts.zip(&node.words).map(|(start, bits)| u64::from(tree.set(start, *bits))).sum()
 }
 
 impl PartialEq for SequenceSet {
-    /// Whether both have the same sequences, whatever the shapes of their trees.
+    /// Compares the sequences, ignoring the shapes of the trees.
     fn eq(&self, other: &Self) -> bool {
         self.len == other.len && self.words().eq(other.words())
     }
@@ -232,7 +230,8 @@ impl<'a> IntoIterator for &'a SequenceSet {
     }
 }
 
-/// The words of the bitmaps that have bits, rising, with the sequence of their lowest bit.
+/// Iterates over the non-zero bitmap words in ascending order, each with the sequence of its lowest
+/// bit.
 #[derive(Clone, Debug)]
 struct Words<'a> {
     nodes: Ascending<'a>,
@@ -260,7 +259,7 @@ impl Iterator for Words<'_> {
     }
 }
 
-/// The sequences of a set, rising.
+/// An iterator over the sequences of a set, in ascending order.
 #[derive(Clone, Debug)]
 pub struct Iter<'a> {
     words: Words<'a>,
@@ -281,7 +280,7 @@ impl Iterator for Iter<'_> {
     }
 }
 
-/// The runs of neighbours in a set, rising.
+/// An iterator over the runs of consecutive sequences in a set, in ascending order.
 #[derive(Clone, Debug)]
 pub struct Runs<'a> {
     words: Words<'a>,
@@ -302,7 +301,7 @@ impl Iterator for Runs<'_> {
         self.bits &= self.bits.checked_add(1 << skipped).unwrap_or(0);
         let mut count = u64::from(ones);
         let mut reaches_end = skipped + ones == 64;
-        // A run that ends with its word may go on in the next.
+        // A run that reaches the end of its word may continue in the next.
         while reaches_end {
             let Some((start, bits)) = self.words.next() else { break };
             (self.start, self.bits) = (start, bits);

@@ -1,8 +1,8 @@
-//! Checks that nodes come root first, while linking them.
+//! Checks that nodes arrive in pre-order, and finds each node's parent.
 
 use super::tree::{HEIGHT_MAX, base_of};
 
-/// Where a node belongs that comes next.
+/// The position of the next node in the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Link {
     Root,
@@ -10,14 +10,14 @@ pub(super) enum Link {
     RightOf(u32),
 }
 
-/// Follows a list of bases that should be a tree, each node before its left side, that before
-/// its right.
+/// Validates that a list of bases is the pre-order of a search tree: node, left subtree, right
+/// subtree.
 #[derive(Debug)]
 pub(super) struct RootFirstOrder {
-    /// Places and bases of nodes whose right side has not begun.
+    /// Indexes and bases of the nodes whose right subtree has not started.
     stack: [(u32, u64); HEIGHT_MAX],
     depth: usize,
-    /// Every base from here on is above this one.
+    /// Every later base must be greater than this.
     above: Option<u64>,
     next: u32,
 }
@@ -27,7 +27,8 @@ impl RootFirstOrder {
         Self { stack: [(0, 0); HEIGHT_MAX], depth: 0, above: None, next: 0 }
     }
 
-    /// Takes the next base; none if it is not aligned, out of order, or the tree too high.
+    /// Consumes the next base. Returns `None` if it is unaligned or out of order, or the tree is
+    /// too high.
     pub(super) fn take(&mut self, base: u64) -> Option<Link> {
         if base != base_of(base) || self.above.is_some_and(|above| base <= above) {
             return None;

@@ -1,21 +1,21 @@
-//! The tree of a sequence set: AVL, in the order and shape of upstream's `avl` package, because
-//! the shape is part of the encoding.
+//! The AVL tree of a sequence set. It has the same order and shape as in nats-server's `avl`
+//! package, because the shape is part of the encoding.
 //!
-//! Nodes live in one vector and refer to each other by place, so that a decoded set is one
-//! allocation, in the order it came in.
+//! Nodes live in one vector and refer to each other by index, so that a decoded set is one
+//! allocation, in wire order.
 
 use alloc::vec::Vec;
 
-/// 64-bit words of a node's bitmap.
+/// The number of 64-bit words in a node's bitmap.
 pub(super) const WORDS: usize = 32;
-/// Sequences that one node stands for.
+/// The number of sequences that one node covers.
 pub(super) const SPAN: u64 = WORDS as u64 * 64;
-/// The place of no node.
+/// The null node index.
 pub(super) const NONE: u32 = u32::MAX;
-/// No balanced tree that fits into 32-bit places is higher than 46.
+/// A limit on the height. A balanced tree with 32-bit indexes is at most 46 high.
 pub(super) const HEIGHT_MAX: usize = 64;
 
-/// 2,048 neighbouring sequences.
+/// A bitmap of 2,048 consecutive sequences.
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     /// The first sequence; a multiple of 2,048.
@@ -32,7 +32,7 @@ pub(super) struct Node {
 pub(super) struct Tree {
     nodes: Vec<Node>,
     root: u32,
-    /// Places of removed nodes, to be used again; linked through `left`.
+    /// The head of the list of removed nodes to reuse, linked through `left`.
     free: u32,
     live: u32,
 }
@@ -42,14 +42,14 @@ impl Tree {
         Self { nodes: Vec::new(), root: NONE, free: NONE, live: 0 }
     }
 
-    /// Takes nodes that are linked already, the root first.
+    /// Creates a tree from nodes that are already linked, with the root first.
     pub(super) fn from_linked(nodes: Vec<Node>) -> Self {
         let root = if nodes.is_empty() { NONE } else { 0 };
         let live = nodes.len() as u32;
         Self { nodes, root, free: NONE, live }
     }
 
-    /// Makes room for so many more nodes, and no more than that.
+    /// Reserves capacity for exactly `nodes` more nodes.
     pub(super) fn reserve(&mut self, nodes: usize) {
         self.nodes.reserve_exact(nodes);
     }
@@ -66,7 +66,7 @@ impl Tree {
         self.nodes.get(index as usize)
     }
 
-    /// The node that stands for a sequence.
+    /// The node that covers a sequence.
     pub(super) fn find(&self, sequence: u64) -> Option<&Node> {
         self.nodes.get(self.find_index(sequence)?)
     }
@@ -83,7 +83,7 @@ impl Tree {
         None
     }
 
-    /// Sets the bits of the aligned word that begins at `start`; how many were not set before.
+    /// Sets bits in the aligned word at `start`, and returns how many are new.
     pub(super) fn set(&mut self, start: u64, bits: u64) -> u32 {
         if bits == 0 {
             return 0;
@@ -93,7 +93,7 @@ impl Tree {
         added
     }
 
-    /// Sets bits of the node that stands for `base`, word by word; how many were not set before.
+    /// Sets bits in all words of the node that covers `base`, and returns how many are new.
     pub(super) fn set_all(&mut self, base: u64, bits: &[u64; WORDS]) -> u32 {
         let base = base_of(base);
         let Some(first) = bits.iter().position(|bits| *bits != 0) else { return 0 };
@@ -148,8 +148,8 @@ impl Tree {
         (self.nodes.len() - 1) as u32
     }
 
-    /// Clears bits of the aligned word that begins at `start`; how many were set. A node
-    /// without bits goes.
+    /// Clears bits in the aligned word at `start`, and returns how many were set. Removes the node
+    /// if it becomes empty.
     pub(super) fn clear(&mut self, start: u64, bits: u64) -> u32 {
         let Some(node) = self.find(start) else { return 0 };
         let bits = node.words[word_of(start)] & bits;
@@ -159,7 +159,8 @@ impl Tree {
         bits.count_ones()
     }
 
-    /// Clears bits that are set below `place`.
+    /// Clears bits that are known to be set in the subtree at `index`. Returns the subtree's new
+    /// root.
     fn remove(&mut self, index: u32, start: u64, bits: u64) -> u32 {
         let base = base_of(start);
         let node = self.at_mut(index);
@@ -181,7 +182,7 @@ impl Tree {
         self.balance(index)
     }
 
-    /// Takes a node out; the root of what is left of its subtree.
+    /// Removes a node, and returns the new root of its subtree.
     fn unlink(&mut self, index: u32) -> u32 {
         let (left, right) = (self.at(index).left, self.at(index).right);
         let replacement = match (left, right) {
@@ -200,7 +201,7 @@ impl Tree {
         replacement
     }
 
-    /// Takes the first node of a subtree out into `first`; the root of the rest.
+    /// Detaches the lowest node of a subtree into `first`, and returns the root of the rest.
     fn take_first(&mut self, index: u32, first: &mut u32) -> u32 {
         let (left, right) = (self.at(index).left, self.at(index).right);
         if left == NONE {
@@ -212,7 +213,7 @@ impl Tree {
         self.balance(index)
     }
 
-    /// A node at a place that this tree has handed out and not taken back.
+    /// The node at `index`, which must be live.
     fn at(&self, index: u32) -> &Node {
         &self.nodes[index as usize]
     }
@@ -225,7 +226,7 @@ impl Tree {
         self.node(index).map_or(0, |node| node.height)
     }
 
-    /// How much higher the left side is.
+    /// The height of the left subtree minus that of the right.
     fn balance_factor(&self, index: u32) -> i32 {
         self.node(index).map_or(0, |node| {
             i32::from(self.height(node.left)) - i32::from(self.height(node.right))
@@ -238,7 +239,7 @@ impl Tree {
         self.at_mut(index).height = height.saturating_add(1);
     }
 
-    /// Measures a node, and turns it if one side has become too high; the subtree's new root.
+    /// Updates a node's height and rotates it if it is unbalanced. Returns the subtree's new root.
     fn balance(&mut self, index: u32) -> u32 {
         self.update_height(index);
         let balance_factor = self.balance_factor(index);
@@ -260,7 +261,7 @@ impl Tree {
         index
     }
 
-    /// The right child, which leans are only turned towards if it is there, becomes the root.
+    /// Makes the right child the root. The child exists, because the node is right-heavy.
     fn rotate_left(&mut self, index: u32) -> u32 {
         let child = self.at(index).right;
         self.at_mut(index).right = self.at(child).left;
@@ -270,7 +271,7 @@ impl Tree {
         child
     }
 
-    /// The left child becomes the root.
+    /// Makes the left child the root.
     fn rotate_right(&mut self, index: u32) -> u32 {
         let child = self.at(index).left;
         self.at_mut(index).left = self.at(child).right;
@@ -280,14 +281,14 @@ impl Tree {
         child
     }
 
-    /// Nodes by rising base.
+    /// Iterates over the nodes in ascending order of base.
     pub(super) fn ascending(&self) -> Ascending<'_> {
         let mut nodes = Ascending { tree: self, stack: [NONE; HEIGHT_MAX], depth: 0 };
         nodes.descend(self.root);
         nodes
     }
 
-    /// Nodes in the order of the wire: each before its left side, that before its right.
+    /// Iterates over the nodes in wire order (pre-order): node, left subtree, right subtree.
     pub(super) fn root_first(&self) -> RootFirst<'_> {
         let mut nodes = RootFirst { tree: self, stack: [NONE; HEIGHT_MAX], depth: 0 };
         nodes.push(self.root);
@@ -295,11 +296,11 @@ impl Tree {
     }
 }
 
-/// Nodes by rising base.
+/// Iterates over the nodes in ascending order of base.
 #[derive(Clone, Debug)]
 pub(super) struct Ascending<'a> {
     tree: &'a Tree,
-    /// Nodes whose left sides are being visited.
+    /// Nodes whose left subtrees are being visited.
     stack: [u32; HEIGHT_MAX],
     depth: usize,
 }
@@ -307,7 +308,8 @@ pub(super) struct Ascending<'a> {
 impl Ascending<'_> {
     fn descend(&mut self, mut index: u32) {
         while let Some(node) = self.tree.node(index) {
-            // A tree's height is checked when it is decoded, and stays balanced after.
+            // The stack cannot overflow: decoding checks the height, and modifications keep the
+            // tree balanced.
             self.stack[self.depth] = index;
             self.depth += 1;
             index = node.left;
@@ -326,11 +328,11 @@ impl<'a> Iterator for Ascending<'a> {
     }
 }
 
-/// Nodes in the order of the wire.
+/// Iterates over the nodes in wire order.
 #[derive(Debug)]
 pub(super) struct RootFirst<'a> {
     tree: &'a Tree,
-    /// Right sides still to be visited, and what is next.
+    /// The right subtrees still to visit, with the next node on top.
     stack: [u32; HEIGHT_MAX],
     depth: usize,
 }
@@ -338,7 +340,7 @@ pub(super) struct RootFirst<'a> {
 impl RootFirst<'_> {
     fn push(&mut self, index: u32) {
         if index != NONE {
-            // At most one right side waits for each level above, and the height is bounded.
+            // At most one right subtree is pending per level, and the height is limited.
             self.stack[self.depth] = index;
             self.depth += 1;
         }
@@ -357,12 +359,12 @@ impl<'a> Iterator for RootFirst<'a> {
     }
 }
 
-/// The base of the node that stands for a sequence.
+/// The base of the node that covers a sequence.
 pub(super) const fn base_of(sequence: u64) -> u64 {
     sequence & !(SPAN - 1)
 }
 
-/// The word of a sequence in its node; below 32 by its arithmetic.
+/// The index of a sequence's word in its node, always below 32.
 pub(super) const fn word_of(sequence: u64) -> usize {
     (sequence % SPAN / 64) as usize
 }
