@@ -211,7 +211,7 @@ fn known_type<'de, D: Deserializer<'de>>(
 pub(super) fn required_type<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<ResponseType, D::Error> {
-    let unknown = || serde::de::Error::custom("expected the type of an answer of JetStream's API");
+    let unknown = || serde::de::Error::custom("expected a JetStream API response type");
     known_type(deserializer)?.ok_or_else(unknown)
 }
 

@@ -51,10 +51,8 @@ pub(crate) fn open<'a>(
         (None, _) => bytes,
         (Some(expected), Some((found, document))) if *found == expected => document,
         (Some(_), Some((found, _))) => {
-            let fault = Fault::Value {
-                expected: "the byte of this format's operation",
-                found: u64::from(*found),
-            };
+            let fault =
+                Fault::Value { expected: "the op byte of this format", found: u64::from(*found) };
             return Err(WireError { format, field: "operation", offset: 0, fault });
         }
         (Some(_), None) => {
@@ -313,7 +311,7 @@ pub(in crate::wire) fn escape_like_go(value: Box<RawValue>) -> Box<RawValue> {
 fn to_vec<T: Serialize>(value: &T) -> Vec<u8> {
     // The wire types have only string keys and infallible `Serialize` impls, so only allocation can
     // fail.
-    serde_json::to_vec(value).expect("types of the wire formats serialize")
+    serde_json::to_vec(value).expect("wire types always serialize")
 }
 
 /// If `document` starts with a character that Go escapes beyond what JSON requires, returns the
@@ -577,7 +575,7 @@ mod tests {
         assert_eq!(error.offset, 7);
         assert_eq!(format!("{error}"), "test: document at byte 7: [2]: expected value");
         let wrong = decode::<Vec<u8>>("test", Framing::Operation(6), &bytes, &Limits::default());
-        let fault = Fault::Value { expected: "the byte of this format's operation", found: 15 };
+        let fault = Fault::Value { expected: "the op byte of this format", found: 15 };
         assert_eq!(wrong.map_err(|error| error.fault), Err(fault));
     }
 

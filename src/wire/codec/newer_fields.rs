@@ -66,7 +66,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for NewerFieldsDeserializer<'_
     type Error = D::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, _: V) -> Result<V::Value, D::Error> {
-        Err(D::Error::custom("expected the type of an object"))
+        Err(D::Error::custom("expected a struct type"))
     }
 
     fn deserialize_struct<V: Visitor<'de>>(

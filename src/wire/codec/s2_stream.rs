@@ -77,7 +77,7 @@ fn for_each_chunk(
             COMPRESSED | UNCOMPRESSED => take(&reader, Chunk::new(&reader, kind, body)?)?,
             SKIPPABLE.. if kind != IDENTIFIER => {}
             _ => {
-                let expected = "a kind of chunk that is known or may be passed over";
+                let expected = "a known or skippable chunk kind";
                 let fault = Fault::Value { expected, found: u64::from(kind) };
                 return Err(reader.error("chunk kind", fault));
             }

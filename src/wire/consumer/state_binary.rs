@@ -87,7 +87,7 @@ impl ConsumerState {
                 base_seconds.wrapping_sub(delta)
             };
             let timestamp = seconds.checked_mul(SECOND).ok_or_else(|| {
-                reader.error("pending time", Fault::Text("nanoseconds of 64 bits"))
+                reader.error("pending time", Fault::Text("a time that fits in 64-bit nanoseconds"))
             })?;
             if self.pending.insert(stream, Pending { sequence, timestamp }).is_some() {
                 return Err(reader.error("pending stream", Fault::Text("each message once")));

@@ -53,7 +53,7 @@ impl CatchupState {
         let state = StreamState::read(&mut reader, message, limits)?;
         if state.first > state.last.next() {
             let found = state.first.get();
-            let fault = Fault::Value { expected: "a first one behind the last at most", found };
+            let fault = Fault::Value { expected: "a first sequence of at most last + 1", found };
             return Err(WireError { format: FORMAT, field: "state", offset, fault });
         }
         Ok(Self { applied, served, state })

@@ -14,7 +14,7 @@ use crate::wire::error::WireError;
 const ENVELOPE: Envelope = Envelope {
     format: "comparison",
     magic: *b"\xfdjtc",
-    description: "a message that compares replicas",
+    description: "a replica comparison message",
 };
 
 /// A consistency check message about a range of a stream's sequences.

@@ -43,7 +43,8 @@ impl Envelope {
     /// If the body is longer than 4 GiB.
     pub(super) fn seal(&self, head: &impl Serialize, rest: &[u8], buffer: &mut impl Buffer) {
         let head = serialize(head);
-        let length = u32::try_from(head.len() + rest.len()).expect("a body fits into a message");
+        let length =
+            u32::try_from(head.len() + rest.len()).expect("the body is shorter than 4 GiB");
         buffer.reserve(HEADER + head.len() + rest.len());
         buffer.put_slice(&self.magic);
         buffer.put_u8(Self::VERSION);
@@ -88,8 +89,9 @@ impl Envelope {
         if checksum(length, body, &[]) != u32::from_le_bytes([*c0, *c1, *c2, *c3]) {
             return Err(self.error("checksum", 9, Fault::Checksum));
         }
-        let (head, rest) = postcard::take_from_bytes(body)
-            .map_err(|_| self.error("body", HEADER, Fault::Text("what the version says")))?;
+        let (head, rest) = postcard::take_from_bytes(body).map_err(|_| {
+            self.error("body", HEADER, Fault::Text("a valid body for this version"))
+        })?;
         Ok((head, message.slice(message.len() - rest.len()..)))
     }
 

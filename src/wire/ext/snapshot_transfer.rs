@@ -14,7 +14,7 @@ use crate::wire::raft::snapshot_parts::SnapshotSeal;
 const ENVELOPE: Envelope = Envelope {
     format: "snapshot_transfer",
     magic: *b"\xffjts",
-    description: "a message about a snapshot",
+    description: "a snapshot transfer message",
 };
 
 /// Identifies a snapshot file. The hash at its end distinguishes it from any other.

@@ -417,7 +417,7 @@ impl AppendEntryBuilder {
         }
         let end = self.message.len() + exact_len;
         write(&mut self.message);
-        assert_eq!(self.message.len(), end, "an entry is as long as its writer said");
+        assert_eq!(self.message.len(), end, "the writer must append exactly exact_len bytes");
         true
     }
 

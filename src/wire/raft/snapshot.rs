@@ -68,8 +68,8 @@ impl RaftSnapshot {
     /// # Panics
     /// If the peer state is longer than 4 GiB, which no real group reaches.
     pub fn encode(&self, group: &GroupName, buffer: &mut impl Buffer) {
-        let peer_state = u32::try_from(self.peer_state.len())
-            .expect("a peer state has ten bytes and eight for each of its few members");
+        let peer_state =
+            u32::try_from(self.peer_state.len()).expect("the peer state is shorter than 4 GiB");
         let start = buffer.as_ref().len();
         buffer.reserve(self.encoded_len());
         buffer.put_u64_le(self.last_term.get());

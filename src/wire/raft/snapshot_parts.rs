@@ -70,8 +70,8 @@ impl SnapshotHead {
     /// # Panics
     /// If the peer state is longer than 4 GiB, which no real group reaches.
     pub fn to_bytes(&self) -> Bytes {
-        let peer_state = u32::try_from(self.peer_state.len())
-            .expect("a peer state has ten bytes and eight for each of its few members");
+        let peer_state =
+            u32::try_from(self.peer_state.len()).expect("the peer state is shorter than 4 GiB");
         let mut bytes = BytesMut::with_capacity(self.encoded_len());
         bytes.extend_from_slice(&self.last_term.get().to_le_bytes());
         bytes.extend_from_slice(&self.last_index.get().to_le_bytes());

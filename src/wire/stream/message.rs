@@ -488,7 +488,7 @@ impl StreamMessage {
     }
 }
 
-const FITS: &str = "a message that has a body fits the lengths of one";
+const FITS: &str = "the fields of an encoded body fit their length prefixes";
 
 /// The offset of the subject in a body.
 const SUBJECT: usize = 8 + 8 + 2;

@@ -298,7 +298,8 @@ impl DeleteBlocksBuilder {
     pub fn push_run(&mut self, first: Sequence, count: u64) -> Result<(), WireError> {
         let fits = count.checked_sub(1).and_then(|more| first.get().checked_add(more));
         if fits.is_none() {
-            let fault = Fault::Value { expected: "a count that fits", found: count };
+            let fault =
+                Fault::Value { expected: "a non-empty run that does not overflow", found: count };
             return Err(WireError { format: FORMAT, field: "run's count", offset: 0, fault });
         }
         self.region.reserve(1 + varint::len(first.get()) + varint::len(count));

@@ -88,7 +88,7 @@ impl<'a> Encoded<'a> {
 
     fn wrong_size(&self) -> WireError {
         let found = u64::from(self.size);
-        error("size", 6, Fault::Value { expected: "as many as the bitmaps have", found })
+        error("size", 6, Fault::Value { expected: "the number of bits set in the bitmaps", found })
     }
 }
 
