@@ -97,6 +97,7 @@ impl Comparison {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::ext::envelope::assert_detects_corruption;
 
     fn messages() -> [Comparison; 3] {
         let digest = RangeDigest { messages: 4096, sum: u64::MAX };
@@ -124,13 +125,7 @@ mod tests {
     #[test]
     fn any_bit_that_flips_and_any_byte_that_lacks_is_found() {
         for message in messages() {
-            let bytes = message.to_bytes();
-            for at in 0..bytes.len() {
-                let mut spoilt = bytes.to_vec();
-                spoilt[at] ^= 4;
-                assert!(Comparison::decode(&spoilt.into()).is_err(), "byte {at}");
-                assert!(Comparison::decode(&bytes.slice(..at)).is_err(), "{at} bytes");
-            }
+            assert_detects_corruption(&message.to_bytes(), Comparison::decode);
         }
     }
 }

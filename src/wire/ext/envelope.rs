@@ -119,3 +119,17 @@ fn checksum(length: u32, head: &[u8], rest: &[u8]) -> u32 {
     sum.update(rest);
     sum.finalize()
 }
+
+/// Asserts that `decode` rejects `message` with a bit flipped in any byte, or truncated anywhere.
+#[cfg(test)]
+pub(super) fn assert_detects_corruption<T>(
+    message: &Bytes,
+    decode: fn(&Bytes) -> Result<T, WireError>,
+) {
+    for at in 0..message.len() {
+        let mut corrupt = message.to_vec();
+        corrupt[at] ^= 4;
+        assert!(decode(&corrupt.into()).is_err(), "byte {at}");
+        assert!(decode(&message.slice(..at)).is_err(), "{at} bytes");
+    }
+}

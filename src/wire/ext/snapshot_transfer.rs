@@ -159,6 +159,7 @@ impl SnapshotTransfer {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::ext::envelope::assert_detects_corruption;
 
     fn messages() -> [SnapshotTransfer; 3] {
         let snapshot = SnapshotId {
@@ -191,13 +192,7 @@ mod tests {
     #[test]
     fn any_bit_that_flips_and_any_byte_that_lacks_is_found() {
         for message in messages() {
-            let bytes = message.to_bytes();
-            for at in 0..bytes.len() {
-                let mut spoilt = bytes.to_vec();
-                spoilt[at] ^= 4;
-                assert!(SnapshotTransfer::decode(&spoilt.into()).is_err(), "byte {at}");
-                assert!(SnapshotTransfer::decode(&bytes.slice(..at)).is_err(), "{at} bytes");
-            }
+            assert_detects_corruption(&message.to_bytes(), SnapshotTransfer::decode);
         }
     }
 }
