@@ -8,8 +8,9 @@ use alloc::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::gap::Cancelled;
-use super::{Context, Raft, Refusal, State, check_identity, follower::Follower, send_to};
+use super::catchup::follower::Cancelled;
+use super::follower::Follower;
+use super::{Context, Raft, Refusal, State, check_identity, send_to};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Role};
 use crate::event::TermAndVote;

@@ -11,13 +11,12 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::gap::{Asking, Cancelled, Catchup, Phase};
+use super::catchup::follower::{Asking, Cancelled, Catchup, Phase};
+use super::election::Occasion;
 use super::invariants::holds;
 use super::log::Log;
-use super::{
-    Context, Raft, Refusal, State, StateForm, check_identity, election::Occasion, send_to,
-    snapshot::is_snapshot,
-};
+use super::snapshot::is_snapshot;
+use super::{Context, Raft, Refusal, State, StateForm, check_identity, send_to};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Report};
 use crate::event::TermAndVote;

@@ -7,7 +7,9 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
 
-use super::{Raft, State, leader::Leader, quorum::Members};
+use super::leader::Leader;
+use super::quorum::Members;
+use super::{Raft, State};
 use crate::context::Context;
 use crate::ids::{Index, PeerId};
 use crate::time::{Duration, Time};

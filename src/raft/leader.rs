@@ -14,14 +14,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::{
-    Context, PeerStatus, Position, Raft, Refusal, State,
-    catchup::Feed,
-    invariants::holds,
-    log::Log,
-    membership::{Joining, Leaving},
-    quorum::Members,
-};
+use super::catchup::leader::Feed;
+use super::invariants::holds;
+use super::log::Log;
+use super::membership::{Joining, Leaving};
+use super::quorum::Members;
+use super::{Context, PeerStatus, Position, Raft, Refusal, State};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};

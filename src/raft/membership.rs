@@ -12,9 +12,9 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::{
-    Context, Founding, Raft, State, leader::Leader, leader::append_entry_of, quorum::Members,
-};
+use super::leader::{Leader, append_entry_of};
+use super::quorum::Members;
+use super::{Context, Founding, Raft, State};
 use crate::canary::Canary;
 use crate::command::Report;
 use crate::event::{Opened, Standing};

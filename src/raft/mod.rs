@@ -17,35 +17,26 @@
 //! `membership` tells who belongs to the group, `proposals` takes what others forward, and `trust`
 //! keeps a member that may have forgotten what it promised from promising more.
 
-mod applies;
-mod aside;
+mod apply_progress;
 mod catchup;
-mod checkpoint;
+mod deferred_sends;
+mod drop_reason;
 mod election;
-mod filing;
+mod fail_stop;
 mod follower;
-mod gap;
-mod handing;
+mod forward;
 mod health;
-mod held;
 pub(crate) mod invariants;
-mod keeping;
 mod leader;
 mod log;
 mod membership;
-mod offering;
-mod opening;
-mod proposals;
-mod proving;
 mod quorum;
-mod receiving;
-mod refusal;
-mod size;
+mod recovery;
+mod removed_replicas;
 mod snapshot;
+mod startup;
 mod status;
-mod strays;
 mod term;
-mod trust;
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -67,30 +58,30 @@ use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::{AppendEntry, WireError};
 
-use applies::Applies;
+use apply_progress::Applies;
+use deferred_sends::Held;
+use drop_reason::{Refusal, check_identity};
 use election::Candidate;
 use follower::Follower;
-use handing::Handing;
-use held::Held;
-use keeping::Keeping;
 use leader::Leader;
 use log::Log;
-use opening::Opening;
-use receiving::Receiving;
-use refusal::{Refusal, check_identity};
+use recovery::{Trust, WholeSince};
 use snapshot::UnderWay;
-use trust::{Trust, WholeSince};
+use snapshot::install_barrier::Keeping;
+use snapshot::receive::Receiving;
+use snapshot::restore::Handing;
+use startup::Opening;
 
-pub use gap::{Cancelled, Catchup, Gap};
+pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
 pub(crate) use leader::AROUND_ENTRY;
 pub use leader::ProposeError;
 pub use log::Position;
 pub use membership::{Change, ChangeError, ChangeState, Membership};
 pub use quorum::Members;
+pub use recovery::Founding;
 pub use snapshot::Installed;
 pub use status::{PeerStatus, Status};
-pub use trust::Founding;
 
 /// Tells whether a snapshot's data could be installed, before anything is replaced by it.
 pub type SnapshotCheck = fn(&Bytes, &Limits) -> Result<(), WireError>;
@@ -148,7 +139,7 @@ pub struct Raft {
     leader_seen: Time,
     /// A load for the machine that is under way.
     applying: Option<LoadId>,
-    loads: BTreeMap<LoadId, catchup::Load>,
+    loads: BTreeMap<LoadId, catchup::leader::Load>,
     held: Held,
     /// Whether the machine has all that a leader must have.
     may_lead: bool,

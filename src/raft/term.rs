@@ -4,8 +4,9 @@
 //! member that is told of one goes part of the way by itself, with nothing of the message in what it promises: so
 //! members find together again, however far a bad message put them apart.
 
-use super::trust::Trust;
-use super::{Context, Raft, Refusal, State, election::Occasion};
+use super::election::Occasion;
+use super::recovery::Trust;
+use super::{Context, Raft, Refusal, State};
 use crate::command::LogChange;
 use crate::event::TermAndVote;
 use crate::ids::{Term, WriteId};

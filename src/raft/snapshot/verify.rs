@@ -8,21 +8,22 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::filing::Filed;
-use super::snapshot::{Body, Origin, Snapshot, UnderWay};
-use super::{Context, Position, Raft, catchup::Load};
+use super::writer::Filed;
+use super::{Body, Origin, Snapshot, UnderWay};
 use crate::command::{CheckpointNews, LogChange, SnapshotFile, SnapshotRefusal};
 use crate::event::{Damage, Damaged};
 use crate::ids::{ByteCount, WriteId};
+use crate::raft::catchup::leader::Load;
+use crate::raft::{Context, Position, Raft};
 use crate::wire::{SnapshotId, SnapshotReader, WireError};
 
 /// A file in parts that is to become the snapshot.
 #[derive(Debug)]
-pub(super) struct Proving {
+pub(in crate::raft) struct Proving {
     position: Position,
     peer_state: Bytes,
     filed: Filed,
-    pub(super) origin: Origin,
+    pub(in crate::raft) origin: Origin,
     /// The write that its end rests on.
     last: WriteId,
     /// How far it was read, once it is on disk.
@@ -30,7 +31,7 @@ pub(super) struct Proving {
 }
 
 impl Proving {
-    pub(super) fn new(
+    pub(in crate::raft) fn new(
         (position, peer_state): (Position, Bytes),
         filed: Filed,
         origin: Origin,
@@ -39,23 +40,23 @@ impl Proving {
         Self { position, peer_state, filed, origin, last, reading: None }
     }
 
-    pub(super) const fn id(&self) -> SnapshotId {
+    pub(in crate::raft) const fn id(&self) -> SnapshotId {
         let (index, term) = (self.position.index, self.position.term);
         SnapshotId { index, term, length: self.filed.length, seal: self.filed.seal }
     }
 
-    pub(super) fn is_of(&self, of: &SnapshotId) -> bool {
+    pub(in crate::raft) fn is_of(&self, of: &SnapshotId) -> bool {
         self.origin == Origin::Leader && self.id() == *of
     }
 
-    pub(super) const fn peer_state(&self) -> &Bytes {
+    pub(in crate::raft) const fn peer_state(&self) -> &Bytes {
         &self.peer_state
     }
 }
 
 impl Raft {
     /// Writes up to this one are on disk: perhaps parts of a snapshot.
-    pub(super) fn parts_written(&mut self, context: &mut Context<'_>, through: WriteId) {
+    pub(in crate::raft) fn parts_written(&mut self, context: &mut Context<'_>, through: WriteId) {
         match &mut self.under_way {
             UnderWay::Checkpoint(checkpoint) => {
                 let id = checkpoint.id();
@@ -72,7 +73,7 @@ impl Raft {
     }
 
     /// All of it is on disk.
-    pub(super) fn begin_reading_back(&mut self, context: &mut Context<'_>) {
+    pub(in crate::raft) fn begin_reading_back(&mut self, context: &mut Context<'_>) {
         let UnderWay::Proving(proving) = &mut self.under_way else { return };
         match SnapshotReader::new(&self.name, proving.filed.length, context.limits) {
             Ok(reader) => proving.reading = Some(reader),
@@ -92,7 +93,7 @@ impl Raft {
     }
 
     /// A part of what was written.
-    pub(super) fn proof_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
+    pub(in crate::raft) fn proof_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
         let UnderWay::Proving(Proving { reading: Some(reader), .. }) = &mut self.under_way else {
             return;
         };
@@ -126,7 +127,7 @@ impl Raft {
     }
 
     /// What was written cannot be read, or is something else.
-    pub(super) fn not_proven(&mut self, context: &mut Context<'_>, what: String) {
+    pub(in crate::raft) fn not_proven(&mut self, context: &mut Context<'_>, what: String) {
         if matches!(&self.under_way, UnderWay::Proving(proving) if proving.origin == Origin::Leader)
         {
             return self.received_not_proven(context, what);

@@ -10,14 +10,14 @@
 
 use bytes::Bytes;
 
-use super::snapshot::{Origin, UnderWay};
-use super::{Context, Position, Raft, State};
+use super::{Origin, UnderWay};
 use crate::ids::Index;
+use crate::raft::{Context, Position, Raft, State};
 use crate::wire::PeerState;
 
 /// How far the machine's store is with what the log says.
 #[derive(Debug, Default)]
-pub(super) struct Keeping {
+pub(in crate::raft) struct Keeping {
     /// Whether it has one.
     apart: bool,
     /// Up to which record all is on disk there.
@@ -32,42 +32,42 @@ pub(super) struct Keeping {
 
 /// A leader's snapshot that was verified, and is not on its way to the disk yet.
 #[derive(Debug)]
-pub(super) struct Received {
-    pub(super) position: Position,
-    pub(super) peers: PeerState,
-    pub(super) peer_state: Bytes,
-    pub(super) data: Bytes,
+pub(in crate::raft) struct Received {
+    pub(in crate::raft) position: Position,
+    pub(in crate::raft) peers: PeerState,
+    pub(in crate::raft) peer_state: Bytes,
+    pub(in crate::raft) data: Bytes,
 }
 
 impl Keeping {
     /// A record of the log says what was committed when it was made. That holds even if the record itself
     /// never is: it joins what its leader had.
-    pub(super) fn tell(&mut self, commit: Index) {
+    pub(in crate::raft) fn tell(&mut self, commit: Index) {
         self.told = self.told.max(commit);
     }
 
     /// Up to which record the log says that a quorum has it.
-    pub(super) const fn told(&self) -> Index {
+    pub(in crate::raft) const fn told(&self) -> Index {
         self.told
     }
 
     /// A snapshot takes the place of the log, of which nothing is left to be kept.
-    pub(super) fn replaced(&mut self, index: Index) {
+    pub(in crate::raft) fn replaced(&mut self, index: Index) {
         self.kept = index;
     }
 
     /// Whether the machine has a store of its own.
-    pub(super) const fn is_apart(&self) -> bool {
+    pub(in crate::raft) const fn is_apart(&self) -> bool {
         self.apart
     }
 
     /// Whether the log waits for the store.
-    pub(super) const fn awaited(&self) -> bool {
+    pub(in crate::raft) const fn awaited(&self) -> bool {
         self.awaited
     }
 
     /// Whether the log names what the machine may have to remove.
-    pub(super) const fn names(&self) -> bool {
+    pub(in crate::raft) const fn names(&self) -> bool {
         self.names
     }
 }
@@ -80,7 +80,7 @@ impl Raft {
     }
 
     /// Whether the log has messages that must be on disk elsewhere before a snapshot takes its place.
-    pub(super) fn must_keep_first(&mut self, snapshot: Position) -> bool {
+    pub(in crate::raft) fn must_keep_first(&mut self, snapshot: Position) -> bool {
         if self.keeping.apart {
             self.commit = self.commit.max(self.committed_before(snapshot));
             self.keeping.awaited = self.keeping.kept < self.commit;
@@ -135,7 +135,7 @@ impl Raft {
     }
 
     /// A leader's snapshot takes the place of the log.
-    pub(super) fn replace_log(&mut self, context: &mut Context<'_>, received: Received) {
+    pub(in crate::raft) fn replace_log(&mut self, context: &mut Context<'_>, received: Received) {
         let Received { position, peers, peer_state, data } = received;
         self.take_members(&peers);
         self.write_snapshot(context, (position, peer_state, data), Origin::Leader);

@@ -6,19 +6,28 @@
 //! ever replaced by an older one: what is made here covers more than the log's base, what a leader
 //! sends covers more than is committed here and ends what is being made.
 
+pub(super) mod checkpoint;
+pub(super) mod install_barrier;
+pub(super) mod receive;
+pub(super) mod restore;
+pub(super) mod send;
+pub(super) mod verify;
+pub(super) mod writer;
+
 use alloc::format;
 
 use bytes::Bytes;
 
-use super::{
-    Context, Position, Raft, Refusal, State, StateForm, checkpoint::Checkpoint, filing::Filed,
-    keeping::Received, proving::Proving,
-};
+use super::{Context, Position, Raft, Refusal, State, StateForm};
 use crate::canary::Canary;
 use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotRefusal};
 use crate::ids::{CheckpointId, GroupName, Index, WriteId};
 use crate::limits::Limits;
 use crate::wire::{AppendEntry, EntryKind, Fault, PeerState, RaftSnapshot, WireError};
+use checkpoint::Checkpoint;
+use install_barrier::Received;
+use verify::Proving;
+use writer::Filed;
 
 /// Bytes of an append entry that carries a snapshot, but for what its two entries hold: more than
 /// they are.

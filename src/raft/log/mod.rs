@@ -4,17 +4,19 @@
 //! The rule: a record is one append entry, and its place is one index. Nothing at or below the
 //! commit index is ever removed from the tail; callers ask first, and this room asserts it.
 
+mod size;
+
 use alloc::collections::VecDeque;
 use alloc::string::String;
 
 use bytes::Bytes;
 
 use super::invariants::holds;
-use super::size::{Sizes, size};
 use crate::canary::Canary;
 use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
+use size::{Sizes, size};
 
 /// A place in the log and the term of what stands there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

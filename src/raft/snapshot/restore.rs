@@ -6,15 +6,16 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::snapshot::{Body, Installed, Snapshot};
-use super::{Context, Position, Raft, State, catchup::Load};
+use super::{Body, Installed, Snapshot};
 use crate::command::SnapshotFile;
 use crate::ids::{ByteCount, Index};
+use crate::raft::catchup::leader::Load;
+use crate::raft::{Context, Position, Raft, State};
 use crate::wire::SnapshotReader;
 
 /// A large snapshot that is being handed out.
 #[derive(Debug)]
-pub(super) struct Handing {
+pub(in crate::raft) struct Handing {
     position: Position,
     reader: SnapshotReader,
     /// Bytes of data that were handed out.
@@ -34,7 +35,7 @@ enum Next {
 
 impl Raft {
     /// The machine has to take the newest snapshot on before it applies more.
-    pub(super) fn offer_newest(&mut self) {
+    pub(in crate::raft) fn offer_newest(&mut self) {
         self.offer_nothing();
         self.installed = self.newest_snapshot().cloned();
         if let Some(index) = self.installed.as_ref().map(|snapshot| snapshot.position.index) {
@@ -43,13 +44,13 @@ impl Raft {
     }
 
     /// What it was to be handed of a snapshot it is not.
-    pub(super) fn offer_nothing(&mut self) {
+    pub(in crate::raft) fn offer_nothing(&mut self) {
         (self.installed, self.handing) = (None, None);
         self.loads.retain(|_, load| !matches!(load, Load::Handing));
     }
 
     /// Whether the machine was not handed all of a snapshot.
-    pub(super) const fn owes_snapshot(&self) -> bool {
+    pub(in crate::raft) const fn owes_snapshot(&self) -> bool {
         self.installed.is_some() || self.handing.is_some()
     }
 
@@ -103,7 +104,7 @@ impl Raft {
     }
 
     /// A part that was read for the machine.
-    pub(super) fn handing_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
+    pub(in crate::raft) fn handing_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
         let Some(handing) = &mut self.handing else { return };
         let index = handing.position.index;
         let data = match handing.reader.push(part) {
@@ -129,7 +130,12 @@ impl Raft {
     }
 
     /// What was verified at the start is something else now: what the group promised may be gone.
-    pub(super) fn snapshot_is_bad(&mut self, context: &mut Context<'_>, index: Index, what: &str) {
+    pub(in crate::raft) fn snapshot_is_bad(
+        &mut self,
+        context: &mut Context<'_>,
+        index: Index,
+        what: &str,
+    ) {
         self.handing = None;
         self.stand_aside(context, format!("the snapshot of {index} is damaged: {what}"));
     }

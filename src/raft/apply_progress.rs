@@ -4,7 +4,8 @@
 //! has done counts for health and snapshots, never for consensus. Records without a normal entry
 //! are never handed out: they count as done with those before them.
 
-use super::{Context, Raft, State, snapshot::UnderWay};
+use super::snapshot::UnderWay;
+use super::{Context, Raft, State};
 use crate::command::{Report, SnapshotRefusal};
 use crate::ids::Index;
 

@@ -12,17 +12,14 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::{
-    Context, Position, Raft, Refusal, State,
-    leader::{Leader, append_entry_of},
-    offering::Offered,
-    send_to,
-    snapshot::{Body, Snapshot},
-};
 use crate::command::SnapshotFile;
 use crate::event::Failure;
 use crate::ids::{ByteCount, CheckpointId, Index, LoadId, PeerId, Term};
 use crate::limits::Limits;
+use crate::raft::leader::{Leader, append_entry_of};
+use crate::raft::snapshot::send::Offered;
+use crate::raft::snapshot::{Body, Snapshot};
+use crate::raft::{Context, Position, Raft, Refusal, State, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{
@@ -31,7 +28,7 @@ use crate::wire::{
 
 /// What a load of log records or of a snapshot is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Load {
+pub(in crate::raft) enum Load {
     /// The machine applies them.
     Machine(Index),
     /// A follower lacks them.
@@ -67,13 +64,13 @@ const FIRST_WINDOW: u64 = 32 << 10;
 
 /// A follower that is being fed.
 #[derive(Debug)]
-pub(super) struct Feed {
-    pub(super) inbox: Subject,
+pub(in crate::raft) struct Feed {
+    pub(in crate::raft) inbox: Subject,
     next: Index,
     /// Where the log ended when the follower asked.
     end: Index,
     /// The snapshot that it asks for, part by part, before it gets records.
-    pub(super) offered: Option<Offered>,
+    pub(in crate::raft) offered: Option<Offered>,
     /// Sent and not yet on the follower's disk, ascending, with sizes.
     sent: VecDeque<(Index, u64)>,
     in_flight: u64,
@@ -88,12 +85,12 @@ pub(super) struct Feed {
 
 impl Feed {
     /// The follower was heard, or the leader's disk has read for it.
-    pub(super) fn go_on(&mut self, context: &Context<'_>) {
+    pub(in crate::raft) fn go_on(&mut self, context: &Context<'_>) {
         self.until = give_up_at(context);
     }
 
     /// Whether the follower has said nothing for too long. It cannot while the leader's disk reads for it.
-    pub(super) fn is_over(&self, now: Time) -> bool {
+    pub(in crate::raft) fn is_over(&self, now: Time) -> bool {
         let reads = self.loading.is_some() || self.offered.is_some_and(|offered| offered.is_read());
         now >= self.until && !reads
     }
@@ -109,7 +106,7 @@ impl Feed {
 
 impl Raft {
     /// A follower whose log ends at `index` asks for what follows, at its inbox.
-    pub(super) fn start_feed(
+    pub(in crate::raft) fn start_feed(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,
@@ -214,7 +211,7 @@ impl Raft {
     /// It gets the newest if that covers more; no catchup begins, and nothing is owed.
     ///
     /// Only NATS servers ask, and only in groups whose snapshots are small.
-    pub(super) fn handle_snapshot_request(
+    pub(in crate::raft) fn handle_snapshot_request(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -363,7 +360,7 @@ impl Raft {
 
     /// A follower has acknowledged a live entry. If that is behind where the log ended when it asked, and behind
     /// all that it was sent, it has joined those, and nobody listens at its inbox any more.
-    pub(super) fn end_feed_of_joined(&mut self, peer: PeerId, index: Index) {
+    pub(in crate::raft) fn end_feed_of_joined(&mut self, peer: PeerId, index: Index) {
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(progress) = leader.peers.get_mut(&peer) {
             let joined =
@@ -373,7 +370,7 @@ impl Raft {
     }
 
     /// A follower that is fed said that it has records up to `last` on disk.
-    pub(super) fn feed_progressed(
+    pub(in crate::raft) fn feed_progressed(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,
@@ -402,7 +399,7 @@ impl Raft {
         self.feed(context, peer);
     }
 
-    pub(super) fn load_for_machine(&mut self, context: &mut Context<'_>, index: Index) {
+    pub(in crate::raft) fn load_for_machine(&mut self, context: &mut Context<'_>, index: Index) {
         let last = self.commit.min(self.log.durable());
         let load = context.out.load(self.group, index, last, context.limits.load);
         self.loads.insert(load, Load::Machine(index));
@@ -478,6 +475,6 @@ fn give_up_at(context: &Context<'_>) -> Time {
     context.now + context.timers.log_catchup_patience(u32::MAX)
 }
 
-pub(super) fn feed_of(leader: &mut Leader, peer: PeerId) -> Option<&mut Feed> {
+pub(in crate::raft) fn feed_of(leader: &mut Leader, peer: PeerId) -> Option<&mut Feed> {
     leader.peers.get_mut(&peer).and_then(|progress| progress.feed.as_mut())
 }

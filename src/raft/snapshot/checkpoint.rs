@@ -10,30 +10,31 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::filing::{Filing, Made};
-use super::proving::Proving;
-use super::snapshot::{Body, Origin, UnderWay};
-use super::{Context, Position, Raft, catchup::Load};
+use super::verify::Proving;
+use super::writer::{Filing, Made};
+use super::{Body, Origin, UnderWay};
 use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotFile, SnapshotRefusal};
 use crate::event::CheckpointStep;
 use crate::ids::{ByteCount, CheckpointId, Index};
 use crate::outbox::Outbox;
+use crate::raft::catchup::leader::Load;
+use crate::raft::{Context, Position, Raft};
 use crate::wire::{AppendEntry, EntryKind, SnapshotReader};
 
 /// What the machine is making.
 #[derive(Debug)]
-pub(super) struct Checkpoint {
+pub(in crate::raft) struct Checkpoint {
     id: CheckpointId,
     position: Position,
     /// The last record that the snapshot before it covers.
     before: Index,
-    pub(super) filing: Filing,
+    pub(in crate::raft) filing: Filing,
     /// The snapshot before it, if it is large and the machine reads it.
     reading: Option<SnapshotReader>,
 }
 
 impl Checkpoint {
-    pub(super) const fn id(&self) -> CheckpointId {
+    pub(in crate::raft) const fn id(&self) -> CheckpointId {
         self.id
     }
 }
@@ -126,7 +127,7 @@ impl Raft {
     }
 
     /// A part of the snapshot before, which a checkpoint asked for.
-    pub(super) fn last_snapshot_loaded(
+    pub(in crate::raft) fn last_snapshot_loaded(
         &mut self,
         context: &mut Context<'_>,
         id: CheckpointId,
@@ -162,7 +163,7 @@ impl Raft {
     }
 
     /// Records that a checkpoint asked for.
-    pub(super) fn checkpoint_loaded(
+    pub(in crate::raft) fn checkpoint_loaded(
         &mut self,
         context: &mut Context<'_>,
         (id, first): (CheckpointId, Index),
@@ -225,7 +226,7 @@ impl Raft {
 
     /// Ends what is made or written, if it is a checkpoint, and tells the machine why. What the
     /// disk was asked to write is written all the same; nothing follows from it.
-    pub(super) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
+    pub(in crate::raft) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
         let (id, parts) = match &self.under_way {
             UnderWay::Checkpoint(checkpoint) => (Some(checkpoint.id), checkpoint.filing.on_disk()),
             UnderWay::Proving(proving) => (proving.origin.checkpoint(), true),
@@ -248,7 +249,7 @@ impl Raft {
         self.tell_checkpoint(out, CheckpointNews::Ended { id, why: why.clone() });
     }
 
-    pub(super) fn tell_checkpoint(&self, out: &mut Outbox, news: CheckpointNews) {
+    pub(in crate::raft) fn tell_checkpoint(&self, out: &mut Outbox, news: CheckpointNews) {
         out.push(Command::Checkpoint { group: self.group, news });
     }
 }

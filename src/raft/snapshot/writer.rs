@@ -5,24 +5,24 @@ use alloc::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Position;
 use crate::command::LogChange;
 use crate::ids::{GroupId, GroupName, WriteId};
 use crate::outbox::Outbox;
+use crate::raft::Position;
 use crate::wire::{SnapshotHash, SnapshotHead, SnapshotSeal};
 
 /// A snapshot file that the disk has, and the core has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Filed {
+pub(in crate::raft) struct Filed {
     /// How many bytes it has.
-    pub(super) length: u64,
+    pub(in crate::raft) length: u64,
     /// What it ends with.
-    pub(super) seal: SnapshotSeal,
+    pub(in crate::raft) seal: SnapshotSeal,
 }
 
 /// A file that is being made.
 #[derive(Debug)]
-pub(super) struct Filing {
+pub(in crate::raft) struct Filing {
     head: SnapshotHead,
     hash: SnapshotHash,
     /// What is to be the next part; all of the data while nothing was handed to the disk.
@@ -38,7 +38,7 @@ pub(super) struct Filing {
 }
 
 impl Filing {
-    pub(super) fn new(group: &GroupName, position: Position, peer_state: Bytes) -> Self {
+    pub(in crate::raft) fn new(group: &GroupName, position: Position, peer_state: Bytes) -> Self {
         let (last_term, last_index) = (position.term, position.index);
         Self {
             head: SnapshotHead { last_term, last_index, peer_state },
@@ -52,23 +52,29 @@ impl Filing {
     }
 
     /// Bytes of data so far.
-    pub(super) const fn data(&self) -> u64 {
+    pub(in crate::raft) const fn data(&self) -> u64 {
         self.data
     }
 
     /// Bytes that were handed to the disk and are not on it.
-    pub(super) fn in_flight(&self) -> u64 {
+    pub(in crate::raft) fn in_flight(&self) -> u64 {
         self.writing.back().map_or(0, |(_, data)| data - self.durable)
     }
 
     /// Whether any of it lies on the disk.
-    pub(super) const fn on_disk(&self) -> bool {
+    pub(in crate::raft) const fn on_disk(&self) -> bool {
         self.handed > 0
     }
 
     /// Takes the next bytes of the data. What is more than `part` bytes in all goes to the disk, in
     /// parts of so many.
-    pub(super) fn take(&mut self, group: GroupId, bytes: &Bytes, part: usize, out: &mut Outbox) {
+    pub(in crate::raft) fn take(
+        &mut self,
+        group: GroupId,
+        bytes: &Bytes,
+        part: usize,
+        out: &mut Outbox,
+    ) {
         self.data += bytes.len() as u64;
         let small = self.buffer.len() + bytes.len() <= part;
         if small && !self.on_disk() {
@@ -105,7 +111,7 @@ impl Filing {
     }
 
     /// Writes up to this one are on disk; how many bytes of data that makes, if it makes more.
-    pub(super) fn written(&mut self, through: WriteId) -> Option<u64> {
+    pub(in crate::raft) fn written(&mut self, through: WriteId) -> Option<u64> {
         let before = self.durable;
         while let Some((id, data)) = self.writing.front().copied()
             && id <= through
@@ -117,7 +123,7 @@ impl Filing {
     }
 
     /// All data was taken: what is left goes to the disk with the hash, if anything is there.
-    pub(super) fn finish(mut self, group: GroupId, out: &mut Outbox) -> Made {
+    pub(in crate::raft) fn finish(mut self, group: GroupId, out: &mut Outbox) -> Made {
         let rest = core::mem::take(&mut self.buffer).freeze();
         let Self { head: SnapshotHead { last_term, last_index, .. }, data, .. } = self;
         let position = Position { index: last_index, term: last_term };
@@ -138,7 +144,7 @@ impl Filing {
 
 /// What came of it.
 #[derive(Debug)]
-pub(super) enum Made {
+pub(in crate::raft) enum Made {
     /// It is small.
     Held { position: Position, peer_state: Bytes, data: Bytes },
     /// It lies on the disk when this last write does.

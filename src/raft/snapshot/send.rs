@@ -8,20 +8,20 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::catchup::{Load, feed_of};
-use super::snapshot::Body;
-use super::{Context, Raft, Refusal, State, send_to};
+use super::Body;
 use crate::command::{Report, SnapshotFile};
 use crate::ids::{ByteCount, Index, PeerId};
+use crate::raft::catchup::leader::{Load, feed_of};
+use crate::raft::{Context, Raft, Refusal, State, send_to};
 use crate::subject::Subject;
 use crate::wire::{SnapshotId, SnapshotTransfer, TransferSays};
 
 /// Parts that are read for one follower at the same time; it asks for no more.
-pub(super) const READS: usize = 16;
+pub(in crate::raft) const READS: usize = 16;
 
 /// A snapshot that a follower was offered, and does not have yet.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Offered {
+pub(in crate::raft) struct Offered {
     snapshot: SnapshotId,
     /// Where its log ends.
     from: Index,
@@ -30,31 +30,31 @@ pub(super) struct Offered {
 }
 
 impl Offered {
-    pub(super) const fn new(snapshot: SnapshotId, from: Index) -> Self {
+    pub(in crate::raft) const fn new(snapshot: SnapshotId, from: Index) -> Self {
         Self { snapshot, from, reading: 0 }
     }
 
     /// Whether who has this record has the snapshot.
-    pub(super) fn is_done(&self, index: Index) -> bool {
+    pub(in crate::raft) fn is_done(&self, index: Index) -> bool {
         index >= self.snapshot.index
     }
 
     /// Whether the disk reads a part of it.
-    pub(super) const fn is_read(&self) -> bool {
+    pub(in crate::raft) const fn is_read(&self) -> bool {
         self.reading > 0
     }
 }
 
 impl Raft {
     /// The newest snapshot, if it lies on the disk alone: what a load would read.
-    pub(super) fn newest_filed(&self) -> Option<SnapshotId> {
+    pub(in crate::raft) fn newest_filed(&self) -> Option<SnapshotId> {
         let newest = self.newest_snapshot()?;
         let Body::Filed(filed) = &newest.body else { return None };
         let (index, term) = (newest.position.index, newest.position.term);
         Some(SnapshotId { index, term, length: filed.length, seal: filed.seal })
     }
 
-    pub(super) fn offer(
+    pub(in crate::raft) fn offer(
         &self,
         context: &mut Context<'_>,
         peer: PeerId,
@@ -79,7 +79,7 @@ impl Raft {
     }
 
     /// A follower asks for a part of the snapshot that it was offered.
-    pub(super) fn handle_ask(
+    pub(in crate::raft) fn handle_ask(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -132,7 +132,7 @@ impl Raft {
     }
 
     /// A part that was read for a follower.
-    pub(super) fn feed_part(
+    pub(in crate::raft) fn feed_part(
         &mut self,
         context: &mut Context<'_>,
         (peer, snapshot, offset): (PeerId, SnapshotId, u64),
@@ -159,7 +159,12 @@ impl Raft {
     }
 
     /// A server of another kind lacks what only a large snapshot covers.
-    pub(super) fn cannot_feed(&self, context: &mut Context<'_>, peer: PeerId, index: Index) {
+    pub(in crate::raft) fn cannot_feed(
+        &self,
+        context: &mut Context<'_>,
+        peer: PeerId,
+        index: Index,
+    ) {
         let what = format!(
             "{peer} needs the snapshot of {index}, which is larger than a message may be, and takes \
              no parts"

@@ -7,7 +7,8 @@
 use alloc::format;
 use alloc::string::String;
 
-use super::{Cancelled, Context, Raft, State, leader::append_entry_of};
+use super::leader::append_entry_of;
+use super::{Cancelled, Context, Raft, State};
 use crate::command::{Report, SnapshotRefusal};
 use crate::event::Failure;
 use crate::ids::Term;

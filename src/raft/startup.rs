@@ -13,10 +13,11 @@ use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
-use super::filing::Filed;
+use super::log::Log;
+use super::recovery::{Forgotten, Founding, WholeSince};
+use super::snapshot::writer::Filed;
 use super::snapshot::{Body, Snapshot};
-use super::trust::{Forgotten, Founding, WholeSince};
-use super::{Context, Position, Raft, State, StateForm, log::Log};
+use super::{Context, Position, Raft, State, StateForm};
 use crate::canary::Canary;
 use crate::command::{Report, SnapshotFile};
 use crate::event::{Damage, Damaged, Opened, SnapshotFound, Standing, StoreMark, TermAndVote};

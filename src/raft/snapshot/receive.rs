@@ -12,23 +12,24 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::filing::Filed;
-use super::follower::Follower;
-use super::gap::{Catchup, Gap, Phase};
-use super::offering::READS;
-use super::proving::Proving;
-use super::snapshot::{Origin, UnderWay};
-use super::{Context, Position, Raft, Refusal, State, StateForm, catchup::Load, send_to};
+use super::send::READS;
+use super::verify::Proving;
+use super::writer::Filed;
+use super::{Origin, UnderWay};
 use crate::command::{LogChange, Report, SnapshotRefusal};
 use crate::event::{Damage, Damaged};
 use crate::ids::{Index, WriteId};
+use crate::raft::catchup::follower::{Catchup, Gap, Phase};
+use crate::raft::catchup::leader::Load;
+use crate::raft::follower::Follower;
+use crate::raft::{Context, Position, Raft, Refusal, State, StateForm, send_to};
 use crate::subject::Subject;
 use crate::wire::WireError;
 use crate::wire::{Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferSays};
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-pub(super) struct Receiving {
+pub(in crate::raft) struct Receiving {
     of: SnapshotId,
     /// What was written of it.
     reader: SnapshotReader,
@@ -57,7 +58,7 @@ impl Receiving {
 
 impl Raft {
     /// A message about a snapshot in parts, at the inbox of the catchup that is under way.
-    pub(super) fn handle_transfer(
+    pub(in crate::raft) fn handle_transfer(
         &mut self,
         context: &mut Context<'_>,
         reply: Option<Subject>,
@@ -212,7 +213,7 @@ impl Raft {
     }
 
     /// Nothing came for too long. Whether that is because of this member's own disk.
-    pub(super) fn waits_for_own_parts(&mut self, context: &mut Context<'_>) -> bool {
+    pub(in crate::raft) fn waits_for_own_parts(&mut self, context: &mut Context<'_>) -> bool {
         let writes = self.receiving.as_ref().is_some_and(|receiving| !receiving.writing.is_empty());
         let proves = matches!(&self.under_way, UnderWay::Proving(proving)
             if proving.origin == Origin::Leader);
@@ -260,7 +261,11 @@ impl Raft {
     }
 
     /// Writes up to this one are on disk: perhaps parts that were received.
-    pub(super) fn received_written(&mut self, context: &mut Context<'_>, through: WriteId) {
+    pub(in crate::raft) fn received_written(
+        &mut self,
+        context: &mut Context<'_>,
+        through: WriteId,
+    ) {
         let Some(receiving) = &mut self.receiving else { return };
         let before = receiving.durable;
         while let Some((id, end)) = receiving.writing.front().copied()
@@ -303,7 +308,7 @@ impl Raft {
     }
 
     /// What was received cannot be read back: it is fetched again.
-    pub(super) fn received_not_proven(&mut self, context: &mut Context<'_>, what: String) {
+    pub(in crate::raft) fn received_not_proven(&mut self, context: &mut Context<'_>, what: String) {
         self.stop_proving_received();
         self.forget_received(context);
         let damage = Damage { file: "snapshot".into(), offset: None, what };
@@ -312,7 +317,11 @@ impl Raft {
 
     /// Whether what was received may still take the place of the log. It may not where records came
     /// meanwhile by another way.
-    pub(super) fn may_install(&mut self, context: &mut Context<'_>, proving: &Proving) -> bool {
+    pub(in crate::raft) fn may_install(
+        &mut self,
+        context: &mut Context<'_>,
+        proving: &Proving,
+    ) -> bool {
         let SnapshotId { index, term, .. } = proving.id();
         let known = index <= self.commit || self.log.term(index) == Some(term);
         let follows = matches!(&self.state, State::Follower(follower) if follower.catching_up());
@@ -327,7 +336,7 @@ impl Raft {
     }
 
     /// Whether parts are asked for and come.
-    pub(super) fn receives(&self) -> bool {
+    pub(in crate::raft) fn receives(&self) -> bool {
         let State::Follower(Follower { catchup: Some(asking), .. }) = &self.state else {
             return false;
         };
@@ -335,7 +344,7 @@ impl Raft {
     }
 
     /// The catchup is over, or given up: what came of a snapshot stays for the next one.
-    pub(super) fn stop_receiving(&mut self) {
+    pub(in crate::raft) fn stop_receiving(&mut self) {
         self.stop_proving_received();
         let commit = self.commit;
         self.receiving = self.receiving.take().filter(|receiving| receiving.of.index > commit);
@@ -354,7 +363,7 @@ impl Raft {
     }
 
     /// How far a snapshot in parts is.
-    pub(super) fn parts_status(&self, gap: Gap, covers: Index) -> Catchup {
+    pub(in crate::raft) fn parts_status(&self, gap: Gap, covers: Index) -> Catchup {
         let (bytes, of) = match (&self.receiving, &self.under_way) {
             (Some(receiving), _) => (receiving.reader.read(), receiving.of.length),
             (None, UnderWay::Proving(proving)) => (proving.id().length, proving.id().length),

@@ -137,31 +137,31 @@ impl fmt::Display for Cancelled {
 
 /// A catchup that is under way.
 #[derive(Debug)]
-pub(super) struct Asking {
+pub(in crate::raft) struct Asking {
     /// Where the leader sends what is missing.
-    pub(super) inbox: Subject,
-    pub(super) leader: PeerId,
-    pub(super) since: Time,
+    pub(in crate::raft) inbox: Subject,
+    pub(in crate::raft) leader: PeerId,
+    pub(in crate::raft) since: Time,
     /// Where the log ended when the gap was found.
-    pub(super) from: Index,
+    pub(in crate::raft) from: Index,
     /// The last record that the leader was told is on disk.
-    pub(super) seen: Index,
+    pub(in crate::raft) seen: Index,
     /// The last record that a live entry showed the leader to have: the catchup is not over before
     /// it is here.
-    pub(super) beyond: Index,
+    pub(in crate::raft) beyond: Index,
     /// When it counts as stalled.
-    pub(super) until: Time,
+    pub(in crate::raft) until: Time,
     /// Where the leader awaits word of progress, if it does.
-    pub(super) reply: Option<Subject>,
-    pub(super) phase: Phase,
+    pub(in crate::raft) reply: Option<Subject>,
+    pub(in crate::raft) phase: Phase,
     /// Live entries from beyond the gap, in order and without a gap of their own.
-    pub(super) held: VecDeque<(AppendEntry, Bytes)>,
-    pub(super) held_bytes: u64,
+    pub(in crate::raft) held: VecDeque<(AppendEntry, Bytes)>,
+    pub(in crate::raft) held_bytes: u64,
 }
 
 /// What an answer to a catchup consists of, so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(in crate::raft) enum Phase {
     /// Nothing: the leader was not asked, since this member's disk is behind.
     OwnDisk,
     /// Nothing, after so many stalls.
@@ -176,7 +176,7 @@ pub(super) enum Phase {
 
 impl Asking {
     /// Keeps a live entry for the end of the catchup, if it continues what is held and fits.
-    pub(super) fn hold(&mut self, entry: AppendEntry, record: Bytes, most: u64) {
+    pub(in crate::raft) fn hold(&mut self, entry: AppendEntry, record: Bytes, most: u64) {
         let known = entry.previous_index.plus(u64::from(!entry.entries.is_empty()));
         self.beyond = self.beyond.max(known);
         let continues = self
@@ -191,13 +191,13 @@ impl Asking {
     }
 
     /// The gap, when the log ends at `have`.
-    pub(super) fn gap(&self, have: Index) -> Gap {
+    pub(in crate::raft) fn gap(&self, have: Index) -> Gap {
         let Self { leader, since, from, beyond, .. } = *self;
         Gap { leader, since, from, have: have.max(from), want: beyond.max(have).max(from) }
     }
 
     /// How it goes, when the log ends at `have`.
-    pub(super) fn status(&self, have: Index) -> Catchup {
+    pub(in crate::raft) fn status(&self, have: Index) -> Catchup {
         let gap = self.gap(have);
         match self.phase {
             Phase::Asked { stalls: 0 } => Catchup::Waiting(gap),
