@@ -4,16 +4,16 @@
 //! has done counts for health and snapshots, never for consensus. Records without a normal entry
 //! are never handed out: they count as done with those before them.
 
-use super::snapshot::UnderWay;
+use super::snapshot::SnapshotTask;
 use super::{Context, Raft, State};
 use crate::command::{Report, SnapshotRefusal};
 use crate::ids::Index;
 
 /// What a machine has said.
 #[derive(Debug, Default)]
-pub(super) struct Applies {
+pub(super) struct ApplyProgress {
     /// The last record that it was handed, or a snapshot's: what it has to speak of.
-    owed: Index,
+    expected: Index,
     processed: Index,
     applied: Index,
     intake: Intake,
@@ -30,15 +30,15 @@ enum Intake {
     Replay,
 }
 
-impl Applies {
+impl ApplyProgress {
     /// The machine was handed this record, or the snapshot of it.
-    pub(super) fn owe(&mut self, index: Index) {
-        self.owed = index;
+    pub(super) fn expect_report(&mut self, index: Index) {
+        self.expected = index;
     }
 
     /// The machine goes back to the snapshot of this record.
-    fn go_back(&mut self, index: Index) {
-        self.owed = index;
+    fn rewind(&mut self, index: Index) {
+        self.expected = index;
         self.processed = self.processed.min(index.previous());
         self.applied = self.applied.min(index.previous());
     }
@@ -61,40 +61,40 @@ impl Applies {
 impl Raft {
     /// The machine was handed this record and will say when it has done it.
     pub fn handed_out(&mut self, index: Index) {
-        self.machine.owe(index);
+        self.apply_progress.expect_report(index);
     }
 
     /// The machine has taken in what it was handed up to `through`, and its state contains what is
     /// up to `applied`. More than it was handed is ignored, and neither ever goes back.
     pub fn machine_processed(&mut self, through: Index, applied: Index) {
-        if through <= self.handed {
-            let machine = &mut self.machine;
-            machine.processed = machine.processed.max(through);
-            machine.applied = machine.applied.max(applied.min(through));
+        if through <= self.dispatched {
+            let progress = &mut self.apply_progress;
+            progress.processed = progress.processed.max(through);
+            progress.applied = progress.applied.max(applied.min(through));
         }
     }
 
     /// The last record that the machine has taken in.
     pub(super) fn processed(&self) -> Index {
-        self.done(self.machine.processed)
+        self.effective_index(self.apply_progress.processed)
     }
 
     /// The last record that the machine's state contains.
     pub(super) fn machine_applied(&self) -> Index {
-        self.done(self.machine.applied)
+        self.effective_index(self.apply_progress.applied)
     }
 
     /// What was handed out behind the last record that the machine must speak of needs no word.
-    fn done(&self, said: Index) -> Index {
-        if said >= self.machine.owed { self.handed } else { said }
+    fn effective_index(&self, reported: Index) -> Index {
+        if reported >= self.apply_progress.expected { self.dispatched } else { reported }
     }
 
     /// The machine takes nothing more for now. Who cannot apply does not lead.
     pub fn pause_applies(&mut self, context: &mut Context<'_>) {
-        if !self.machine.open() {
+        if !self.apply_progress.open() {
             return;
         }
-        self.machine.intake = Intake::Paused;
+        self.apply_progress.intake = Intake::Paused;
         context.out.report(self.group, Report::Paused);
         self.set_may_lead(false);
         match &self.state {
@@ -102,17 +102,17 @@ impl Raft {
                 // It leads, so this cannot be refused.
                 let _ = self.step_down(context, None);
             }
-            State::Candidate(_) => self.follow(context, None),
+            State::Candidate(_) => self.become_follower(context, None),
             _ => {}
         }
     }
 
     /// The machine goes on with what it lacks.
     pub fn resume_applies(&mut self, context: &mut Context<'_>) {
-        if self.machine.open() {
+        if self.apply_progress.open() {
             return;
         }
-        self.machine.intake = Intake::Open;
+        self.apply_progress.intake = Intake::Open;
         let waiting = self.commit.since(self.processed());
         context.out.report(self.group, Report::Resumed { waiting });
         self.set_may_lead(true);
@@ -120,7 +120,7 @@ impl Raft {
 
     /// Whether the machine takes nothing for now.
     pub(super) const fn paused(&self) -> bool {
-        !self.machine.open()
+        !self.apply_progress.open()
     }
 
     /// Hands the newest snapshot out again, and nothing behind it before the machine goes on.
@@ -130,18 +130,18 @@ impl Raft {
             return false;
         };
         self.pause_applies(context);
-        self.machine.intake = Intake::Replay;
-        if matches!(self.under_way, UnderWay::Checkpoint(_) | UnderWay::Proving(_)) {
+        self.apply_progress.intake = Intake::Replay;
+        if matches!(self.task, SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_)) {
             self.end_checkpoint(context.out, &SnapshotRefusal::Over);
         }
         if let Some(load) = self.applying.take() {
             self.loads.remove(&load);
         }
-        self.handed = index;
-        self.machine.go_back(index);
+        self.dispatched = index;
+        self.apply_progress.rewind(index);
         // A leader's that is still being written is offered when it is durable.
         if !self.receiving_snapshot() {
-            self.offer_newest();
+            self.schedule_restore();
         }
         true
     }

@@ -13,12 +13,12 @@ use crate::outbox::Outbox;
 
 /// Commands, each with the write that must be durable before it leaves; ascending.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct DeferredSends {
     waiting: VecDeque<(WriteId, Command)>,
     written: WriteId,
 }
 
-impl Held {
+impl DeferredSends {
     /// Hands the command out once `write` is durable, at once if it is.
     pub(crate) fn send_after(&mut self, write: WriteId, command: Command, out: &mut Outbox) {
         if write <= self.written {

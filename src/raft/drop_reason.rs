@@ -6,7 +6,7 @@ use crate::wire::WireError;
 
 /// Why a message of a peer was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(super) enum DropReason {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error("{0} is not a member")]
@@ -16,9 +16,9 @@ pub(super) enum Refusal {
     #[error("{0} is not a member, and lacks records that are committed here")]
     Outdated(PeerId),
     #[error("it names nobody as its sender")]
-    Nobody,
-    #[error("its term {term} cannot be, in a group that is in term {ours}")]
-    FarTerm { term: Term, ours: Term },
+    NoSender,
+    #[error("its term {term} cannot be, in a group that is in term {current}")]
+    FarTerm { term: Term, current: Term },
     #[error("it names a log of term {log}, which its own term {term} is behind")]
     NewerLog { log: Term, term: Term },
     #[error("{0} claims to lead in a term that this node leads in")]
@@ -37,10 +37,10 @@ impl Raft {
         &self,
         from: Option<PeerId>,
         claimed: Option<PeerId>,
-    ) -> Result<PeerId, Refusal> {
+    ) -> Result<PeerId, DropReason> {
         let claimed = check_identity(from, claimed)?;
         if !self.members().contains(&claimed) {
-            return Err(Refusal::NotAMember(claimed));
+            return Err(DropReason::NotAMember(claimed));
         }
         Ok(claimed)
     }
@@ -50,10 +50,10 @@ impl Raft {
 pub(super) fn check_identity(
     from: Option<PeerId>,
     claimed: Option<PeerId>,
-) -> Result<PeerId, Refusal> {
-    let claimed = claimed.ok_or(Refusal::Nobody)?;
+) -> Result<PeerId, DropReason> {
+    let claimed = claimed.ok_or(DropReason::NoSender)?;
     if from.is_some_and(|from| from != claimed) {
-        return Err(Refusal::NotTheSender { claimed });
+        return Err(DropReason::NotTheSender { claimed });
     }
     Ok(claimed)
 }

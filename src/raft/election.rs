@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::catchup::follower::Cancelled;
 use super::follower::Follower;
-use super::{Context, Raft, Refusal, State, check_identity, send_to};
+use super::{Context, DropReason, Raft, State, check_identity, send_to};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Role};
 use crate::event::TermAndVote;
@@ -25,11 +25,11 @@ const CAMPAIGN_SOON: (Duration, Duration) =
 
 /// Why a member asks for votes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Occasion {
+pub(super) enum CampaignReason {
     /// It has not heard a leader.
-    Silence,
+    Timeout,
     /// The leader hands over to it, or somebody in charge wants it.
-    Asked,
+    Requested,
 }
 
 /// A member that asks for votes.
@@ -38,11 +38,11 @@ pub(super) struct Candidate {
     /// When it gives up and tries the next term.
     pub(super) until: Time,
     /// How long the others have to answer.
-    patience: Duration,
+    timeout: Duration,
     /// The write of its own vote, until that is durable.
     own_vote: Option<WriteId>,
     /// The oldest term whose leader it may still follow, as long as nobody supports it.
-    back: Option<Term>,
+    fallback_term: Option<Term>,
     granted: BTreeSet<PeerId>,
     /// Granted by members whose log is empty: perhaps they lost it (upstream defect 7038).
     granted_empty: BTreeSet<PeerId>,
@@ -50,33 +50,33 @@ pub(super) struct Candidate {
 
 impl Raft {
     /// Asks for votes in the next term, at once. Does nothing in a member that may not lead.
-    pub(super) fn campaign(&mut self, context: &mut Context<'_>, occasion: Occasion) {
-        if matches!(self.state, State::Opening(_) | State::Aside(_) | State::Leader(_)) {
+    pub(super) fn campaign(&mut self, context: &mut Context<'_>, reason: CampaignReason) {
+        if matches!(self.state, State::Startup(_) | State::Halted(_) | State::Leader(_)) {
             return;
         }
         self.cancel_catchup(context.out, Cancelled::Campaign);
         // There is no term behind the last: one could vote twice in it.
-        let last_term = self.promised.term == Term::MAX;
+        let last_term = self.hard_state.term == Term::MAX;
         let may_lead = self.may_lead || context.limits.planted(Canary::HalfCaughtUpLeads);
-        let able = may_lead && !self.observer && self.is_whole();
+        let able = may_lead && !self.observer && self.is_intact();
         if !able || !self.may_be_elected() || last_term {
-            return self.follow(context, None);
+            return self.become_follower(context, None);
         }
-        let back = match (&self.state, occasion) {
-            (State::Candidate(candidate), Occasion::Silence) => candidate.back,
-            (State::Follower(_), Occasion::Silence) => Some(self.term),
+        let fallback_term = match (&self.state, reason) {
+            (State::Candidate(candidate), CampaignReason::Timeout) => candidate.fallback_term,
+            (State::Follower(_), CampaignReason::Timeout) => Some(self.term),
             _ => None,
         };
-        self.term = self.promised.term.next();
-        self.promised = TermAndVote { term: self.term, vote: Some(self.me) };
+        self.term = self.hard_state.term.next();
+        self.hard_state = TermAndVote { term: self.term, vote: Some(self.me) };
         let own_vote = self.write_term_and_vote(context.out);
         let timers = context.timers;
-        let patience = context.random.duration(timers.election_min..timers.election_max);
+        let timeout = context.random.duration(timers.election_min..timers.election_max);
         self.state = State::Candidate(Candidate {
-            until: context.now + patience,
-            patience,
+            until: context.now + timeout,
+            timeout,
             own_vote: Some(own_vote),
-            back,
+            fallback_term,
             granted: BTreeSet::new(),
             granted_empty: BTreeSet::new(),
         });
@@ -99,7 +99,7 @@ impl Raft {
                 reply: Some(self.subjects.vote_replies.clone()),
                 payload: request.to_bytes(),
             };
-            self.held.send_after(own_vote, command, context.out);
+            self.deferred_sends.send_after(own_vote, command, context.out);
         }
     }
 
@@ -111,8 +111,8 @@ impl Raft {
             return;
         }
         match candidate.own_vote {
-            Some(_) => candidate.until = context.now + candidate.patience,
-            None => self.campaign(context, Occasion::Silence),
+            Some(_) => candidate.until = context.now + candidate.timeout,
+            None => self.campaign(context, CampaignReason::Timeout),
         }
     }
 
@@ -122,28 +122,28 @@ impl Raft {
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let request = VoteRequest::decode(payload)?;
         if request.term == Term::ZERO {
             // Nobody's term: who asks in it wants to know which one this is, member or not.
             let candidate = check_identity(from, Some(request.candidate))?;
-            self.note_stray(candidate, &request);
+            self.note_removed_replica(candidate, &request);
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
         let candidate = self.check_candidate(from, &request)?;
-        if !self.is_whole() {
+        if !self.is_intact() {
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
         // A leader that asks for votes has given its own lease up.
         let ignored = self.leader_is_live(context) && self.leader() != Some(candidate);
-        if candidate == self.me || ignored && request.term > self.promised.term {
+        if candidate == self.me || ignored && request.term > self.hard_state.term {
             return Ok(());
         }
         self.check_term(context, request.term)?;
-        let promised = self.promised;
-        if request.term > self.promised.term {
+        let before = self.hard_state;
+        if request.term > self.hard_state.term {
             self.enter_term(request.term);
             self.cancel_catchup(context.out, Cancelled::NewTerm(request.term));
             match &mut self.state {
@@ -152,28 +152,28 @@ impl Raft {
                     follower.forget_leader();
                     self.report_role(context.out, Role::Follower);
                 }
-                _ => self.follow(context, None),
+                _ => self.become_follower(context, None),
             }
         }
-        let granted = request.term == self.promised.term && self.grant(context, &request);
-        if self.promised != promised {
+        let granted = request.term == self.hard_state.term && self.grant(context, &request);
+        if self.hard_state != before {
             // A new term and the vote in it are one write.
             self.write_term_and_vote(context.out);
         }
         let wiped_votes = context.limits.planted(Canary::WipedDiskVotes);
         // A founder that has all that it promised lacks no record: its vote counts like any other.
-        let never_had_any = self.founding.founds() || wiped_votes;
+        let initial_member = self.founding.is_initial_member() || wiped_votes;
         let response = VoteResponse {
-            term: self.promised.term,
+            term: self.hard_state.term,
             peer: self.me,
             granted,
-            empty: self.log.last().index.get() == 0 && !never_had_any,
+            empty: self.log.last().index.get() == 0 && !initial_member,
         };
         if let Some(reply) = reply {
             let command = send_to(candidate, reply, None, response.to_bytes());
             let at_once = context.limits.planted(Canary::VoteNotWritten);
             let write = if at_once { WriteId::ZERO } else { self.term_written };
-            self.held.send_after(write, command, context.out);
+            self.deferred_sends.send_after(write, command, context.out);
         }
         Ok(())
     }
@@ -185,12 +185,12 @@ impl Raft {
         &self,
         from: Option<PeerId>,
         request: &VoteRequest,
-    ) -> Result<PeerId, Refusal> {
+    ) -> Result<PeerId, DropReason> {
         let candidate = check_identity(from, Some(request.candidate))?;
         let committed = self.log.term(self.commit).unwrap_or(self.log.base().term);
-        let lacks = (request.last_term, request.last_index) < (committed, self.commit);
-        if lacks && !self.members().contains(&candidate) {
-            return Err(Refusal::Outdated(candidate));
+        let outdated = (request.last_term, request.last_index) < (committed, self.commit);
+        if outdated && !self.members().contains(&candidate) {
+            return Err(DropReason::Outdated(candidate));
         }
         Ok(candidate)
     }
@@ -202,13 +202,13 @@ impl Raft {
     /// leader of one of them was elected without it; and a later one needs its vote, which it
     /// gives only to a log that has what it acknowledged. So a member that was cut off deposes no
     /// leader when it returns.
-    pub(super) fn gives_way(&mut self, context: &mut Context<'_>, term: Term) -> bool {
+    pub(super) fn yield_to_older_leader(&mut self, context: &mut Context<'_>, term: Term) -> bool {
         let State::Candidate(candidate) = &self.state else { return false };
-        if candidate.back.is_none_or(|back| term < back) {
+        if candidate.fallback_term.is_none_or(|fallback_term| term < fallback_term) {
             return false;
         }
         self.term = term;
-        self.follow(context, None);
+        self.become_follower(context, None);
         true
     }
 
@@ -217,7 +217,7 @@ impl Raft {
     pub fn campaign_now(&mut self, context: &mut Context<'_>) -> bool {
         let State::Follower(_) = &self.state else { return false };
         if !self.leader_is_live(context) {
-            self.campaign(context, Occasion::Asked);
+            self.campaign(context, CampaignReason::Requested);
         }
         matches!(self.state, State::Candidate(_))
     }
@@ -233,17 +233,17 @@ impl Raft {
         match &self.state {
             // It leads, so there is something to give up.
             State::Leader(_) => drop(self.step_down(context, None)),
-            State::Candidate(_) => self.follow(context, None),
+            State::Candidate(_) => self.become_follower(context, None),
             State::Follower(_) => {
                 let timers = context.timers;
                 let timeout = context.random.duration(timers.election_min..timers.election_max);
                 if let State::Follower(follower) = &mut self.state {
                     // Whoever returns waits for as long as a member that just started.
-                    (follower.heard, follower.timeout) = (context.now, timeout);
+                    (follower.last_contact, follower.timeout) = (context.now, timeout);
                 }
                 self.report_role(context.out, Role::Follower);
             }
-            State::Opening(_) | State::Aside(_) => {}
+            State::Startup(_) | State::Halted(_) => {}
         }
     }
 
@@ -253,24 +253,24 @@ impl Raft {
 
     /// Decides on a request of this member's own term. The vote is to be written.
     fn grant(&mut self, context: &mut Context<'_>, request: &VoteRequest) -> bool {
-        let free = self.promised.vote.is_none_or(|vote| vote == request.candidate);
+        let free = self.hard_state.vote.is_none_or(|vote| vote == request.candidate);
         let last = self.log.last();
         // Who asks in a term has no record of it yet, nor of a later one.
         let current = request.last_term < request.term
             && (request.last_term, request.last_index) >= (last.term, last.index);
         if free && current {
-            self.promised.vote = Some(request.candidate);
+            self.hard_state.vote = Some(request.candidate);
             if let State::Follower(follower) = &mut self.state {
-                follower.heard = context.now;
+                follower.last_contact = context.now;
             }
             return true;
         }
-        if let (None, State::Follower(follower)) = (self.promised.vote, &mut self.state)
+        if let (None, State::Follower(follower)) = (self.hard_state.vote, &mut self.state)
             && follower.leader.is_none()
         {
             // The candidate cannot win with our log around: campaign before it tries again.
             let (soonest, latest) = CAMPAIGN_SOON;
-            follower.heard = context.now;
+            follower.last_contact = context.now;
             follower.timeout = follower.timeout.min(context.random.duration(soonest..latest));
         }
         false
@@ -283,10 +283,10 @@ impl Raft {
             State::Follower(follower) => {
                 follower.leader.is_some()
                     && !follower.transfer
-                    && context.now.since(follower.heard) < lease
+                    && context.now.since(follower.last_contact) < lease
             }
             State::Leader(leader) => {
-                leader.hears_quorum(self.members(), self.me, context.now, lease)
+                leader.quorum_reachable(self.members(), self.me, context.now, lease)
             }
             _ => false,
         }
@@ -297,28 +297,28 @@ impl Raft {
         context: &mut Context<'_>,
         from: Option<PeerId>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let response = VoteResponse::decode(payload)?;
         let peer = match context.limits.planted(Canary::RemovedMemberVotes) {
             false => self.check_sender(from, Some(response.peer))?,
             true => check_identity(from, Some(response.peer))?,
         };
-        if self.is_whole() {
+        if self.is_intact() {
             // The others' votes may be enough: one who is far ahead does not end a candidacy.
-            self.believes(response.term)?;
+            self.check_plausible_term(response.term)?;
         } else {
             self.check_term(context, response.term)?;
         }
-        if !self.is_whole() {
-            self.hear_term(context, response);
-        } else if response.term > self.promised.term {
+        if !self.is_intact() {
+            self.handle_probe_response(context, response);
+        } else if response.term > self.hard_state.term {
             self.adopt_term(context, response.term);
-            self.follow(context, None);
+            self.become_follower(context, None);
         } else if let State::Candidate(candidate) = &mut self.state
             && response.granted
             && response.term == self.term
         {
-            candidate.back = None;
+            candidate.fallback_term = None;
             if response.empty {
                 candidate.granted_empty.insert(peer);
             } else {
@@ -337,23 +337,23 @@ impl Raft {
             // One that is being removed votes, but does not count.
             candidate.granted.extend(Some(self.me).filter(|me| members.contains(me)));
             // The others are asked only now.
-            candidate.until = context.now + candidate.patience;
+            candidate.until = context.now + candidate.timeout;
         }
         if candidate.own_vote.is_some() {
             return;
         }
-        let heard = candidate.granted.union(&candidate.granted_empty).count();
-        if candidate.granted.len() >= members.quorum() || heard >= members.size() {
-            self.lead(context);
+        let responded = candidate.granted.union(&candidate.granted_empty).count();
+        if candidate.granted.len() >= members.quorum() || responded >= members.size() {
+            self.become_leader(context);
         }
     }
 
     /// Becomes a follower, of this leader if it is known.
-    pub(super) fn follow(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
+    pub(super) fn become_follower(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
         self.cancel_catchup(context.out, Cancelled::NewTerm(self.term));
         self.stop_listening_for_proposals(context.out);
         let timers = context.timers;
-        let timeout = match self.need_not_wait() {
+        let timeout = match self.is_sole_candidate() {
             true => Duration::ZERO,
             false => context.random.duration(timers.election_min..timers.election_max),
         };
@@ -362,15 +362,15 @@ impl Raft {
     }
 
     /// Whether nobody else could lead, and this member may: then there is nobody to wait for.
-    pub(super) fn need_not_wait(&self) -> bool {
+    pub(super) fn is_sole_candidate(&self) -> bool {
         let alone = self.others.is_empty() && self.members().contains(&self.me);
-        let able = self.may_lead && !self.observer && self.is_whole();
-        alone && able && self.promised.term < Term::MAX
+        let able = self.may_lead && !self.observer && self.is_intact();
+        alone && able && self.hard_state.term < Term::MAX
     }
 
     /// Who waits for a leader campaigns now if nobody else could lead.
-    pub(super) fn wait_for_nobody(&mut self) {
-        if self.need_not_wait()
+    pub(super) fn campaign_if_alone(&mut self) {
+        if self.is_sole_candidate()
             && let State::Follower(follower) = &mut self.state
         {
             follower.timeout = Duration::ZERO;

@@ -17,7 +17,7 @@ use crate::wire::{EntryKind, NamedPeer};
 impl Raft {
     /// Whether this member takes no part in the group any more.
     pub const fn stands_aside(&self) -> bool {
-        matches!(self.state, State::Aside(_))
+        matches!(self.state, State::Halted(_))
     }
 
     /// A write of the group's log or store failed: nothing may rest on it.
@@ -27,31 +27,32 @@ impl Raft {
 
     /// The machine cannot go on: the group stands aside.
     pub fn stop(&mut self, context: &mut Context<'_>, why: String) {
-        if !matches!(self.state, State::Aside(_)) {
-            self.stand_aside(context, why);
+        if !matches!(self.state, State::Halted(_)) {
+            self.halt(context, why);
         }
     }
 
-    pub(super) fn stand_aside(&mut self, context: &mut Context<'_>, why: String) {
-        self.hand_over(context);
+    pub(super) fn halt(&mut self, context: &mut Context<'_>, why: String) {
+        self.transfer_before_halt(context);
         self.cancel_catchup(context.out, Cancelled::Aside);
         self.end_checkpoint(context.out, &SnapshotRefusal::Aside(why.clone()));
-        self.held.clear();
+        self.deferred_sends.clear();
         self.loads.clear();
-        self.handing = None;
+        self.restore = None;
         context.out.report(self.group, Report::StoodAside(why.clone()));
-        self.state = State::Aside(why);
+        self.state = State::Halted(why);
     }
 
     /// Asks the follower that has most to lead. The record that says so is sent and not written:
     /// like any record of a leader that dies, it may be kept by the others or not.
-    fn hand_over(&mut self, context: &mut Context<'_>) {
-        let Some(heir) = self.heir(context, None) else { return };
+    fn transfer_before_halt(&mut self, context: &mut Context<'_>) {
+        let Some(target) = self.transfer_target(context, None) else { return };
         let last = self.log.last();
-        let transfer = append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(heir).to_bytes())]);
+        let transfer =
+            append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
         let payload =
             transfer.finish(self.me, self.term, self.commit, last.term, last.index, Term::ZERO);
         self.broadcast(context, payload);
-        context.out.report(self.group, Report::HandedOver { to: heir });
+        context.out.report(self.group, Report::HandedOver { to: target });
     }
 }

@@ -11,12 +11,12 @@ use alloc::sync::Arc;
 
 use bytes::Bytes;
 
-use super::catchup::follower::{Asking, Cancelled, Catchup, Phase};
-use super::election::Occasion;
+use super::catchup::follower::{ActiveCatchup, Cancelled, Catchup, Phase};
+use super::election::CampaignReason;
 use super::invariants::holds;
 use super::log::Log;
 use super::snapshot::is_snapshot;
-use super::{Context, Raft, Refusal, State, StateForm, check_identity, send_to};
+use super::{Context, DropReason, Raft, State, StateForm, check_identity, send_to};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Report};
 use crate::event::TermAndVote;
@@ -33,7 +33,7 @@ use crate::wire::{AppendEntry, AppendResponse, EntryKind, NamedPeer, SnapshotTra
 pub(super) struct Follower {
     pub(super) leader: Option<PeerId>,
     /// When a leader or a worthy candidate was last heard.
-    pub(super) heard: Time,
+    pub(super) last_contact: Time,
     /// The silence after which it campaigns.
     pub(super) timeout: Duration,
     /// Whether the leader announced that it hands over.
@@ -46,14 +46,14 @@ pub(super) struct Follower {
     reply: Option<Subject>,
     owes_ack: bool,
     acknowledged: Index,
-    pub(super) catchup: Option<Asking>,
+    pub(super) catchup: Option<ActiveCatchup>,
 }
 
 /// How an append entry joins the log.
 #[derive(Debug, PartialEq, Eq)]
-enum Join {
+enum LogMatch {
     /// The record before it is here, with its term.
-    Joins,
+    Matches,
     /// It begins within what is committed: seen before.
     Covered,
     /// Another term stands in its place before it.
@@ -74,15 +74,15 @@ impl Follower {
         holds!(matched <= last, "{matched} is the leader's, and the log ends at {last}");
         let acknowledged = self.acknowledged;
         holds!(acknowledged <= durable, "{acknowledged} is acknowledged, and {durable} on disk");
-        let (held, most) = (self.held(), limits.follower_held.get() + limits.peer_message.get());
-        holds!(held.get() <= most, "{held} wait for the end of a catchup, of {most} allowed");
+        let (held, max) = (self.held(), limits.follower_held.get() + limits.peer_message.get());
+        holds!(held.get() <= max, "{held} wait for the end of a catchup, of {max} allowed");
         Ok(())
     }
 
     pub(super) const fn new(leader: Option<PeerId>, now: Time, timeout: Duration) -> Self {
         Self {
             leader,
-            heard: now,
+            last_contact: now,
             timeout,
             transfer: false,
             matched: Index::ZERO,
@@ -106,7 +106,7 @@ impl Follower {
     }
 
     pub(super) fn deadline(&self) -> (Time, Wake) {
-        let election = (self.heard + self.timeout, Wake::Election);
+        let election = (self.last_contact + self.timeout, Wake::Election);
         match &self.catchup {
             Some(catchup) => election.min((catchup.until, Wake::Catchup)),
             None => election,
@@ -122,7 +122,7 @@ impl Raft {
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let entry = AppendEntry::decode(payload)?;
         // A leader may be a member that was added behind the end of this log.
         let leader = check_identity(from, entry.leader)?;
@@ -132,25 +132,25 @@ impl Raft {
         let term = entry.leader_term.max(entry.term);
         self.check_term(context, term)?;
         self.group_is_not_new(context, leader);
-        let voted = self.promised.vote.is_some() && self.leader().is_none();
+        let voted = self.hard_state.vote.is_some() && self.leader().is_none();
         let heard = voted && context.limits.planted(Canary::OldLeaderHeardAfterVote);
-        if term < self.term && !self.gives_way(context, term) && !heard {
+        if term < self.term && !self.yield_to_older_leader(context, term) && !heard {
             self.reject(context, leader, reply);
             return Ok(());
         }
         if term > self.term {
             self.adopt_term(context, term);
-            self.follow(context, Some(leader));
+            self.become_follower(context, Some(leader));
         } else if matches!(self.state, State::Leader(_)) {
-            return Err(Refusal::SecondLeader(leader));
+            return Err(DropReason::SecondLeader(leader));
         } else if matches!(self.state, State::Candidate(_)) {
-            self.follow(context, Some(leader));
+            self.become_follower(context, Some(leader));
         }
-        self.hear_leader(context, leader, reply);
+        self.note_leader_contact(context, leader, reply);
         self.take_live(context, entry, payload.clone());
-        self.seek_proof(context);
+        self.request_leader_end(context);
         self.end_catchup_if_joined(context);
-        self.try_to_heal(context);
+        self.try_finish_recovery(context);
         self.acknowledge(context);
         Ok(())
     }
@@ -168,11 +168,16 @@ impl Raft {
         }
     }
 
-    fn hear_leader(&mut self, context: &mut Context<'_>, leader: PeerId, reply: Option<Subject>) {
+    fn note_leader_contact(
+        &mut self,
+        context: &mut Context<'_>,
+        leader: PeerId,
+        reply: Option<Subject>,
+    ) {
         let State::Follower(follower) = &mut self.state else { return };
         let new = follower.leader != Some(leader);
         follower.leader = Some(leader);
-        follower.heard = context.now;
+        follower.last_contact = context.now;
         if new || follower.acks_to.is_none() {
             follower.acks_to = Some(Arc::from([leader]));
         }
@@ -188,46 +193,46 @@ impl Raft {
 
     /// Takes in, holds or asks for what is before a live entry.
     fn take_live(&mut self, context: &mut Context<'_>, entry: AppendEntry, record: Bytes) {
-        match self.join(context.limits, &entry) {
-            Join::Joins if self.has_room(context, &entry) => {
+        match self.match_log(context.limits, &entry) {
+            LogMatch::Matches if self.has_capacity(context, &entry) => {
                 self.cancelled = None;
                 if self.take(context, &entry, record, true) {
                     self.take_held(context);
                 }
             }
-            Join::Covered => {}
-            Join::Conflicts => {
+            LogMatch::Covered => {}
+            LogMatch::Conflicts => {
                 if self.drop_conflict(context, entry.previous_index) {
-                    self.ask_for_catchup(context, Some((entry, record)));
+                    self.request_catchup(context, Some((entry, record)));
                 }
             }
-            Join::Gap | Join::Joins => {
-                let most = context.limits.follower_held.get();
+            LogMatch::Gap | LogMatch::Matches => {
+                let max = context.limits.follower_held.get();
                 let State::Follower(follower) = &mut self.state else { return };
                 match &mut follower.catchup {
-                    Some(catchup) => catchup.hold(entry, record, most),
-                    None => self.ask_for_catchup(context, Some((entry, record))),
+                    Some(catchup) => catchup.hold(entry, record, max),
+                    None => self.request_catchup(context, Some((entry, record))),
                 }
             }
         }
     }
 
-    fn join(&self, limits: &Limits, entry: &AppendEntry) -> Join {
+    fn match_log(&self, limits: &Limits, entry: &AppendEntry) -> LogMatch {
         let planted = limits.planted(Canary::UnknownTermConflicts);
         let stays = limits.planted(Canary::LoneEntryStays);
         let before = entry.previous_index;
         if before > self.log.last().index {
-            return Join::Gap;
+            return LogMatch::Gap;
         }
         match self.log.term(before) {
             // Nothing stands there; nats-server's leaders may name a term for it all the same.
-            Some(_) if before == Index::ZERO => Join::Joins,
-            Some(term) if term == entry.previous_term => Join::Joins,
-            Some(_) if stays && before > self.commit => Join::Joins,
-            None if planted => Join::Conflicts,
-            None => Join::Covered,
-            Some(_) if before < self.commit => Join::Covered,
-            Some(_) => Join::Conflicts,
+            Some(_) if before == Index::ZERO => LogMatch::Matches,
+            Some(term) if term == entry.previous_term => LogMatch::Matches,
+            Some(_) if stays && before > self.commit => LogMatch::Matches,
+            None if planted => LogMatch::Conflicts,
+            None => LogMatch::Covered,
+            Some(_) if before < self.commit => LogMatch::Covered,
+            Some(_) => LogMatch::Conflicts,
         }
     }
 
@@ -240,7 +245,7 @@ impl Raft {
         }
         if index <= self.commit {
             let why = format!("a leader contradicts record {index}, which is committed here");
-            self.stand_aside(context, why);
+            self.halt(context, why);
             return false;
         }
         self.truncate(context, index.previous());
@@ -253,7 +258,7 @@ impl Raft {
         self.log.truncate(last, self.commit, context.out);
         if context.limits.planted(Canary::TruncationLowersTerm) {
             self.term = self.log.last().term;
-            self.promised = TermAndVote { term: self.term, vote: None };
+            self.hard_state = TermAndVote { term: self.term, vote: None };
         }
         self.revert_changes(last, context.limits);
         if let State::Follower(follower) = &mut self.state {
@@ -310,10 +315,10 @@ impl Raft {
             follower.transfer = true;
         }
         if context.limits.planted(Canary::TransferClearsVote) {
-            self.promised.vote = None;
+            self.hard_state.vote = None;
         }
         if NamedPeer::decode(named) == Ok(NamedPeer(self.me)) {
-            self.campaign(context, Occasion::Asked);
+            self.campaign(context, CampaignReason::Requested);
         }
     }
 
@@ -324,27 +329,27 @@ impl Raft {
             let Some(catchup) = &mut follower.catchup else { return };
             let Some((entry, _)) = catchup.held.front() else { return };
             if entry.previous_index > self.log.last().index
-                || !has_room(&self.log, context.limits, entry)
+                || !has_capacity(&self.log, context.limits, entry)
             {
                 return;
             }
             let Some((entry, record)) = catchup.held.pop_front() else { return };
             catchup.held_bytes -= record.len() as u64;
-            match self.join(context.limits, &entry) {
-                Join::Joins => {
+            match self.match_log(context.limits, &entry) {
+                LogMatch::Matches => {
                     if !self.take(context, &entry, record, true) {
                         return;
                     }
                 }
-                Join::Covered => {}
-                Join::Conflicts | Join::Gap => return self.ask_for_catchup(context, None),
+                LogMatch::Covered => {}
+                LogMatch::Conflicts | LogMatch::Gap => return self.request_catchup(context, None),
             }
         }
     }
 
     /// Nothing is held and a live entry joined: the gap is closed.
     fn end_catchup_if_joined(&mut self, context: &mut Context<'_>) {
-        if self.awaits_proof() {
+        if self.awaits_leader_end() {
             return;
         }
         if let State::Follower(follower) = &mut self.state
@@ -361,11 +366,11 @@ impl Raft {
 
     /// An impaired member asks its leader even for what it has: where the leader's log ends is said
     /// at the end of a catchup.
-    fn seek_proof(&mut self, context: &mut Context<'_>) {
-        if self.awaits_proof()
+    fn request_leader_end(&mut self, context: &mut Context<'_>) {
+        if self.awaits_leader_end()
             && matches!(&self.state, State::Follower(follower) if !follower.catching_up())
         {
-            self.ask_for_catchup(context, None);
+            self.request_catchup(context, None);
         }
     }
 
@@ -373,16 +378,17 @@ impl Raft {
     pub(super) fn end_catchup(&mut self, out: &mut Outbox) {
         self.stop_receiving();
         if let State::Follower(follower) = &mut self.state
-            && let Some(asking) = follower.catchup.take()
+            && let Some(active) = follower.catchup.take()
             && !out.planted(Canary::DeposedLeaderFeeds)
         {
-            out.unsubscribe(&asking.inbox);
+            out.unsubscribe(&active.inbox);
         }
     }
 
     /// What [`Canary::DeposedLeaderFeeds`] does.
     fn take_from_deposed(&mut self, context: &mut Context<'_>, entry: &AppendEntry, record: Bytes) {
-        if matches!(self.join(context.limits, entry), Join::Joins) && !is_snapshot(entry) {
+        if matches!(self.match_log(context.limits, entry), LogMatch::Matches) && !is_snapshot(entry)
+        {
             self.take(context, entry, record, false);
         }
     }
@@ -390,9 +396,9 @@ impl Raft {
     /// Gives a catchup up: nothing that its leader sends counts from now on.
     pub(super) fn cancel_catchup(&mut self, out: &mut Outbox, why: Cancelled) {
         if let State::Follower(follower) = &self.state
-            && let Some(asking) = &follower.catchup
+            && let Some(active) = &follower.catchup
         {
-            let gap = asking.gap(self.log.last().index);
+            let gap = active.gap(self.log.last().index);
             let cancelled = Catchup::Cancelled { gap, why };
             out.report(self.group, Report::Catchup(format!("the log's catchup is {cancelled}")));
             self.cancelled = Some((gap, why));
@@ -402,17 +408,17 @@ impl Raft {
 
     /// What is done about what the log lacks.
     pub(super) fn catchup(&self) -> Catchup {
-        let asking = match &self.state {
+        let active = match &self.state {
             State::Follower(follower) => follower.catchup.as_ref(),
             State::Leader(_) => return Catchup::None,
             _ => None,
         };
-        match (asking, self.cancelled) {
-            (Some(asking), _) => match asking.phase {
-                Phase::Parts(covers) => {
-                    self.parts_status(asking.gap(self.log.last().index), covers)
+        match (active, self.cancelled) {
+            (Some(active), _) => match active.phase {
+                Phase::Chunks(covers) => {
+                    self.transfer_status(active.gap(self.log.last().index), covers)
                 }
-                _ => asking.status(self.log.last().index),
+                _ => active.status(self.log.last().index),
             },
             (None, Some((gap, why))) => Catchup::Cancelled { gap, why },
             (None, None) => Catchup::None,
@@ -421,7 +427,7 @@ impl Raft {
 
     /// Asks the leader for everything behind the end of the log, at a fresh inbox; not while this
     /// member's own disk is behind.
-    pub(super) fn ask_for_catchup(
+    pub(super) fn request_catchup(
         &mut self,
         context: &mut Context<'_>,
         beyond: Option<(AppendEntry, Bytes)>,
@@ -429,8 +435,8 @@ impl Raft {
         let behind = self.disk_is_behind(context.limits);
         let State::Follower(follower) = &mut self.state else { return };
         let before = follower.catchup.take();
-        if let Some(asking) = &before {
-            context.out.unsubscribe(&asking.inbox);
+        if let Some(active) = &before {
+            context.out.unsubscribe(&active.inbox);
         }
         let (Some(leader), Some(reply)) = (follower.leader, follower.reply.clone()) else { return };
         let last = self.log.last();
@@ -438,15 +444,15 @@ impl Raft {
             StateForm::InParts => subject::raft_catchup_in_parts(context.random),
             StateForm::Whole(_) => subject::raft_catchup(context.random),
         };
-        let phase = if behind { Phase::OwnDisk } else { Phase::Asked { stalls: 0 } };
-        let mut asking = Asking {
+        let phase = if behind { Phase::OwnDisk } else { Phase::Requested { stalls: 0 } };
+        let mut active = ActiveCatchup {
             inbox: inbox.clone(),
             leader,
-            since: before.as_ref().map_or(context.now, |asking| asking.since),
+            since: before.as_ref().map_or(context.now, |active| active.since),
             // A record that was found to be another's is lacking too.
-            from: before.as_ref().map_or(last.index, |asking| asking.from.min(last.index)),
+            from: before.as_ref().map_or(last.index, |active| active.from.min(last.index)),
             seen: last.index,
-            beyond: before.as_ref().map_or(Index::ZERO, |asking| asking.beyond),
+            beyond: before.as_ref().map_or(Index::ZERO, |active| active.beyond),
             until: context.now + context.timers.log_catchup_stall,
             reply: None,
             phase,
@@ -454,9 +460,9 @@ impl Raft {
             held_bytes: 0,
         };
         if let Some((entry, record)) = beyond {
-            asking.hold(entry, record, context.limits.follower_held.get());
+            active.hold(entry, record, context.limits.follower_held.get());
         }
-        follower.catchup = Some(asking);
+        follower.catchup = Some(active);
         self.cancelled = None;
         if phase == Phase::OwnDisk {
             let what = "the log waits for its own disk".into();
@@ -474,19 +480,19 @@ impl Raft {
     }
 
     /// Whether this member's own disk keeps up, so that one more record may be handed to it.
-    fn has_room(&self, context: &Context<'_>, entry: &AppendEntry) -> bool {
-        has_room(&self.log, context.limits, entry)
+    fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry) -> bool {
+        has_capacity(&self.log, context.limits, entry)
     }
 
     /// Whether most of what is here is not written, or not all that a snapshot would take the place of.
     fn disk_is_behind(&self, limits: &Limits) -> bool {
-        self.keeping.awaited() || self.log.unwritten() * 2 >= most_unwritten(limits)
+        self.barrier.awaiting_sync() || self.log.unwritten() * 2 >= max_unwritten(limits)
     }
 
     /// Goes on with what its own disk had no room for, once that has caught up.
-    pub(super) fn go_on_with_disk(&mut self, context: &mut Context<'_>) {
-        let waits = matches!(&self.state, State::Follower(Follower { catchup: Some(asking), .. })
-            if asking.phase == Phase::OwnDisk);
+    pub(super) fn resume_after_disk_wait(&mut self, context: &mut Context<'_>) {
+        let waits = matches!(&self.state, State::Follower(Follower { catchup: Some(active), .. })
+            if active.phase == Phase::OwnDisk);
         if !waits || self.disk_is_behind(context.limits) {
             return;
         }
@@ -494,25 +500,25 @@ impl Raft {
         self.end_catchup_if_joined(context);
         let last = self.log.last().index;
         // What is held may begin behind a record that was lost meanwhile.
-        if let State::Follower(Follower { catchup: Some(asking), .. }) = &self.state
-            && asking.phase == Phase::OwnDisk
-            && asking.held.front().is_none_or(|(entry, _)| entry.previous_index > last)
+        if let State::Follower(Follower { catchup: Some(active), .. }) = &self.state
+            && active.phase == Phase::OwnDisk
+            && active.held.front().is_none_or(|(entry, _)| entry.previous_index > last)
         {
-            self.ask_for_catchup(context, None);
+            self.request_catchup(context, None);
         }
     }
 
     /// Nothing came for too long: the leader is asked again.
-    fn catchup_stalled(&mut self, context: &mut Context<'_>, stalls: u32) {
+    fn retry_stalled_catchup(&mut self, context: &mut Context<'_>, stalls: u32) {
         let phase = format!("the log's catchup stalled at {}", self.log.last().index);
         context.out.report(self.group, Report::Catchup(phase));
-        self.ask_for_catchup(context, None);
+        self.request_catchup(context, None);
         if let State::Follower(follower) = &mut self.state
-            && let Some(asking) = &mut follower.catchup
-            && asking.phase != Phase::OwnDisk
+            && let Some(active) = &mut follower.catchup
+            && active.phase != Phase::OwnDisk
         {
-            asking.phase = Phase::Asked { stalls };
-            asking.until = context.now + context.timers.log_catchup_patience(stalls);
+            active.phase = Phase::Requested { stalls };
+            active.until = context.now + context.timers.log_catchup_patience(stalls);
         }
     }
 
@@ -523,7 +529,7 @@ impl Raft {
         subject: &Subject,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let State::Follower(follower) = &mut self.state else { return Ok(()) };
         let deposed = context.limits.planted(Canary::DeposedLeaderFeeds);
         let Some(catchup) = follower.catchup.as_mut().filter(|c| c.inbox == *subject) else {
@@ -554,19 +560,19 @@ impl Raft {
         if is_snapshot(&entry) {
             self.receive_snapshot(context, &entry)?;
         } else {
-            match self.join(context.limits, &entry) {
-                Join::Joins if self.has_room(context, &entry) => {
+            match self.match_log(context.limits, &entry) {
+                LogMatch::Matches if self.has_capacity(context, &entry) => {
                     self.take(context, &entry, payload.clone(), false);
-                    self.note_proof(&entry);
+                    self.note_leader_end(&entry);
                 }
-                Join::Conflicts => {
+                LogMatch::Conflicts => {
                     if self.drop_conflict(context, entry.previous_index) {
-                        self.ask_for_catchup(context, None);
+                        self.request_catchup(context, None);
                     }
                 }
                 // Its own disk is behind: what it has no room for is asked for again when it has.
-                Join::Joins => self.ask_for_catchup(context, None),
-                Join::Covered | Join::Gap => {}
+                LogMatch::Matches => self.request_catchup(context, None),
+                LogMatch::Covered | LogMatch::Gap => {}
             }
         }
         if self.received().is_none() {
@@ -579,15 +585,15 @@ impl Raft {
     pub(super) fn follow_catchup(&mut self, context: &mut Context<'_>) {
         self.take_held(context);
         self.end_catchup_if_joined(context);
-        self.try_to_heal(context);
+        self.try_finish_recovery(context);
         self.acknowledge(context);
     }
 
     /// Sends the acks that are owed and whose records are on disk.
     pub(super) fn acknowledge(&mut self, context: &mut Context<'_>) {
-        self.go_on_with_disk(context);
-        self.tell_catchup_progress(context);
-        if !self.is_whole() {
+        self.resume_after_disk_wait(context);
+        self.send_catchup_progress(context);
+        if !self.is_intact() {
             return;
         }
         let receiving = self.receiving_snapshot();
@@ -612,14 +618,14 @@ impl Raft {
         let to = follower.acks_to.clone().unwrap_or_else(|| Arc::from([leader]));
         let (to, payload) = (Destination::Peers(to), ack.to_bytes());
         let command = Command::Send { to, subject: reply, reply: None, payload };
-        self.held.send_after(self.term_written, command, context.out);
+        self.deferred_sends.send_after(self.term_written, command, context.out);
     }
 
     /// Tells a leader that feeds a catchup how much of it is on disk, so that it sends more.
     ///
     /// Told where acknowledgements come too, as servers before 2.15 want it, the message is a refusal
     /// without an inbox in a term that is not newer: no leader counts it towards a quorum.
-    fn tell_catchup_progress(&mut self, context: &mut Context<'_>) {
+    fn send_catchup_progress(&mut self, context: &mut Context<'_>) {
         let receiving = self.receiving_snapshot();
         let State::Follower(follower) = &mut self.state else { return };
         let (Some(leader), Some(catchup)) = (follower.leader, &mut follower.catchup) else {
@@ -641,33 +647,37 @@ impl Raft {
     }
 
     pub(super) fn follower_deadline(&mut self, context: &mut Context<'_>) {
-        if self.trust.deadline().is_some_and(|again| context.now >= again) {
-            self.inquire(context);
+        if self.recovery.deadline().is_some_and(|again| context.now >= again) {
+            self.probe_terms(context);
         }
-        let whole = self.is_whole();
+        let intact = self.is_intact();
         let State::Follower(follower) = &mut self.state else { return };
-        if context.now >= follower.heard + follower.timeout {
+        if context.now >= follower.last_contact + follower.timeout {
             follower.leader = None;
-            follower.heard = context.now;
-            match whole {
-                true => return self.campaign(context, Occasion::Silence),
+            follower.last_contact = context.now;
+            match intact {
+                true => return self.campaign(context, CampaignReason::Timeout),
                 false => return self.end_catchup(context.out),
             }
         }
         let due = follower.catchup.as_ref().filter(|catchup| context.now >= catchup.until);
-        let Some(phase) = due.map(|asking| asking.phase) else { return };
+        let Some(phase) = due.map(|active| active.phase) else { return };
         match phase {
             Phase::OwnDisk => self.wait_for_own_disk(context),
-            Phase::Asked { stalls } => self.catchup_stalled(context, stalls.saturating_add(1)),
-            Phase::Parts(_) if self.waits_for_own_parts(context) => {}
-            Phase::Log | Phase::Snapshot(_) | Phase::Parts(_) => self.catchup_stalled(context, 1),
+            Phase::Requested { stalls } => {
+                self.retry_stalled_catchup(context, stalls.saturating_add(1))
+            }
+            Phase::Chunks(_) if self.waits_for_chunk_io(context) => {}
+            Phase::Log | Phase::Snapshot(_) | Phase::Chunks(_) => {
+                self.retry_stalled_catchup(context, 1)
+            }
         }
     }
 
     /// The disk is slow, which is no reason to ask anybody for anything.
     fn wait_for_own_disk(&mut self, context: &mut Context<'_>) {
-        if let State::Follower(Follower { catchup: Some(asking), .. }) = &mut self.state {
-            asking.until = context.now + context.timers.log_catchup_stall;
+        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
+            active.until = context.now + context.timers.log_catchup_stall;
         }
     }
 }
@@ -675,13 +685,13 @@ impl Raft {
 /// Whether a record may be handed to the disk: one that is here already may, and a new one while
 /// fewer bytes than [`Limits::follower_unwritten`] wait for it. However large they are, as many records
 /// may wait as a leader has on their way.
-fn has_room(log: &Log, limits: &Limits, entry: &AppendEntry) -> bool {
+fn has_capacity(log: &Log, limits: &Limits, entry: &AppendEntry) -> bool {
     let new = !entry.entries.is_empty() && entry.previous_index == log.last().index;
     let records = log.last().index.since(log.durable());
-    !new || log.unwritten() < most_unwritten(limits) || records < limits.log_catchup_records()
+    !new || log.unwritten() < max_unwritten(limits) || records < limits.log_catchup_records()
 }
 
 /// What a catchup has in flight finds room beside as much again.
-fn most_unwritten(limits: &Limits) -> u64 {
+fn max_unwritten(limits: &Limits) -> u64 {
     limits.follower_unwritten.get().max(limits.log_catchup_in_flight.get().saturating_mul(2)).max(1)
 }

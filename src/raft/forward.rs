@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::{Change, Context, ProposeError, Raft, Refusal, State, send_to};
+use super::{Change, Context, DropReason, ProposeError, Raft, State, send_to};
 use crate::ids::PeerId;
 use crate::outbox::Outbox;
 use crate::subject::Subject;
@@ -31,7 +31,7 @@ impl Raft {
         from: Option<PeerId>,
         payload: &Bytes,
     ) -> Result<(), alloc::string::String> {
-        self.check_forwarder(from).map_err(|refusal| format!("{refusal}"))?;
+        self.check_forwarder(from).map_err(|reason| format!("{reason}"))?;
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(payload);
         self.propose(context, EntryKind::Normal, payload.len(), encode)
             .map_err(|error| format!("{error}"))
@@ -72,16 +72,16 @@ impl Raft {
         context: &mut Context<'_>,
         from: Option<PeerId>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         self.check_forwarder(from)?;
         let NamedPeer(peer) = NamedPeer::decode(payload)?;
         Ok(self.change_members(context, Change::Remove(peer))?)
     }
 
     /// Nobody signs what is forwarded; but who is known to be no member has nothing to propose.
-    fn check_forwarder(&self, from: Option<PeerId>) -> Result<(), Refusal> {
+    fn check_forwarder(&self, from: Option<PeerId>) -> Result<(), DropReason> {
         match from {
-            Some(from) if !self.members().contains(&from) => Err(Refusal::NotAMember(from)),
+            Some(from) if !self.members().contains(&from) => Err(DropReason::NotAMember(from)),
             _ => Ok(()),
         }
     }

@@ -142,12 +142,12 @@ impl Leader {
     /// When a quorum, this member included, was last heard; none where it needs nobody else.
     pub(super) fn quorum_heard(&self, members: &Members, me: PeerId) -> Option<Time> {
         let others_needed = members.quorum() - usize::from(members.contains(&me));
-        let heard = |peer: PeerId| {
-            let last = self.peers.get(&peer).and_then(|progress| progress.heard);
+        let last_contact = |peer: PeerId| {
+            let last = self.peers.get(&peer).and_then(|progress| progress.last_contact);
             last.unwrap_or(self.since)
         };
         let others = members.iter().filter(|peer| *peer != me);
-        let mut times: Vec<Time> = others.map(heard).collect();
+        let mut times: Vec<Time> = others.map(last_contact).collect();
         times.sort_unstable_by(|a, b| b.cmp(a));
         times.get(others_needed.checked_sub(1)?).copied()
     }
@@ -162,11 +162,11 @@ impl Raft {
     /// How this member stands, when a silence of this length is too long.
     pub fn health_at(&self, now: Time, too_long: Duration) -> Health {
         let leader = match &self.state {
-            State::Opening(_) => return Health::Opening,
-            State::Aside(why) => return Health::Aside(why.clone()),
+            State::Startup(_) => return Health::Opening,
+            State::Halted(why) => return Health::Aside(why.clone()),
             State::Leader(leader) => {
-                let heard = leader.quorum_heard(self.members(), self.me).unwrap_or(now);
-                let silent = now.since(heard);
+                let last_contact = leader.quorum_heard(self.members(), self.me).unwrap_or(now);
+                let silent = now.since(last_contact);
                 if silent > too_long {
                     return Health::NoQuorum { silent };
                 }
@@ -174,7 +174,7 @@ impl Raft {
                 return if self.leads() { Health::Healthy } else { self.applying() };
             }
             State::Candidate(_) => None,
-            State::Follower(_) if !self.is_whole() => {
+            State::Follower(_) if !self.is_intact() => {
                 let waits = self.repair().unwrap_or_default();
                 return if self.is_new() { Health::New(waits) } else { Health::Impaired(waits) };
             }
@@ -186,10 +186,10 @@ impl Raft {
             }
             return Health::NoLeader { silent: now.since(self.leader_seen) };
         };
-        let silent = now.since(follower.heard);
+        let silent = now.since(follower.last_contact);
         match &follower.catchup {
-            Some(asking) => {
-                let gap = asking.gap(self.log.last().index);
+            Some(active) => {
+                let gap = active.gap(self.log.last().index);
                 let (done, of) = (gap.have.since(gap.from), gap.want.since(gap.from));
                 Health::CatchingUp { what: Lacking::Records, done, of }
             }

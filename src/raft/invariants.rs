@@ -28,32 +28,32 @@ impl Raft {
         limits: &Limits,
         machine: Option<Index>,
     ) -> Result<(), String> {
-        if matches!(self.state, State::Opening(_) | State::Aside(_)) {
+        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return Ok(());
         }
         self.log.check_invariants()?;
-        self.held.check_invariants()?;
+        self.deferred_sends.check_invariants()?;
         self.check_order()?;
         self.check_members()?;
         let (machine, last) = (machine.unwrap_or_default(), self.log.last().index);
         // A store may have applied what a damaged log has lost, until the leader has brought it again.
-        let ahead = machine > last && self.is_whole();
+        let ahead = machine > last && self.is_intact();
         holds!(!ahead, "the machine applied {machine}, and the log ends at {last}");
         match &self.state {
             State::Leader(leader) => leader.check_invariants(&self.log, self.commit, self.term),
             State::Follower(follower) => follower.check_invariants(&self.log, limits),
-            State::Candidate(_) | State::Opening(_) | State::Aside(_) => Ok(()),
+            State::Candidate(_) | State::Startup(_) | State::Halted(_) => Ok(()),
         }
     }
 
     /// What was compacted was applied, what was applied is committed, and what is committed is here.
     fn check_order(&self) -> Result<(), String> {
         let (base, last) = (self.log.base(), self.log.last());
-        let (applied, commit) = (self.handed, self.commit);
+        let (applied, commit) = (self.dispatched, self.commit);
         holds!(base.index <= applied, "{} is compacted, and {applied} applied", base.index);
         holds!(applied <= commit, "{applied} is applied, and {commit} committed");
         holds!(commit <= last.index, "{commit} is committed, and the log ends at {}", last.index);
-        let (promised, term) = (self.promised.term, self.term);
+        let (promised, term) = (self.hard_state.term, self.term);
         holds!(term <= promised, "it is in term {term}, and promised no more than {promised}");
         holds!(last.term <= term, "a record has term {}, and the member {term}", last.term);
         let (state, processed) = (self.machine_applied(), self.processed());

@@ -14,12 +14,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use thiserror::Error;
 
-use super::catchup::leader::Feed;
+use super::catchup::leader::CatchupSession;
 use super::invariants::holds;
 use super::log::Log;
 use super::membership::{Joining, Leaving};
 use super::quorum::Members;
-use super::{Context, PeerStatus, Position, Raft, Refusal, State};
+use super::{Context, DropReason, PeerStatus, Position, Raft, State};
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
@@ -35,14 +35,14 @@ use crate::wire::{
 #[derive(Debug)]
 pub(super) struct Leader {
     /// The first record of this leadership: what stands before it was inherited.
-    pub(super) begins: Index,
+    pub(super) first_index: Index,
     pub(super) since: Time,
     pub(super) peers: BTreeMap<PeerId, Progress>,
     /// Proposals, in append entries of at most the size that is allowed; the last one is open.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
     /// Whether what was sent last goes on with the first that waits.
-    goes_on: bool,
+    continues: bool,
     /// Bytes of the entries that were sent last: under a steady load the next are as many.
     last_bytes: u64,
     heartbeat_at: Time,
@@ -57,13 +57,13 @@ pub(super) struct Leader {
     pub(super) joining: Option<Joining>,
     /// Whether the last peer that was to be added answered, and was given up all the same: it may wait for a
     /// member that says nothing.
-    pub(super) kept_out: bool,
+    pub(super) join_blocked: bool,
     /// A member that was removed.
     pub(super) leaving: Option<Leaving>,
     /// How far the copy of a server goes that is no member, and asks whether it is needed.
-    pub(super) stray: Position,
+    pub(super) removed_replica_end: Position,
     /// Who gets append entries: the other members, and these two.
-    audience: Arc<[PeerId]>,
+    recipients: Arc<[PeerId]>,
 }
 
 /// Bytes of an append entry around its only entry, at most.
@@ -74,7 +74,7 @@ pub(crate) const AROUND_ENTRY: u64 = 128;
 struct Waiting {
     builder: AppendEntryBuilder,
     /// Whether its last entry belongs with the first of the next, as those of a batch do.
-    goes_on: bool,
+    continues: bool,
 }
 
 /// What a leader knows of one follower.
@@ -89,10 +89,10 @@ pub(super) struct Progress {
     pub(super) snapshot: Index,
     /// The last record of any term that it said it has.
     known: Index,
-    pub(super) heard: Option<Time>,
-    pub(super) feed: Option<Feed>,
+    pub(super) last_contact: Option<Time>,
+    pub(super) session: Option<CatchupSession>,
     /// The last record that it was fed, and how many bytes might be in flight then.
-    pub(super) fed: (Index, u64),
+    pub(super) last_session: (Index, u64),
 }
 
 /// Why a proposal was not taken; nothing of it will happen.
@@ -122,30 +122,30 @@ impl Progress {
     }
 
     /// Whether it was silent for less than three heartbeats.
-    fn was_heard_lately(&self, now: Time, heartbeat: Duration) -> bool {
-        self.heard.is_some_and(|heard| now.since(heard) < heartbeat * 3)
+    fn is_reachable(&self, now: Time, heartbeat: Duration) -> bool {
+        self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
     }
 
     /// When it was last heard in this leadership.
-    pub(super) const fn heard(&self) -> Option<Time> {
-        self.heard
+    pub(super) const fn last_contact(&self) -> Option<Time> {
+        self.last_contact
     }
 }
 
 impl Leader {
     /// Whether a quorum, this member included, was heard within `interval`.
-    pub(super) fn hears_quorum(
+    pub(super) fn quorum_reachable(
         &self,
         members: &Members,
         me: PeerId,
         now: Time,
         interval: Duration,
     ) -> bool {
-        let heard = |peer: &PeerId| {
-            let last = self.peers.get(peer).and_then(|progress| progress.heard);
+        let reachable = |peer: &PeerId| {
+            let last = self.peers.get(peer).and_then(|progress| progress.last_contact);
             *peer == me || now.since(last.unwrap_or(self.since)) < interval
         };
-        members.iter().filter(heard).count() >= members.quorum()
+        members.iter().filter(reachable).count() >= members.quorum()
     }
 
     pub(super) fn peers(&self, others: &[PeerId]) -> Vec<PeerStatus> {
@@ -154,19 +154,19 @@ impl Leader {
             PeerStatus {
                 peer: *peer,
                 last: progress.map_or(Index::ZERO, |progress| progress.known),
-                heard: progress.and_then(|progress| progress.heard),
+                heard: progress.and_then(|progress| progress.last_contact),
             }
         };
         others.iter().map(status).collect()
     }
 
     /// How many followers are being fed.
-    pub(super) fn feeds(&self) -> usize {
-        self.peers.values().filter(|progress| progress.feed.is_some()).count()
+    pub(super) fn catchups_running(&self) -> usize {
+        self.peers.values().filter(|progress| progress.session.is_some()).count()
     }
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        (!self.audience.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
+        (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
     }
 
     /// Looks for a relation that does not hold, and says which.
@@ -176,9 +176,13 @@ impl Leader {
         commit: Index,
         term: Term,
     ) -> Result<(), String> {
-        let (begins, last) = (self.begins, log.last().index);
-        let own = log.term(begins).is_none_or(|first| first == term);
-        holds!(own, "it leads since {begins} in term {term}, which has {:?}", log.term(begins));
+        let (first_index, last) = (self.first_index, log.last().index);
+        let own = log.term(first_index).is_none_or(|first| first == term);
+        holds!(
+            own,
+            "it leads since {first_index} in term {term}, which has {:?}",
+            log.term(first_index)
+        );
         let announced = self.announced;
         holds!(announced <= commit, "{announced} was told to be committed, and {commit} is");
         for (peer, progress) in &self.peers {
@@ -194,21 +198,21 @@ impl Leader {
     fn open(
         &mut self,
         bytes: usize,
-        goes_on: bool,
-        (most_bytes, most_entries): (u64, u16),
+        continues: bool,
+        (max_bytes, max_entries): (u64, u16),
     ) -> &mut AppendEntryBuilder {
         let full = self.waiting.back().is_none_or(|Waiting { builder: open, .. }| {
-            !open.is_empty() && (open.byte_len() + bytes) as u64 > most_bytes
-                || open.len() >= usize::from(most_entries)
+            !open.is_empty() && (open.byte_len() + bytes) as u64 > max_bytes
+                || open.len() >= usize::from(max_entries)
         });
         if full {
             if let Some(before) = self.waiting.back_mut() {
-                before.goes_on = goes_on;
+                before.continues = continues;
             }
-            let room = AppendEntryBuilder::entry_len(bytes)
-                .max(usize::try_from(self.last_bytes.min(most_bytes)).unwrap_or(0));
-            let builder = AppendEntryBuilder::with_capacity(room);
-            self.waiting.push_back(Waiting { builder, goes_on: false });
+            let capacity = AppendEntryBuilder::entry_len(bytes)
+                .max(usize::try_from(self.last_bytes.min(max_bytes)).unwrap_or(0));
+            let builder = AppendEntryBuilder::with_capacity(capacity);
+            self.waiting.push_back(Waiting { builder, continues: false });
         }
         let last = self.waiting.len() - 1;
         &mut self.waiting[last].builder
@@ -217,26 +221,26 @@ impl Leader {
 
 impl Raft {
     /// Takes office: the first record is the peer state, as upstream's leaders do.
-    pub(super) fn lead(&mut self, context: &mut Context<'_>) {
-        let begins = self.log.last().index.next();
+    pub(super) fn become_leader(&mut self, context: &mut Context<'_>) {
+        let first_index = self.log.last().index.next();
         self.state = State::Leader(Leader {
-            begins,
+            first_index,
             since: context.now,
             peers: BTreeMap::new(),
             waiting: VecDeque::new(),
             waiting_bytes: 0,
-            goes_on: false,
+            continues: false,
             last_bytes: 0,
             heartbeat_at: next_beat(context),
-            beats: [begins; 2],
+            beats: [first_index; 2],
             stuck: None,
             last_sent: context.now,
             announced: self.commit,
             joining: None,
-            kept_out: false,
+            join_blocked: false,
             leaving: None,
-            stray: Position::default(),
-            audience: self.others.clone(),
+            removed_replica_end: Position::default(),
+            recipients: self.others.clone(),
         });
         self.listen_for_proposals(context);
         self.report_role(context.out, Role::Leader);
@@ -272,15 +276,15 @@ impl Raft {
     pub fn propose_into_room(
         &mut self,
         context: &Context<'_>,
-        (kind, goes_on): (EntryKind, bool),
+        (kind, continues): (EntryKind, bool),
         length: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), ProposeError> {
         let limits = context.limits;
         let State::Leader(leader) = &mut self.state else { return Err(ProposeError::NotLeader) };
         leader.waiting_bytes += length as u64;
-        let most = (limits.append_entry_bytes.get(), limits.append_entry_entries);
-        let taken = leader.open(length, goes_on, most).push_with(kind, length, encode);
+        let max = (limits.append_entry_bytes.get(), limits.append_entry_entries);
+        let taken = leader.open(length, continues, max).push_with(kind, length, encode);
         assert!(taken, "an open append entry has room for one more entry");
         Ok(())
     }
@@ -307,7 +311,7 @@ impl Raft {
         match leader.waiting.is_empty() {
             true => leader.announced < self.commit,
             false => {
-                in_flight < limits.append_entries_in_flight as u64 && self.disk_has_room(limits)
+                in_flight < limits.append_entries_in_flight as u64 && self.disk_has_capacity(limits)
             }
         }
     }
@@ -315,9 +319,9 @@ impl Raft {
     /// Sends what was proposed, as far as the pipeline has room, and tells followers of commits.
     /// A node calls it when its events are handled, so that one append entry carries them all.
     pub fn flush(&mut self, context: &mut Context<'_>) {
-        let most = context.limits.append_entries_in_flight as u64;
-        while self.log.last().index.since(self.commit) < most
-            && self.disk_has_room(context.limits)
+        let max = context.limits.append_entries_in_flight as u64;
+        while self.log.last().index.since(self.commit) < max
+            && self.disk_has_capacity(context.limits)
             && self.send_waiting(context)
         {}
         if let State::Leader(leader) = &self.state
@@ -329,20 +333,20 @@ impl Raft {
     }
 
     /// Whether its own disk can be handed more: others may commit without it, however slow it is.
-    fn disk_has_room(&self, limits: &Limits) -> bool {
+    fn disk_has_capacity(&self, limits: &Limits) -> bool {
         self.log.durable() >= self.commit || self.log.unwritten() < limits.follower_unwritten.get()
     }
 
     /// Sends the first append entry that waits, if there is one.
     fn send_waiting(&mut self, context: &mut Context<'_>) -> bool {
         let State::Leader(leader) = &mut self.state else { return false };
-        let Some(Waiting { builder, goes_on }) = leader.waiting.pop_front() else { return false };
+        let Some(Waiting { builder, continues }) = leader.waiting.pop_front() else { return false };
         leader.waiting_bytes = match leader.waiting.is_empty() {
             true => 0,
             false => leader.waiting_bytes.saturating_sub(builder.byte_len() as u64),
         };
         leader.last_bytes = builder.entries_len() as u64;
-        leader.goes_on = goes_on;
+        leader.continues = continues;
         self.send_append(context, builder);
         true
     }
@@ -350,7 +354,7 @@ impl Raft {
     /// Sends a record of the group's own ahead of what waits, but for the rest of a batch that was begun:
     /// a record in the middle of one ends it, and nothing of it would be stored.
     pub(super) fn send_ahead(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
-        while matches!(&self.state, State::Leader(leader) if leader.goes_on)
+        while matches!(&self.state, State::Leader(leader) if leader.continues)
             && self.send_waiting(context)
         {}
         self.send_append(context, builder);
@@ -381,9 +385,9 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         leader.last_sent = context.now;
         leader.announced = self.commit;
-        if !leader.audience.is_empty() {
+        if !leader.recipients.is_empty() {
             context.out.push(Command::Send {
-                to: Destination::Peers(leader.audience.clone()),
+                to: Destination::Peers(leader.recipients.clone()),
                 subject: self.subjects.append_entries.clone(),
                 reply: Some(self.subjects.append_replies.clone()),
                 payload,
@@ -398,23 +402,23 @@ impl Raft {
         }
         leader.heartbeat_at = next_beat(context);
         let lost = context.timers.lost_quorum;
-        if !leader.hears_quorum(self.membership.current(), self.me, context.now, lost) {
-            return self.follow(context, None);
+        if !leader.quorum_reachable(self.membership.current(), self.me, context.now, lost) {
+            return self.become_follower(context, None);
         }
         if self.disk_is_stuck(context.now, lost) {
-            if let Some(to) = self.heir(context, None) {
+            if let Some(to) = self.transfer_target(context, None) {
                 context.out.report(self.group, Report::HandedOver { to });
             }
             // Only who does not lead could not.
             let _ = self.step_down(context, None);
             return;
         }
-        self.tend_strangers(context.now, lost);
+        self.expire_non_members(context.now, lost);
         let last = self.log.last().index;
         let State::Leader(leader) = &mut self.state else { return };
         leader.beats = [last, leader.beats[0]];
         for progress in leader.peers.values_mut() {
-            progress.feed.take_if(|feed| feed.is_over(context.now));
+            progress.session.take_if(|session| session.is_expired(context.now));
         }
         if context.now.since(leader.last_sent) * 2 >= context.timers.heartbeat {
             self.send_heartbeat(context);
@@ -437,8 +441,8 @@ impl Raft {
     pub(super) fn is_near(&self, context: &Context<'_>, progress: &Progress) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
-        let lately = progress.counted() > Index::ZERO && progress.matched >= leader.beats[1];
-        lately || progress.is_within(near, self.log.last().index)
+        let recent = progress.counted() > Index::ZERO && progress.matched >= leader.beats[1];
+        recent || progress.is_within(near, self.log.last().index)
     }
 
     pub(super) fn handle_append_response(
@@ -447,31 +451,31 @@ impl Raft {
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         if payload.len() == SnapshotRequest::LEN {
             return self.handle_snapshot_request(context, from, reply, payload);
         }
         let response = AppendResponse::decode(payload)?;
         let peer = self.check_follower(from, response.peer)?;
         let refused = !response.success && reply.is_none();
-        if refused && response.term > self.promised.term && !self.is_leaving(peer) {
+        if refused && response.term > self.hard_state.term && !self.is_leaving(peer) {
             self.check_term(context, response.term)?;
-            self.overtaken(context, response.term);
+            self.handle_higher_term(context, response.term);
             return Ok(());
         }
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
         let progress = leader.peers.entry(peer).or_default();
-        progress.heard = Some(context.now);
+        progress.last_contact = Some(context.now);
         let (index, last) = (response.index, self.log.last().index);
         if context.limits.planted(Canary::CatchupRequestCounts) && index <= last {
             progress.matched = progress.matched.max(index);
         }
         if let (false, Some(inbox)) = (response.success, reply) {
-            self.start_feed(context, peer, index, inbox);
+            self.start_session(context, peer, index, inbox);
             return Ok(());
         }
         if index > last {
-            return Err(Refusal::NeverSent { index, last });
+            return Err(DropReason::NeverSent { index, last });
         }
         progress.known = progress.known.max(index);
         let any_term = context.limits.planted(Canary::OldTermCommitted);
@@ -481,8 +485,10 @@ impl Raft {
             self.add_if_caught_up(context, peer);
         }
         match response.success {
-            true => self.end_feed_of_joined(peer, index),
-            false => self.feed_progressed(context, peer, Position { index, term: response.term }),
+            true => self.end_session_if_caught_up(peer, index),
+            false => {
+                self.session_progressed(context, peer, Position { index, term: response.term })
+            }
         }
         if !response.success && index == last && self.joining() == Some(peer) {
             // All that it lacked is there; a live entry shows it to be ours, so that it can say so.
@@ -497,21 +503,21 @@ impl Raft {
         context: &mut Context<'_>,
         from: Option<PeerId>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         if SnapshotTransfer::is_one(payload) && payload.len() != AppendResponse::LEN {
-            return self.handle_ask(context, from, payload);
+            return self.handle_chunk_request(context, from, payload);
         }
         let response = AppendResponse::decode(payload)?;
         let peer = self.check_follower(from, response.peer)?;
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
         let (index, last) = (response.index, self.log.last().index);
         if index > last {
-            return Err(Refusal::NeverSent { index, last });
+            return Err(DropReason::NeverSent { index, last });
         }
         let progress = leader.peers.entry(peer).or_default();
-        progress.heard = Some(context.now);
+        progress.last_contact = Some(context.now);
         progress.known = progress.known.max(index);
-        self.feed_progressed(context, peer, Position { index, term: response.term });
+        self.session_progressed(context, peer, Position { index, term: response.term });
         if index == last && self.joining() == Some(peer) {
             // All that it lacked is there; a live entry shows it to be ours, so that it can say so.
             self.send_heartbeat(context);
@@ -551,16 +557,16 @@ impl Raft {
         if !matches!(self.state, State::Leader(_)) {
             return Err(ProposeError::NotLeader);
         }
-        let heir = self.heir(context, to);
-        if let Some(heir) = heir {
+        let target = self.transfer_target(context, to);
+        if let Some(target) = target {
             let transfer =
-                append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(heir).to_bytes())]);
+                append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
             self.send_append(context, transfer);
         }
         if context.limits.planted(Canary::TransferClearsVote) {
-            self.promised.vote = None;
+            self.hard_state.vote = None;
         }
-        self.follow(context, None);
+        self.become_follower(context, None);
         Ok(())
     }
 }
@@ -571,28 +577,29 @@ impl Raft {
     pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
-        let fit = |progress: &Progress| {
+        let caught_up = |progress: &Progress| {
             progress.is_within(near, self.log.last().index)
-                && progress.was_heard_lately(context.now, context.timers.heartbeat)
+                && progress.is_reachable(context.now, context.timers.heartbeat)
         };
-        peer == self.me || leader.peers.get(&peer).is_some_and(fit)
+        peer == self.me || leader.peers.get(&peer).is_some_and(caught_up)
     }
 
     /// Whether a peer was heard lately. Only a leader knows.
-    pub(super) fn hears(&self, context: &Context<'_>, peer: PeerId) -> bool {
+    pub(super) fn is_peer_reachable(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let heard =
-            |progress: &Progress| progress.was_heard_lately(context.now, context.timers.heartbeat);
-        leader.peers.get(&peer).is_some_and(heard)
+        let reachable =
+            |progress: &Progress| progress.is_reachable(context.now, context.timers.heartbeat);
+        leader.peers.get(&peer).is_some_and(reachable)
     }
 
     /// Whether a member keeps others from being added: it was silent for as long as a leader bears to hear no
     /// majority, and somebody who was to come waits. Only a leader knows.
     pub fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
-        let heard = leader.peers.get(&peer).and_then(Progress::heard).unwrap_or(leader.since);
-        let silent = context.now.since(heard) >= context.timers.lost_quorum;
-        leader.kept_out && peer != self.me && silent
+        let last_contact =
+            leader.peers.get(&peer).and_then(Progress::last_contact).unwrap_or(leader.since);
+        let silent = context.now.since(last_contact) >= context.timers.lost_quorum;
+        leader.join_blocked && peer != self.me && silent
     }
 
     /// Whether a peer has the record that made the members what they are, and so all that others acknowledged
@@ -614,27 +621,31 @@ impl Raft {
         (peer, self.log.first().previous().max(self.snapshot_sent(peer)))
     }
 
-    pub(super) fn heir(&self, context: &Context<'_>, to: Option<PeerId>) -> Option<PeerId> {
+    pub(super) fn transfer_target(
+        &self,
+        context: &Context<'_>,
+        to: Option<PeerId>,
+    ) -> Option<PeerId> {
         let State::Leader(leader) = &self.state else { return None };
         let (last, near) = (self.log.last().index, context.limits.append_entries_in_flight as u64);
-        let heard = leader.peers.iter().filter(|(peer, progress)| {
+        let reachable = leader.peers.iter().filter(|(peer, progress)| {
             self.others.contains(peer)
-                && progress.was_heard_lately(context.now, context.timers.heartbeat)
+                && progress.is_reachable(context.now, context.timers.heartbeat)
         });
         // Who is fit goes before who is not; then whom the caller wants, and who has most.
-        let merit = |peer: PeerId, progress: &Progress| {
+        let rank = |peer: PeerId, progress: &Progress| {
             (progress.is_within(near, last), to == Some(peer), progress.matched)
         };
-        heard.max_by_key(|(peer, progress)| merit(**peer, progress)).map(|(peer, _)| *peer)
+        reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }
 
     /// Who gets append entries has changed.
-    pub(super) fn gather_audience(&mut self) {
+    pub(super) fn update_recipients(&mut self) {
         let State::Leader(leader) = &mut self.state else { return };
         let joining = leader.joining.map(|joining| joining.peer);
         let leaving = leader.leaving.map(|leaving| leaving.peer);
-        let strangers = joining.into_iter().chain(leaving);
-        leader.audience = self.others.iter().copied().chain(strangers).collect();
+        let non_members = joining.into_iter().chain(leaving);
+        leader.recipients = self.others.iter().copied().chain(non_members).collect();
     }
 
     fn is_leaving(&self, peer: PeerId) -> bool {
@@ -647,13 +658,13 @@ impl Raft {
         &self,
         from: Option<PeerId>,
         claimed: PeerId,
-    ) -> Result<PeerId, Refusal> {
+    ) -> Result<PeerId, DropReason> {
         let peer = super::check_identity(from, Some(claimed))?;
         let known = match &self.state {
-            State::Leader(leader) => leader.audience.contains(&peer),
+            State::Leader(leader) => leader.recipients.contains(&peer),
             _ => self.members().contains(&peer),
         };
-        if known { Ok(peer) } else { Err(Refusal::NotAMember(peer)) }
+        if known { Ok(peer) } else { Err(DropReason::NotAMember(peer)) }
     }
 }
 

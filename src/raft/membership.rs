@@ -25,7 +25,7 @@ use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, WireError
 
 /// How many heartbeats a removed member is still sent once its removal is committed, so that it
 /// learns of it.
-const FAREWELL_BEATS: u8 = 3;
+const REMOVAL_HEARTBEATS: u8 = 3;
 
 /// Every set of members that the log and what is before it name, the last of which counts.
 #[derive(Debug)]
@@ -92,7 +92,7 @@ pub(super) struct Joining {
     /// Since when it has the log and waits for [`admit`](Raft::admit).
     held: Option<Time>,
     /// The least that its machine was known to lack since then.
-    least: u64,
+    min_missing: u64,
 }
 
 /// A member that was removed, and is told so for a while.
@@ -255,7 +255,7 @@ impl Raft {
         }
         if let Change::Remove(peer) = change {
             let left = self.membership.current().without(peer);
-            if !leader.hears_quorum(&left, self.me, now, context.timers.heartbeat * 3) {
+            if !leader.quorum_reachable(&left, self.me, now, context.timers.heartbeat * 3) {
                 return Err(ChangeError::NoQuorum);
             }
         }
@@ -265,8 +265,9 @@ impl Raft {
                     leader.leaving = None;
                 }
                 leader.peers.remove(&peer);
-                leader.joining = Some(Joining { peer, since: now, held: None, least: u64::MAX });
-                self.gather_audience();
+                leader.joining =
+                    Some(Joining { peer, since: now, held: None, min_missing: u64::MAX });
+                self.update_recipients();
                 self.begin_to_add(context, peer);
             }
             Change::Remove(peer) => self.append_change(context, EntryKind::RemovePeer, peer),
@@ -318,9 +319,9 @@ impl Raft {
     fn begin_to_add(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let members = self.peer_state_at(self.log.last().index).to_bytes();
         self.send_ahead(context, append_entry_of(&[(EntryKind::PeerState, &members)]));
-        let begins = self.log.last().index;
+        let first_index = self.log.last().index;
         if let State::Leader(leader) = &mut self.state {
-            leader.peers.entry(peer).or_default().counts_from = begins;
+            leader.peers.entry(peer).or_default().counts_from = first_index;
         }
     }
 
@@ -330,7 +331,7 @@ impl Raft {
             && let Some(joining) = leader.joining.take()
         {
             leader.peers.remove(&joining.peer);
-            self.gather_audience();
+            self.update_recipients();
         }
     }
 
@@ -343,12 +344,12 @@ impl Raft {
         self.send_ahead(context, append_entry_of(&[(kind, &NamedPeer(peer).to_bytes())]));
         let index = self.log.last().index;
         if let State::Leader(leader) = &mut self.state {
-            leader.kept_out = false;
+            leader.join_blocked = false;
             if leader.joining.is_some_and(|joining| joining.peer == peer) {
                 leader.joining = None;
             }
             if kind == EntryKind::RemovePeer && peer != self.me {
-                let leaving = Leaving { peer, at: index, beats: FAREWELL_BEATS };
+                let leaving = Leaving { peer, at: index, beats: REMOVAL_HEARTBEATS };
                 if let Some(before) = leader.leaving.replace(leaving) {
                     leader.peers.remove(&before.peer);
                 }
@@ -405,17 +406,17 @@ impl Raft {
     /// asked. It begins with them, unless it is known whom it was made with. Before [`open`](Self::open).
     pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
         let known = self.founding != Founding::Unknown;
-        let whole = match disk.standing {
+        let intact = match disk.standing {
             Standing::Whole => true,
             Standing::Unknown => disk.vote.is_some() || self.is_new_to(disk),
             Standing::Impaired(_) => false,
         };
-        if whole && disk.damage.is_empty() && (known || !disk.is_blank()) {
+        if intact && disk.damage.is_empty() && (known || !disk.is_blank()) {
             return;
         }
         let assigned = Membership::new(Members::new(members.iter().copied()));
-        let founders = core::mem::replace(&mut self.membership, assigned);
-        self.founders = known.then_some(founders);
+        let initial_members = core::mem::replace(&mut self.membership, assigned);
+        self.initial_members = known.then_some(initial_members);
         self.members_changed();
     }
 
@@ -466,7 +467,7 @@ impl Raft {
         let alone = self.members().iter().count() == 1;
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
             && alone
-            && self.keeping.is_apart()
+            && self.barrier.has_separate_store()
         {
             joining.held.get_or_insert(context.now);
             return;
@@ -491,32 +492,34 @@ impl Raft {
 
     /// The machine of the peer that is held back lacks so much, and is not waited for in vain as long as that gets
     /// less.
-    pub fn hold_on(&mut self, now: Time, lacks: u64) {
+    pub fn hold_on(&mut self, now: Time, missing: u64) {
         if let State::Leader(Leader {
-            joining: Some(Joining { held: Some(held), least, .. }), ..
+            joining: Some(Joining { held: Some(held), min_missing, .. }),
+            ..
         }) = &mut self.state
-            && lacks < *least
+            && missing < *min_missing
         {
-            (*held, *least) = (now, lacks);
+            (*held, *min_missing) = (now, missing);
         }
     }
 
     /// The machine of a peer that is held back has all: it becomes a member, if it still has the log and answers.
     pub fn admit(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        if self.may_be_added(context, peer) && self.hears(context, peer) {
+        if self.may_be_added(context, peer) && self.is_peer_reachable(context, peer) {
             self.append_change(context, EntryKind::AddPeer, peer);
         }
     }
 
     /// Gives a silent peer up that was to be added, and stops telling a removed one.
-    pub(super) fn tend_strangers(&mut self, now: Time, lost: Duration) {
+    pub(super) fn expire_non_members(&mut self, now: Time, lost: Duration) {
         let commit = self.commit;
         let State::Leader(leader) = &mut self.state else { return };
         let mut changed = false;
         if let Some(joining) = leader.joining {
-            let heard = leader.peers.get(&joining.peer).and_then(|progress| progress.heard());
-            if now.since(heard.unwrap_or(joining.since)) >= lost {
-                (leader.joining, leader.kept_out) = (None, heard.is_some());
+            let last_contact =
+                leader.peers.get(&joining.peer).and_then(|progress| progress.last_contact());
+            if now.since(last_contact.unwrap_or(joining.since)) >= lost {
+                (leader.joining, leader.join_blocked) = (None, last_contact.is_some());
                 leader.peers.remove(&joining.peer);
                 changed = true;
             }
@@ -532,18 +535,18 @@ impl Raft {
             }
         }
         if changed {
-            self.gather_audience();
+            self.update_recipients();
         }
     }
 
     /// Tells of a change that was appended, committed or reverted; a leader that is removed hands
     /// over once that is committed. A node calls it after each step; it costs nothing then.
     pub fn settle(&mut self, context: &mut Context<'_>) {
-        if matches!(self.state, State::Opening(_) | State::Aside(_)) {
+        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
         let pending = self.membership.pending(self.commit).is_some();
-        self.tell_members(context, pending);
+        self.report_members(context, pending);
         // It may have heard of that before it was elected.
         if !pending && matches!(self.state, State::Leader(_)) && !self.members().contains(&self.me)
         {
@@ -553,13 +556,13 @@ impl Raft {
     }
 
     /// Tells who the members are, if that is news.
-    fn tell_members(&mut self, context: &mut Context<'_>, pending: bool) {
+    fn report_members(&mut self, context: &mut Context<'_>, pending: bool) {
         let last = self.membership.changes.back().map(|(index, _)| *index);
-        if self.told_members == (last, pending) {
+        if self.reported_members == (last, pending) {
             return;
         }
-        let settled = self.told_members.1 && !pending;
-        self.told_members = (last, pending);
+        let settled = self.reported_members.1 && !pending;
+        self.reported_members = (last, pending);
         if pending || settled {
             let members: Vec<_> = self.members().iter().collect();
             context.out.report(self.group, Report::Members { members, committed: !pending });

@@ -58,19 +58,19 @@ use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::{AppendEntry, WireError};
 
-use apply_progress::Applies;
-use deferred_sends::Held;
-use drop_reason::{Refusal, check_identity};
+use apply_progress::ApplyProgress;
+use deferred_sends::DeferredSends;
+use drop_reason::{DropReason, check_identity};
 use election::Candidate;
 use follower::Follower;
 use leader::Leader;
 use log::Log;
-use recovery::{Trust, WholeSince};
-use snapshot::UnderWay;
-use snapshot::install_barrier::Keeping;
-use snapshot::receive::Receiving;
-use snapshot::restore::Handing;
-use startup::Opening;
+use recovery::{IntactSince, RecoveryState};
+use snapshot::SnapshotTask;
+use snapshot::install_barrier::InstallBarrier;
+use snapshot::receive::IncomingTransfer;
+use snapshot::restore::StateRestore;
+use startup::Startup;
 
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
@@ -103,7 +103,7 @@ pub struct Raft {
     me: PeerId,
     membership: Membership,
     /// What was last said of the members: the last change, and whether it was uncommitted.
-    told_members: (Option<Index>, bool),
+    reported_members: (Option<Index>, bool),
     /// All members but this one.
     others: Arc<[PeerId]>,
     /// The same of every record that the log has.
@@ -114,33 +114,33 @@ pub struct Raft {
     term: Term,
     /// The newest term that this member has promised anything in, and the vote that it gave
     /// there. Newer than `term` only by candidacies of its own that nobody else supported.
-    promised: TermAndVote,
+    hard_state: TermAndVote,
     /// The newest write of term and vote.
     term_written: WriteId,
     log: Log,
     /// The newest durable snapshot, or the leader's that is being written.
     snapshot: Option<snapshot::Snapshot>,
-    under_way: UnderWay,
+    task: SnapshotTask,
     last_checkpoint: CheckpointId,
     /// What the machine has to take on.
-    installed: Option<snapshot::Snapshot>,
-    handing: Option<Box<Handing>>,
+    to_restore: Option<snapshot::Snapshot>,
+    restore: Option<Box<StateRestore>>,
     /// The leader's, as far as it came.
-    receiving: Option<Box<Receiving>>,
+    incoming: Option<Box<IncomingTransfer>>,
     /// The catchup that was given up last, until something shows that nothing is missing.
     cancelled: Option<(Gap, Cancelled)>,
     commit: Index,
     /// The last committed record that the machine was handed.
-    handed: Index,
+    dispatched: Index,
     /// What the machine has said of what it was handed.
-    machine: Applies,
-    keeping: Keeping,
+    apply_progress: ApplyProgress,
+    barrier: InstallBarrier,
     /// When it was last known who leads.
     leader_seen: Time,
     /// A load for the machine that is under way.
     applying: Option<LoadId>,
     loads: BTreeMap<LoadId, catchup::leader::Load>,
-    held: Held,
+    deferred_sends: DeferredSends,
     /// Whether the machine has all that a leader must have.
     may_lead: bool,
     /// Whether it follows, acknowledges and votes, but never asks for votes itself.
@@ -152,11 +152,11 @@ pub struct Raft {
     /// What was known of how the group began when it was opened.
     founding: Founding,
     /// The members that it begins with if all who are asked say that it is new.
-    founders: Option<Membership>,
+    initial_members: Option<Membership>,
     /// Whether it may promise anything.
-    trust: Trust,
+    recovery: RecoveryState,
     /// Since when it may, without a break.
-    whole_since: Option<WholeSince>,
+    intact_since: Option<IntactSince>,
     /// What was found damaged at the start.
     found: Vec<Damage>,
     state: State,
@@ -166,9 +166,9 @@ pub struct Raft {
 #[derive(Debug)]
 enum State {
     /// Reads its disk.
-    Opening(Opening),
+    Startup(Startup),
     /// Can be trusted with nothing: it neither votes, acknowledges nor leads.
-    Aside(String),
+    Halted(String),
     /// Follows a leader, or waits for one.
     Follower(Follower),
     /// Asks for votes.
@@ -224,37 +224,37 @@ impl Raft {
             others_ever: Arc::from([]),
             was_member: false,
             membership: Membership::new(members),
-            told_members: (None, false),
+            reported_members: (None, false),
             subjects,
             form,
             term: Term::ZERO,
-            promised: TermAndVote::default(),
+            hard_state: TermAndVote::default(),
             term_written: WriteId::ZERO,
             log: Log::new(group, Position::default(), context.limits.log_cache.get()),
             snapshot: None,
-            under_way: UnderWay::Nothing,
+            task: SnapshotTask::Idle,
             last_checkpoint: CheckpointId::ZERO,
-            installed: None,
-            handing: None,
-            receiving: None,
+            to_restore: None,
+            restore: None,
+            incoming: None,
             cancelled: None,
             commit: Index::ZERO,
-            handed: Index::ZERO,
-            machine: Applies::default(),
-            keeping: Keeping::default(),
+            dispatched: Index::ZERO,
+            apply_progress: ApplyProgress::default(),
+            barrier: InstallBarrier::default(),
             leader_seen: Time::ZERO,
             applying: None,
             loads: BTreeMap::new(),
-            held: Held::default(),
+            deferred_sends: DeferredSends::default(),
             may_lead: true,
             observer: false,
             preferred: false,
             founding: Founding::Unknown,
-            founders: None,
-            trust: Trust::Whole,
-            whole_since: None,
+            initial_members: None,
+            recovery: RecoveryState::Intact,
+            intact_since: None,
             found: Vec::new(),
-            state: State::Opening(Opening::default()),
+            state: State::Startup(Startup::default()),
         };
         raft.members_changed();
         raft
@@ -269,7 +269,7 @@ impl Raft {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        if matches!(self.state, State::Opening(_) | State::Aside(_)) {
+        if matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
         let handled = if *subject == self.subjects.append_entries {
@@ -287,27 +287,27 @@ impl Raft {
         } else {
             self.handle_catchup_entry(context, subject, reply, payload)
         };
-        if let Err(refusal) = handled {
-            let why = alloc::format!("{subject}: {refusal}");
+        if let Err(reason) = handled {
+            let why = alloc::format!("{subject}: {reason}");
             context.out.report(self.group, Report::Refused { from, why });
         }
     }
 
     /// Every log write up to this one is on disk.
     pub fn handle_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        if matches!(self.state, State::Aside(_)) {
+        if matches!(self.state, State::Halted(_)) {
             // A write that failed may be among them, of which nothing is to be relied on.
             return;
         }
         self.log.written(through);
-        self.held.written(through, context.out);
+        self.deferred_sends.written(through, context.out);
         self.snapshot_written(context, through);
-        self.try_to_heal(context);
+        self.try_finish_recovery(context);
         match &self.state {
             State::Follower(_) => self.acknowledge(context),
             State::Candidate(_) => self.count_votes(context, Some(through)),
             State::Leader(_) => self.advance_commit(context),
-            State::Opening(_) | State::Aside(_) => {}
+            State::Startup(_) | State::Halted(_) => {}
         }
     }
 
@@ -317,17 +317,17 @@ impl Raft {
             State::Follower(_) => self.follower_deadline(context),
             State::Candidate(_) => self.candidate_deadline(context),
             State::Leader(_) => self.leader_deadline(context),
-            State::Opening(_) | State::Aside(_) => {}
+            State::Startup(_) | State::Halted(_) => {}
         }
     }
 
     /// When the group wants to be woken, and why.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         match &self.state {
-            State::Opening(_) | State::Aside(_) => None,
+            State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
-                let asks = self.trust.deadline().map(|time| (time, Wake::Repair));
-                asks.into_iter().chain([follower.deadline()]).min()
+                let probe = self.recovery.deadline().map(|time| (time, Wake::Repair));
+                probe.into_iter().chain([follower.deadline()]).min()
             }
             State::Candidate(candidate) => Some((candidate.until, Wake::Election)),
             State::Leader(leader) => leader.deadline(),
@@ -344,14 +344,14 @@ impl Raft {
     /// stream is being caught up votes, but does not campaign (upstream defect 7040).
     pub fn set_may_lead(&mut self, may_lead: bool) {
         if !core::mem::replace(&mut self.may_lead, may_lead) {
-            self.wait_for_nobody();
+            self.campaign_if_alone();
         }
     }
 
     /// Whether this member leads and has applied all that earlier leaders committed: from then on
     /// it may take proposals from clients.
     pub fn leads(&self) -> bool {
-        matches!(&self.state, State::Leader(leader) if self.handed >= leader.begins)
+        matches!(&self.state, State::Leader(leader) if self.dispatched >= leader.first_index)
     }
 
     /// The term of this member's leadership, if it leads.
@@ -375,11 +375,11 @@ impl Raft {
         if self.stands_aside() {
             return None;
         }
-        let index = self.handed.next();
+        let index = self.dispatched.next();
         if index > self.commit.min(self.log.durable()) {
             return None;
         }
-        let waits = self.receiving_snapshot() || self.owes_snapshot() || self.paused();
+        let waits = self.receiving_snapshot() || self.restore_pending() || self.paused();
         if waits || self.applying.is_some() {
             return None;
         }
@@ -389,11 +389,11 @@ impl Raft {
         };
         match AppendEntry::decode(&record) {
             Ok(entry) => {
-                self.handed = index;
+                self.dispatched = index;
                 Some(Committed { index, entry, record })
             }
             Err(error) => {
-                self.stand_aside(context, alloc::format!("log record {index}: {error}"));
+                self.halt(context, alloc::format!("log record {index}: {error}"));
                 None
             }
         }
@@ -436,26 +436,26 @@ impl Raft {
 
     /// The last record that the machine was handed, and its term.
     pub fn handed(&self) -> Position {
-        let term = self.log.term(self.handed).unwrap_or(self.log.base().term);
-        Position { index: self.handed, term }
+        let term = self.log.term(self.dispatched).unwrap_or(self.log.base().term);
+        Position { index: self.dispatched, term }
     }
 
     /// Whether the disk is being read.
     pub const fn is_opening(&self) -> bool {
-        matches!(self.state, State::Opening(_))
+        matches!(self.state, State::Startup(_))
     }
 
     /// Whether the machine was handed all that this member has, with a leader who has no more.
     pub fn is_current(&self) -> bool {
         let gap = matches!(&self.state, State::Follower(follower) if follower.catching_up());
-        let waits = self.owes_snapshot() || self.receiving_snapshot();
-        self.leader().is_some() && !gap && !waits && self.handed >= self.log.last().index
+        let waits = self.restore_pending() || self.receiving_snapshot();
+        self.leader().is_some() && !gap && !waits && self.dispatched >= self.log.last().index
     }
 
     /// Whether a load is the group's own, not its machine's.
     pub fn owns_load(&self, load: LoadId) -> bool {
-        let opening = matches!(&self.state, State::Opening(opening) if opening.awaits(load));
-        opening || self.loads.contains_key(&load)
+        let startup = matches!(&self.state, State::Startup(startup) if startup.awaits(load));
+        startup || self.loads.contains_key(&load)
     }
 
     /// How much of the log a snapshot would free now.
@@ -484,7 +484,7 @@ impl Raft {
         self.was_member |= self.members().contains(&self.me);
         self.others = self.members().iter().filter(|peer| *peer != self.me).collect();
         self.others_ever = self.membership.ever().filter(|peer| *peer != self.me).collect();
-        self.gather_audience();
+        self.update_recipients();
     }
 
     fn report_role(&self, out: &mut Outbox, role: Role) {

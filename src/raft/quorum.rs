@@ -7,7 +7,7 @@ use crate::ids::{Index, PeerId};
 use crate::wire::PeerState;
 
 /// So many members of a group are counted without taking memory.
-const FEW: usize = 8;
+const INLINE_MEMBERS: usize = 8;
 
 /// The members of a group and the size that its quorum is counted from.
 ///
@@ -75,7 +75,7 @@ impl Members {
     ///
     /// Costs a sort of the members, and no memory for those of a common group.
     pub fn agreed(&self, matched: impl Fn(PeerId) -> Index) -> Index {
-        let mut few = [Index::ZERO; FEW];
+        let mut few = [Index::ZERO; INLINE_MEMBERS];
         let mut many = Vec::new();
         let indexes = match few.get_mut(..self.peers.len()) {
             Some(few) => few,

@@ -29,12 +29,12 @@ use crate::wire::{AppendEntry, VoteRequest, VoteResponse};
 
 /// How far a member can be trusted with promises.
 #[derive(Debug, Default)]
-pub(super) enum Trust {
+pub(super) enum RecoveryState {
     /// It has all that it promised.
     #[default]
-    Whole,
+    Intact,
     /// Its disk is empty: it asks the others whether theirs are, too. Then the group is new.
-    Blank(Inquiry),
+    Blank(TermProbe),
     /// It may have forgotten promises.
     Impaired(Impairment, Repair),
 }
@@ -44,15 +44,15 @@ pub(super) enum Trust {
 pub(super) enum Repair {
     /// It asks every other member for its term. Meanwhile it takes records, and believes none to
     /// be all.
-    Asking(Inquiry),
+    Probing(TermProbe),
     /// It takes a leader's records. It promised nothing in a term behind `promised`.
-    Fetching { promised: Term, proof: Option<Proof> },
+    Fetching { promised: Term, leader_end: Option<LeaderLogEnd> },
 }
 
 /// Where a leader's log ended after this member had started: the leader said so at an inbox that
 /// nobody knew before.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Proof {
+pub(super) struct LeaderLogEnd {
     end: Position,
     /// The leader's term.
     term: Term,
@@ -60,30 +60,30 @@ pub(super) struct Proof {
 
 /// Questions to every other member for its term, and whether its log is empty.
 #[derive(Debug, Default)]
-pub(super) struct Inquiry {
-    answers: BTreeMap<PeerId, Term>,
+pub(super) struct TermProbe {
+    responses: BTreeMap<PeerId, Term>,
     /// When those who were silent are asked again.
-    again: Time,
+    retry_at: Time,
 }
 
-impl Trust {
-    const fn inquiry(&self) -> Option<&Inquiry> {
+impl RecoveryState {
+    const fn probe(&self) -> Option<&TermProbe> {
         match self {
-            Self::Blank(inquiry) | Self::Impaired(_, Repair::Asking(inquiry)) => Some(inquiry),
+            Self::Blank(probe) | Self::Impaired(_, Repair::Probing(probe)) => Some(probe),
             _ => None,
         }
     }
 
-    const fn inquiry_mut(&mut self) -> Option<&mut Inquiry> {
+    const fn probe_mut(&mut self) -> Option<&mut TermProbe> {
         match self {
-            Self::Blank(inquiry) | Self::Impaired(_, Repair::Asking(inquiry)) => Some(inquiry),
+            Self::Blank(probe) | Self::Impaired(_, Repair::Probing(probe)) => Some(probe),
             _ => None,
         }
     }
 
     /// When those who did not answer are to be asked again.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.inquiry().map(|inquiry| inquiry.again)
+        self.probe().map(|probe| probe.retry_at)
     }
 }
 
@@ -104,14 +104,14 @@ pub enum Founding {
 impl Founding {
     /// Whether the member is one of those that the group was made with: if it has all that it promised, it lacks no
     /// record, also where it has none.
-    pub(super) const fn founds(self) -> bool {
+    pub(super) const fn is_initial_member(self) -> bool {
         matches!(self, Self::WithThis | Self::New)
     }
 }
 
 /// Since when a member has all that it promised.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum WholeSince {
+pub(super) enum IntactSince {
     /// Since it was opened, when this was the last record of the log. All of them were read.
     Start(Index),
     /// Since it was repaired, when this was the last one.
@@ -120,7 +120,7 @@ pub(super) enum WholeSince {
 
 /// What a part of the disk that cannot be read makes a member forget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Forgotten {
+pub(super) enum LostState {
     Votes,
     Records,
     Everything,
@@ -128,32 +128,32 @@ pub(super) enum Forgotten {
 
 impl Raft {
     /// Whether this member may vote, campaign and acknowledge.
-    pub(super) const fn is_whole(&self) -> bool {
-        matches!(self.trust, Trust::Whole)
+    pub(super) const fn is_intact(&self) -> bool {
+        matches!(self.recovery, RecoveryState::Intact)
     }
 
     /// Whether it never was a member as far as it knows, and lacks nothing but what it never had.
     pub fn is_new(&self) -> bool {
-        let lacks = match &self.trust {
-            Trust::Whole => false,
-            Trust::Blank(_) => true,
-            Trust::Impaired(impairment, _) => impairment.is_of_empty_disk(),
+        let missing = match &self.recovery {
+            RecoveryState::Intact => false,
+            RecoveryState::Blank(_) => true,
+            RecoveryState::Impaired(impairment, _) => impairment.is_of_empty_disk(),
         };
-        lacks && !self.was_member
+        missing && !self.was_member
     }
 
     /// Takes on what the disk says of itself. `empty` is whether there is nothing else on it.
-    pub(super) fn open_trust(&mut self, standing: Standing, empty: bool) {
-        self.trust = match standing {
-            Standing::Unknown if empty => Trust::Blank(Inquiry::default()),
+    pub(super) fn init_recovery(&mut self, standing: Standing, empty: bool) {
+        self.recovery = match standing {
+            Standing::Unknown if empty => RecoveryState::Blank(TermProbe::default()),
             Standing::Impaired(impairment) => {
                 let repair = match impairment.lost {
-                    Loss::Records { promised } => Repair::Fetching { promised, proof: None },
-                    Loss::Votes | Loss::Everything => Repair::Asking(Inquiry::default()),
+                    Loss::Records { promised } => Repair::Fetching { promised, leader_end: None },
+                    Loss::Votes | Loss::Everything => Repair::Probing(TermProbe::default()),
                 };
-                Trust::Impaired(impairment, repair)
+                RecoveryState::Impaired(impairment, repair)
             }
-            Standing::Whole | Standing::Unknown => Trust::Whole,
+            Standing::Whole | Standing::Unknown => RecoveryState::Intact,
         };
     }
 
@@ -161,22 +161,22 @@ impl Raft {
     pub(super) fn impair(
         &mut self,
         context: &mut Context<'_>,
-        forgotten: Forgotten,
+        lost_state: LostState,
         mut found: Vec<Damage>,
     ) {
         // What was not repaired when the process stopped is still lost.
-        let (before, mut known) = match core::mem::take(&mut self.trust) {
-            Trust::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
-            Trust::Blank(_) => (Some(Loss::Everything), Vec::new()),
-            Trust::Whole => (None, Vec::new()),
+        let (before, mut known) = match core::mem::take(&mut self.recovery) {
+            RecoveryState::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
+            RecoveryState::Blank(_) => (Some(Loss::Everything), Vec::new()),
+            RecoveryState::Intact => (None, Vec::new()),
         };
-        let term = self.promised.term.max(self.log.last().term);
-        let lost = match (before, forgotten) {
-            (None, Forgotten::Records) => Loss::Records { promised: term },
-            (Some(Loss::Records { promised }), Forgotten::Records) => {
+        let term = self.hard_state.term.max(self.log.last().term);
+        let lost = match (before, lost_state) {
+            (None, LostState::Records) => Loss::Records { promised: term },
+            (Some(Loss::Records { promised }), LostState::Records) => {
                 Loss::Records { promised: promised.max(term) }
             }
-            (None | Some(Loss::Votes), Forgotten::Votes) => Loss::Votes,
+            (None | Some(Loss::Votes), LostState::Votes) => Loss::Votes,
             _ => Loss::Everything,
         };
         self.found.extend_from_slice(&found);
@@ -188,7 +188,7 @@ impl Raft {
         let standing = Standing::Impaired(impairment.clone());
         context.out.write(self.group, LogChange::Standing(standing.clone()));
         context.out.report(self.group, Report::Impaired(impairment));
-        self.open_trust(standing, false);
+        self.init_recovery(standing, false);
     }
 
     /// Something is damaged on which no promise rests.
@@ -205,22 +205,22 @@ impl Raft {
     }
 
     /// The disk is read: asks for what only the others know.
-    pub(super) fn begin_repair(&mut self, context: &mut Context<'_>) {
-        self.inquire(context);
-        self.try_to_heal(context);
+    pub(super) fn begin_recovery(&mut self, context: &mut Context<'_>) {
+        self.probe_terms(context);
+        self.try_finish_recovery(context);
     }
 
     /// Asks those who have not told their term: a vote request in term 0, which any member answers
     /// with its own term, and none grants.
-    pub(super) fn inquire(&mut self, context: &mut Context<'_>) {
-        let Some(inquiry) = self.trust.inquiry_mut() else { return };
-        inquiry.again = context.now + context.timers.heartbeat;
-        let silent = |peer: &PeerId| !inquiry.answers.contains_key(peer);
+    pub(super) fn probe_terms(&mut self, context: &mut Context<'_>) {
+        let Some(probe) = self.recovery.probe_mut() else { return };
+        probe.retry_at = context.now + context.timers.heartbeat;
+        let silent = |peer: &PeerId| !probe.responses.contains_key(peer);
         let silent: Arc<[PeerId]> = self.others.iter().copied().filter(silent).collect();
         if silent.is_empty() {
-            return self.all_have_answered(context);
+            return self.finish_probe(context);
         }
-        let question = VoteRequest {
+        let request = VoteRequest {
             term: Term::ZERO,
             last_term: Term::ZERO,
             last_index: Index::ZERO,
@@ -230,83 +230,89 @@ impl Raft {
             to: Destination::Peers(silent),
             subject: self.subjects.votes.clone(),
             reply: Some(self.subjects.vote_replies.clone()),
-            payload: question.to_bytes(),
+            payload: request.to_bytes(),
         });
     }
 
     /// Another member tells its term, and whether its log is empty.
-    pub(super) fn hear_term(&mut self, context: &mut Context<'_>, response: VoteResponse) {
+    pub(super) fn handle_probe_response(
+        &mut self,
+        context: &mut Context<'_>,
+        response: VoteResponse,
+    ) {
         let peer = response.peer;
-        if matches!(self.trust, Trust::Blank(_)) && !response.empty {
+        if matches!(self.recovery, RecoveryState::Blank(_)) && !response.empty {
             self.not_new(context, format!("empty, but {peer} has records of the group"));
         }
-        let Some(inquiry) = self.trust.inquiry_mut() else { return };
-        inquiry.answers.insert(peer, response.term);
-        let answered = |peer: &PeerId| inquiry.answers.contains_key(peer);
+        let Some(probe) = self.recovery.probe_mut() else { return };
+        probe.responses.insert(peer, response.term);
+        let answered = |peer: &PeerId| probe.responses.contains_key(peer);
         if self.others.iter().all(answered) {
-            self.all_have_answered(context);
+            self.finish_probe(context);
         }
     }
 
     /// A leader was heard: an empty disk in its group lost everything.
     pub(super) fn group_is_not_new(&mut self, context: &mut Context<'_>, leader: PeerId) {
-        if matches!(self.trust, Trust::Blank(_)) {
+        if matches!(self.recovery, RecoveryState::Blank(_)) {
             self.not_new(context, format!("empty, but {leader} leads the group"));
         }
     }
 
     fn not_new(&mut self, context: &mut Context<'_>, what: String) {
         let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
-        self.impair(context, Forgotten::Everything, alloc::vec![damage]);
+        self.impair(context, LostState::Everything, alloc::vec![damage]);
         if self.is_new() {
             // There was nothing to be found.
             self.found.clear();
         }
-        self.inquire(context);
+        self.probe_terms(context);
     }
 
     /// Every other member has told its term.
-    fn all_have_answered(&mut self, context: &mut Context<'_>) {
-        let Some(inquiry) = self.trust.inquiry() else { return };
-        let heard = inquiry.answers.values().copied().max().unwrap_or_default();
+    fn finish_probe(&mut self, context: &mut Context<'_>) {
+        let Some(probe) = self.recovery.probe() else { return };
+        let highest = probe.responses.values().copied().max().unwrap_or_default();
         // Those who are asked are the members as of the records that are here, and these may be old. This
         // one has taken note of the term in which somebody leads, or of which it was told.
-        let promised = heard.max(self.log.last().term).max(self.promised.term);
+        let promised = highest.max(self.log.last().term).max(self.hard_state.term);
         if promised > Term::ZERO {
             // It may have voted for anybody in any of these terms; a vote for itself, which
             // nobody counts, keeps it from a second one.
-            self.promised = TermAndVote { term: promised, vote: Some(self.me) };
+            self.hard_state = TermAndVote { term: promised, vote: Some(self.me) };
             self.write_term_and_vote(context.out);
             if self.term < promised {
                 self.term = promised;
-                self.follow(context, None);
+                self.become_follower(context, None);
             }
         }
-        match &mut self.trust {
-            Trust::Impaired(Impairment { lost: Loss::Everything, .. }, repair) => {
-                *repair = Repair::Fetching { promised, proof: None };
-                self.try_to_heal(context);
+        match &mut self.recovery {
+            RecoveryState::Impaired(Impairment { lost: Loss::Everything, .. }, repair) => {
+                *repair = Repair::Fetching { promised, leader_end: None };
+                self.try_finish_recovery(context);
             }
             // A new group, or one whose records are all here.
             _ => {
-                if let (Trust::Blank(_), Some(founders)) = (&self.trust, self.founders.take()) {
-                    self.membership = founders;
+                if let (RecoveryState::Blank(_), Some(initial_members)) =
+                    (&self.recovery, self.initial_members.take())
+                {
+                    self.membership = initial_members;
                     self.members_changed();
                 }
-                self.heal(context);
+                self.finish_recovery(context);
             }
         }
-        self.lead_first(context);
+        self.campaign_early_if_preferred(context);
     }
 
     /// The group is new: who should lead it first campaigns before the others do.
-    pub(super) fn lead_first(&mut self, context: &mut Context<'_>) {
+    pub(super) fn campaign_early_if_preferred(&mut self, context: &mut Context<'_>) {
         let awaited = self.preferred && !self.others.is_empty();
         if let (true, State::Follower(follower)) = (awaited, &mut self.state) {
             // By then the others have heard of the group, and know that it is new: they ask again after one
             // heartbeat, and one who hears of a candidate before gives no vote in its term.
             let soon = (context.timers.heartbeat * 2).min(context.timers.election_min);
-            (follower.heard, follower.timeout) = (context.now, soon);
+            (follower.last_contact, follower.timeout) = (context.now, soon);
         }
     }
 
@@ -317,28 +323,30 @@ impl Raft {
         candidate: PeerId,
         reply: Option<Subject>,
     ) {
-        let empty = match self.trust {
-            Trust::Whole => self.log.last().index == Index::ZERO,
-            Trust::Blank(_) => true,
-            Trust::Impaired(..) => false,
+        let empty = match self.recovery {
+            RecoveryState::Intact => self.log.last().index == Index::ZERO,
+            RecoveryState::Blank(_) => true,
+            RecoveryState::Impaired(..) => false,
         };
         let response = {
             // Of a whole member's log, or of a disk on which nothing ever was.
-            let term = self.promised.term;
+            let term = self.hard_state.term;
             VoteResponse { term, peer: self.me, granted: false, empty }
         };
         if let Some(reply) = reply {
             let command = send_to(candidate, reply, None, response.to_bytes());
-            self.held.send_after(self.term_written, command, context.out);
+            self.deferred_sends.send_after(self.term_written, command, context.out);
         }
     }
 
     /// Whether it still has to learn where a leader's log ends.
-    pub(super) fn awaits_proof(&self) -> bool {
-        let Trust::Impaired(_, Repair::Fetching { promised, proof }) = &self.trust else {
+    pub(super) fn awaits_leader_end(&self) -> bool {
+        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
+        else {
             return false;
         };
-        !proof.is_some_and(|proof| proof.term >= *promised && self.matches(proof.end))
+        !leader_end
+            .is_some_and(|leader_end| leader_end.term >= *promised && self.matches(leader_end.end))
     }
 
     /// Whether the log has this record, or a snapshot in its place.
@@ -347,80 +355,83 @@ impl Raft {
     }
 
     /// An empty append entry on a catchup's inbox: the leader's log ended there when it was sent.
-    pub(super) fn note_proof(&mut self, entry: &AppendEntry) {
-        if let Trust::Impaired(_, Repair::Fetching { proof, .. }) = &mut self.trust
+    pub(super) fn note_leader_end(&mut self, entry: &AppendEntry) {
+        if let RecoveryState::Impaired(_, Repair::Fetching { leader_end, .. }) = &mut self.recovery
             && entry.entries.is_empty()
         {
             let end = Position { index: entry.previous_index, term: entry.previous_term };
-            *proof = Some(Proof { end, term: self.term });
+            *leader_end = Some(LeaderLogEnd { end, term: self.term });
         }
     }
 
     /// Becomes whole if it has what it may have acknowledged.
-    pub(super) fn try_to_heal(&mut self, context: &mut Context<'_>) {
-        let Trust::Impaired(_, Repair::Fetching { promised, proof }) = &self.trust else { return };
-        if self.receiving_snapshot() || matches!(self.state, State::Opening(_) | State::Aside(_)) {
+    pub(super) fn try_finish_recovery(&mut self, context: &mut Context<'_>) {
+        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
+        else {
+            return;
+        };
+        if self.receiving_snapshot() || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
         let durable = self.log.durable();
         let newer = self.log.term(durable).is_some_and(|term| term > *promised);
-        let reached = proof.is_some_and(|proof| proof.end.index <= durable);
-        if newer || reached && !self.awaits_proof() {
-            self.heal(context);
+        let reached = leader_end.is_some_and(|leader_end| leader_end.end.index <= durable);
+        if newer || reached && !self.awaits_leader_end() {
+            self.finish_recovery(context);
         }
     }
 
-    fn heal(&mut self, context: &mut Context<'_>) {
-        if matches!(core::mem::take(&mut self.trust), Trust::Impaired(..)) {
+    fn finish_recovery(&mut self, context: &mut Context<'_>) {
+        if matches!(core::mem::take(&mut self.recovery), RecoveryState::Impaired(..)) {
             let last = self.log.durable();
             context.out.report(self.group, Report::Repaired { last });
         }
-        self.whole_since = Some(WholeSince::Repair(self.log.durable()));
-        self.mark_whole(context.out);
-        self.wait_for_nobody();
+        self.intact_since = Some(IntactSince::Repair(self.log.durable()));
+        self.mark_intact(context.out);
+        self.campaign_if_alone();
     }
 
     /// The last record of which this disk may have forgotten what was done for it here; none while that is not known,
     /// or while the machine lacks some of those up to there. What was done for later ones is on the disk.
     pub fn may_have_forgotten(&self) -> Option<Index> {
-        match self.whole_since? {
-            WholeSince::Start(last) => Some(last),
-            WholeSince::Repair(last) => (self.handed >= last).then_some(last),
+        match self.intact_since? {
+            IntactSince::Start(last) => Some(last),
+            IntactSince::Repair(last) => (self.dispatched >= last).then_some(last),
         }
     }
 
     /// Has the disk say that all is on it that was promised. Acknowledgements and votes wait for that: who
     /// crashes before promised nothing.
-    pub(super) fn mark_whole(&mut self, out: &mut Outbox) {
+    pub(super) fn mark_intact(&mut self, out: &mut Outbox) {
         self.term_written = out.write(self.group, LogChange::Standing(Standing::Whole));
     }
 
     /// How the member stands, as its disk says it.
     pub(super) fn standing(&self) -> Standing {
-        match &self.trust {
-            Trust::Whole => Standing::Whole,
-            Trust::Blank(_) => Standing::Unknown,
-            Trust::Impaired(impairment, _) => Standing::Impaired(impairment.clone()),
+        match &self.recovery {
+            RecoveryState::Intact => Standing::Whole,
+            RecoveryState::Blank(_) => Standing::Unknown,
+            RecoveryState::Impaired(impairment, _) => Standing::Impaired(impairment.clone()),
         }
     }
 
     /// What a member without promises waits for, in words.
     pub(super) fn repair(&self) -> Option<String> {
-        if let Some(inquiry) = self.trust.inquiry() {
-            let (heard, others) = (inquiry.answers.len(), self.others.len());
-            let silent = self.others.iter().find(|peer| !inquiry.answers.contains_key(*peer))?;
+        if let Some(probe) = self.recovery.probe() {
+            let (responded, others) = (probe.responses.len(), self.others.len());
+            let silent = self.others.iter().find(|peer| !probe.responses.contains_key(*peer))?;
             return Some(format!(
-                "{heard} of {others} members have told their term; {silent} has not"
+                "{responded} of {others} members have told their term; {silent} has not"
             ));
         }
-        let Trust::Impaired(..) = &self.trust else { return None };
+        let RecoveryState::Impaired(..) = &self.recovery else { return None };
         let last = self.log.last().index;
         Some(match self.leader() {
             _ if self.others.is_empty() => {
                 "the group has no other member to take records from".into()
             }
             None => "waits for a leader to take records from".into(),
-            Some(leader) if self.awaits_proof() => {
+            Some(leader) if self.awaits_leader_end() => {
                 format!("takes records from {leader}, and has them up to {last}")
             }
             Some(leader) => format!("has all records of {leader}, and waits for the disk"),

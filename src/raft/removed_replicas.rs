@@ -25,7 +25,7 @@ impl Raft {
     }
 
     const fn knows_its_log(&self) -> bool {
-        !matches!(self.state, State::Opening(_) | State::Aside(_))
+        !matches!(self.state, State::Startup(_) | State::Halted(_))
     }
 
     /// Asks these servers, of which one may lead, whether this copy is needed: by a vote request in term 0, as
@@ -35,7 +35,7 @@ impl Raft {
             return;
         }
         let last = self.log.last();
-        let question = VoteRequest {
+        let request = VoteRequest {
             term: Term::ZERO,
             last_term: last.term,
             last_index: last.index,
@@ -47,28 +47,28 @@ impl Raft {
             to: Destination::Peers(all),
             subject: self.subjects.votes.clone(),
             reply: None,
-            payload: question.to_bytes(),
+            payload: request.to_bytes(),
         });
     }
 
     /// Somebody asks in term 0: if it is no member, and is not to be one, it has a copy that nobody needs. One that
     /// goes further than this log is for a later leader to judge, or made up.
-    pub(super) fn note_stray(&mut self, peer: PeerId, question: &VoteRequest) {
-        let end = Position { index: question.last_index, term: question.last_term };
+    pub(super) fn note_removed_replica(&mut self, peer: PeerId, request: &VoteRequest) {
+        let end = Position { index: request.last_index, term: request.last_term };
         let counts = self.members().contains(&peer) || self.joining() == Some(peer);
         if counts || end.is_after(self.log.last()) {
             return;
         }
         if let State::Leader(leader) = &mut self.state
-            && end.is_after(leader.stray)
+            && end.is_after(leader.removed_replica_end)
         {
-            leader.stray = end;
+            leader.removed_replica_end = end;
         }
     }
 
     /// Whether a server that is no member has a copy that goes further than this.
     pub fn has_stray_after(&self, not_needed: Position) -> bool {
-        matches!(&self.state, State::Leader(leader) if leader.stray.is_after(not_needed))
+        matches!(&self.state, State::Leader(leader) if leader.removed_replica_end.is_after(not_needed))
     }
 
     /// Sends nothing to strangers any more: none of their copies goes further than this log. Who was removed
@@ -82,7 +82,7 @@ impl Raft {
             && let Some(leaving) = leader.leaving.take()
         {
             leader.peers.remove(&leaving.peer);
-            self.gather_audience();
+            self.update_recipients();
         }
     }
 }

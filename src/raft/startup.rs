@@ -14,8 +14,8 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
 use super::log::Log;
-use super::recovery::{Forgotten, Founding, WholeSince};
-use super::snapshot::writer::Filed;
+use super::recovery::{Founding, IntactSince, LostState};
+use super::snapshot::writer::StoredFile;
 use super::snapshot::{Body, Snapshot};
 use super::{Context, Position, Raft, State, StateForm};
 use crate::canary::Canary;
@@ -26,7 +26,7 @@ use crate::wire::{AppendEntry, PeerState, SnapshotReader, WireError};
 
 /// How far the reading of the disk has got.
 #[derive(Debug, Default)]
-pub(super) struct Opening {
+pub(super) struct Startup {
     load: Option<LoadId>,
     /// The last record that the disk has.
     last: Index,
@@ -44,12 +44,12 @@ struct ReadingSnapshot {
     reader: SnapshotReader,
     /// Its data, if the machine is in the core.
     data: Option<BytesMut>,
-    rest: Rest,
+    contents: DiskContents,
 }
 
 /// What was found beside the snapshot.
 #[derive(Debug, Default)]
-struct Rest {
+struct DiskContents {
     votes: Vec<Damage>,
     records: Vec<Damage>,
     log: Option<(Index, Index)>,
@@ -62,22 +62,22 @@ enum Unreadable {
     /// It is not what was written. The others have it.
     Damaged(Damage),
     /// It is, and more than this start may read. Nothing is lost, and nothing may be given up for it.
-    Beyond(String),
+    Unsupported(String),
 }
 
 impl Unreadable {
     /// What was found before the hash was checked, or by that. Whatever it says to be too much may have rotted.
-    fn unproven(error: &WireError) -> Self {
+    fn corrupt(error: &WireError) -> Self {
         Self::Damaged(found("snapshot", format!("the snapshot file is damaged: {error}")))
     }
 
     /// A file of this length.
     fn too_long(length: u64, limit: u64) -> Self {
-        Self::Beyond(format!("it has {length} bytes, more than the {limit} allowed"))
+        Self::Unsupported(format!("it has {length} bytes, more than the {limit} allowed"))
     }
 }
 
-impl Opening {
+impl Startup {
     /// Whether it reads the snapshot, and not the log.
     pub(super) const fn reads_snapshot(&self) -> bool {
         self.snapshot.is_some()
@@ -96,9 +96,9 @@ impl Raft {
         let empty = disk.is_blank() && !context.limits.planted(Canary::WipedDiskVotes);
         let unmarked = disk.standing == Standing::Unknown && disk.vote.is_some();
         let vote = disk.vote.unwrap_or_default();
-        (self.term, self.promised) = (vote.term, vote);
+        (self.term, self.hard_state) = (vote.term, vote);
         let first = self.is_new_to(&disk);
-        self.open_trust(disk.standing, empty && !first);
+        self.init_recovery(disk.standing, empty && !first);
         let (mut votes, mut records, mut snapshot) = (Vec::new(), Vec::new(), None);
         for damaged in disk.damage {
             match damaged {
@@ -110,23 +110,23 @@ impl Raft {
             }
         }
         let began = disk.log.is_some() || disk.snapshot.is_some() || machine.begun() > Index::ZERO;
-        if votes.is_empty() && disk.vote.is_none() && began && self.trust.deadline().is_none() {
+        if votes.is_empty() && disk.vote.is_none() && began && self.recovery.deadline().is_none() {
             votes.push(found("term and vote", "missing, but there are records".into()));
         }
         if first || unmarked && votes.is_empty() && records.is_empty() {
             // A new member that does not know that the group is new votes when it has heard all others. It stopped
             // between that and this, or another server wrote the disk.
-            self.mark_whole(context.out);
+            self.mark_intact(context.out);
         }
-        let rest = Rest { votes, records, log: disk.log, machine };
+        let contents = DiskContents { votes, records, log: disk.log, machine };
         let snapshot = match (snapshot, disk.snapshot) {
             (None, Some(SnapshotFound::Whole(file))) => self.open_snapshot(context, file),
             (None, Some(SnapshotFound::InParts { length })) => {
-                return self.open_large_snapshot(context, length, rest);
+                return self.open_large_snapshot(context, length, contents);
             }
             (damage, _) => damage.map_or(Ok(()), |damage| Err(Unreadable::Damaged(damage))),
         };
-        self.open_rest(context, snapshot, rest);
+        self.open_after_snapshot(context, snapshot, contents);
     }
 
     /// Whether a disk can never have had anything of the group.
@@ -135,55 +135,64 @@ impl Raft {
     }
 
     /// The snapshot was looked at.
-    fn open_rest(
+    fn open_after_snapshot(
         &mut self,
         context: &mut Context<'_>,
         snapshot: Result<(), Unreadable>,
-        rest: Rest,
+        contents: DiskContents,
     ) {
         let damage = match snapshot {
             Ok(()) => None,
             Err(Unreadable::Damaged(damage)) => Some(damage),
-            Err(Unreadable::Beyond(why)) => {
-                return self.stand_aside(context, format!("its snapshot cannot be read: {why}"));
+            Err(Unreadable::Unsupported(why)) => {
+                return self.halt(context, format!("its snapshot cannot be read: {why}"));
             }
         };
-        let Rest { votes, records, log, machine } = rest;
+        let DiskContents { votes, records, log, machine } = contents;
         if !votes.is_empty() {
-            self.impair(context, Forgotten::Votes, votes);
+            self.impair(context, LostState::Votes, votes);
         }
         let damaged = !records.is_empty();
-        let opening = Opening { machine, damaged, ..Opening::default() };
+        let startup = Startup { machine, damaged, ..Startup::default() };
         if damaged {
-            self.impair(context, Forgotten::Records, records);
+            self.impair(context, LostState::Records, records);
         }
-        self.open_log(context, log, damage, opening);
+        self.open_log(context, log, damage, startup);
     }
 
     /// Reads a snapshot that was not handed in whole, part by part, and verifies it.
-    fn open_large_snapshot(&mut self, context: &mut Context<'_>, length: u64, rest: Rest) {
+    fn open_large_snapshot(
+        &mut self,
+        context: &mut Context<'_>,
+        length: u64,
+        contents: DiskContents,
+    ) {
         let (data, limit) = match self.form {
             StateForm::Whole(_) => (Some(BytesMut::new()), context.limits.snapshot.get()),
             StateForm::InParts => (None, u64::MAX),
         };
         if length > limit {
-            return self.open_rest(context, Err(Unreadable::too_long(length, limit)), rest);
+            return self.open_after_snapshot(
+                context,
+                Err(Unreadable::too_long(length, limit)),
+                contents,
+            );
         }
         match SnapshotReader::new(&self.name, length, context.limits) {
             Ok(reader) => {
-                let snapshot = Some(Box::new(ReadingSnapshot { reader, data, rest }));
-                self.state = State::Opening(Opening { snapshot, ..Opening::default() });
-                self.load_opening_snapshot(context);
+                let snapshot = Some(Box::new(ReadingSnapshot { reader, data, contents }));
+                self.state = State::Startup(Startup { snapshot, ..Startup::default() });
+                self.load_startup_snapshot(context);
             }
             Err(error) => {
-                self.open_rest(context, Err(Unreadable::unproven(&error)), rest);
+                self.open_after_snapshot(context, Err(Unreadable::corrupt(&error)), contents);
             }
         }
     }
 
-    fn load_opening_snapshot(&mut self, context: &mut Context<'_>) {
+    fn load_startup_snapshot(&mut self, context: &mut Context<'_>) {
         let bytes = ByteCount::new(context.limits.snapshot_part.get().max(1));
-        let State::Opening(Opening { load, snapshot: Some(reading), .. }) = &mut self.state else {
+        let State::Startup(Startup { load, snapshot: Some(reading), .. }) = &mut self.state else {
             return;
         };
         let (file, offset) = (SnapshotFile::Current, reading.reader.read());
@@ -191,33 +200,33 @@ impl Raft {
     }
 
     /// A part of the snapshot that is being verified.
-    pub(super) fn handle_opening_snapshot(
+    pub(super) fn handle_startup_snapshot(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
         part: &Bytes,
     ) {
-        let State::Opening(opening) = &mut self.state else { return };
-        let awaited = opening.awaits(load);
-        let Some(reading) = opening.snapshot.as_mut().filter(|_| awaited) else { return };
+        let State::Startup(startup) = &mut self.state else { return };
+        let awaited = startup.awaits(load);
+        let Some(reading) = startup.snapshot.as_mut().filter(|_| awaited) else { return };
         match (reading.reader.push(part), &mut reading.data) {
             (Err(error), _) => {
-                return self.end_snapshot(context, Unreadable::unproven(&error));
+                return self.end_snapshot(context, Unreadable::corrupt(&error));
             }
             (Ok(bytes), Some(data)) => data.extend_from_slice(&bytes),
             (Ok(_), None) => {}
         }
         if !reading.reader.is_whole() {
-            return self.load_opening_snapshot(context);
+            return self.load_startup_snapshot(context);
         }
-        let State::Opening(Opening { snapshot: Some(reading), .. }) =
-            core::mem::replace(&mut self.state, State::Opening(Opening::default()))
+        let State::Startup(Startup { snapshot: Some(reading), .. }) =
+            core::mem::replace(&mut self.state, State::Startup(Startup::default()))
         else {
             return;
         };
-        let ReadingSnapshot { reader, data, rest } = *reading;
+        let ReadingSnapshot { reader, data, contents } = *reading;
         let snapshot = self.large_snapshot_read(context, reader, data.map(BytesMut::freeze));
-        self.open_rest(context, snapshot, rest);
+        self.open_after_snapshot(context, snapshot, contents);
     }
 
     fn large_snapshot_read(
@@ -227,11 +236,11 @@ impl Raft {
         data: Option<Bytes>,
     ) -> Result<(), Unreadable> {
         let length = reader.length();
-        let (head, seal) = reader.finish().map_err(|error| Unreadable::unproven(&error))?;
+        let (head, seal) = reader.finish().map_err(|error| Unreadable::corrupt(&error))?;
         let position = Position { index: head.last_index, term: head.last_term };
         let body = match data {
-            Some(data) => Body::Held(data),
-            None => Body::Filed(Filed { length, seal }),
+            Some(data) => Body::InMemory(data),
+            None => Body::OnDisk(StoredFile { length, seal }),
         };
         self.take_opened(context, Snapshot { position, peer_state: head.peer_state, body })
     }
@@ -242,12 +251,12 @@ impl Raft {
     }
 
     fn end_snapshot(&mut self, context: &mut Context<'_>, why: Unreadable) {
-        let State::Opening(Opening { snapshot: Some(reading), .. }) =
-            core::mem::replace(&mut self.state, State::Opening(Opening::default()))
+        let State::Startup(Startup { snapshot: Some(reading), .. }) =
+            core::mem::replace(&mut self.state, State::Startup(Startup::default()))
         else {
             return;
         };
-        self.open_rest(context, Err(why), reading.rest);
+        self.open_after_snapshot(context, Err(why), reading.contents);
     }
 
     fn open_snapshot(&mut self, context: &mut Context<'_>, file: Bytes) -> Result<(), Unreadable> {
@@ -257,24 +266,24 @@ impl Raft {
         }
         let seal = file.last_chunk().copied();
         let mut snapshot = Snapshot::decode(file, &self.name, context.limits)
-            .map_err(|error| Unreadable::unproven(&error))?;
-        if let (StateForm::InParts, Body::Held(data), Some(seal)) =
+            .map_err(|error| Unreadable::corrupt(&error))?;
+        if let (StateForm::InParts, Body::InMemory(data), Some(seal)) =
             (self.form, &snapshot.body, seal)
             && data.len() as u64 > context.limits.snapshot_part.get()
         {
             // It is read again when somebody asks for it.
-            snapshot.body = Body::Filed(Filed { length, seal });
+            snapshot.body = Body::OnDisk(StoredFile { length, seal });
         }
         self.take_opened(context, snapshot)
     }
 
     /// Takes the snapshot on, whose hash fits, if what is in it can be read.
     fn take_opened(&mut self, context: &Context<'_>, snapshot: Snapshot) -> Result<(), Unreadable> {
-        let beyond = |error: WireError| Unreadable::Beyond(error.to_string());
-        if let Body::Held(data) = &snapshot.body {
-            self.check_state(data, context.limits).map_err(beyond)?;
+        let unsupported = |error: WireError| Unreadable::Unsupported(error.to_string());
+        if let Body::InMemory(data) = &snapshot.body {
+            self.check_state(data, context.limits).map_err(unsupported)?;
         }
-        let peers = PeerState::decode(&snapshot.peer_state, context.limits).map_err(beyond)?;
+        let peers = PeerState::decode(&snapshot.peer_state, context.limits).map_err(unsupported)?;
         self.take_members(&peers);
         self.snapshot = Some(snapshot);
         Ok(())
@@ -286,7 +295,7 @@ impl Raft {
         context: &mut Context<'_>,
         log: Option<(Index, Index)>,
         unreadable: Option<Damage>,
-        mut opening: Opening,
+        mut startup: Startup,
     ) {
         let covered = self.snapshot.as_ref().map_or(Position::default(), |s| s.position);
         let cache = context.limits.log_cache.get();
@@ -296,7 +305,7 @@ impl Raft {
         let joins = first <= covered.index.next();
         let known = if !joins || base.index == covered.index { covered } else { base };
         self.log = Log::new(self.group, known, cache);
-        opening.last = last;
+        startup.last = last;
         let missing = !joins || log.is_none() && unreadable.is_some();
         if missing {
             let what = format!(
@@ -304,45 +313,45 @@ impl Raft {
                 covered.index
             );
             let damage = unreadable.unwrap_or_else(|| found("log", what));
-            self.impair(context, Forgotten::Records, vec![damage]);
+            self.impair(context, LostState::Records, vec![damage]);
             // What stands behind the gap joins nothing; the leader has it.
             self.log.reset(covered, context.out);
         } else if let Some(damage) = unreadable {
             // The log reaches back to its beginning: the snapshot is not needed.
             self.note_damage(context, Damaged::Snapshot(damage));
         }
-        let begun = opening.machine.begun();
+        let begun = startup.machine.begun();
         if !missing && begun > last.max(covered.index) {
             let what = format!(
                 "the store has applied {begun}, but the log ends at {last}: records are missing"
             );
-            self.impair(context, Forgotten::Records, vec![found("log", what)]);
+            self.impair(context, LostState::Records, vec![found("log", what)]);
         }
         if !missing && first <= last {
-            opening.load = Some(context.out.load(self.group, first, last, context.limits.load));
-            self.state = State::Opening(opening);
+            startup.load = Some(context.out.load(self.group, first, last, context.limits.load));
+            self.state = State::Startup(startup);
         } else {
             if !missing && covered != Position::default() {
                 // Where an empty log goes on is not told: a crash may have come before its reset.
                 self.log.reset(covered, context.out);
             }
-            self.state = State::Opening(opening);
+            self.state = State::Startup(startup);
             self.opened(context);
         }
     }
 
     /// Records of the first reading.
-    pub(super) fn handle_opening_records(
+    pub(super) fn handle_startup_records(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
         records: &[Bytes],
     ) {
-        let State::Opening(opening) = &mut self.state else { return };
-        if !opening.awaits(load) {
+        let State::Startup(startup) = &mut self.state else { return };
+        if !startup.awaits(load) {
             return;
         }
-        let last = opening.last;
+        let last = startup.last;
         // The snapshot tells the members after the records that it covers.
         let covered = self.snapshot.as_ref().map_or(Index::ZERO, |s| s.position.index);
         for record in records {
@@ -352,9 +361,9 @@ impl Raft {
                     if index > covered
                         && let Err(error) = self.replay_change(index, &entry, context.limits)
                     {
-                        return self.stand_aside(context, format!("log record {index}: {error}"));
+                        return self.halt(context, format!("log record {index}: {error}"));
                     }
-                    self.keeping.tell(entry.commit);
+                    self.barrier.note_commit(entry.commit);
                     self.log.replay(entry.term, record);
                 }
                 Ok(entry) => {
@@ -373,15 +382,15 @@ impl Raft {
             return self.opened(context);
         }
         let load = context.out.load(self.group, next, last, context.limits.load);
-        if let State::Opening(opening) = &mut self.state {
-            opening.load = Some(load);
+        if let State::Startup(startup) = &mut self.state {
+            startup.load = Some(load);
         }
     }
 
     /// The first reading came to a record that is not what was written: the log ends before it.
     pub(super) fn end_log_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
-        if !matches!(&self.state, State::Opening(opening) if opening.damaged) {
-            self.impair(context, Forgotten::Records, vec![damage]);
+        if !matches!(&self.state, State::Startup(startup) if startup.damaged) {
+            self.impair(context, LostState::Records, vec![damage]);
         }
         self.log.end_here(context.out);
         self.opened(context);
@@ -389,9 +398,9 @@ impl Raft {
 
     /// All is read: join the snapshot and the log, and begin to follow.
     fn opened(&mut self, context: &mut Context<'_>) {
-        let State::Opening(opening) = &self.state else { return };
+        let State::Startup(startup) = &self.state else { return };
         // A store may have applied what its log has lost: the leader brings it again.
-        let [applied, begun] = [opening.machine.applied, opening.machine.begun()]
+        let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
         if let Some(covered) = self.snapshot.as_ref().map(|snapshot| snapshot.position) {
             if self.log.term(covered.index) == Some(covered.term) {
@@ -403,31 +412,32 @@ impl Raft {
                 self.log.reset(covered, context.out);
             }
             if applied < covered.index {
-                self.offer_newest();
+                self.schedule_restore();
             }
             self.commit = covered.index;
         }
         self.commit = self.commit.max(applied);
-        self.handed = self.commit;
+        self.dispatched = self.commit;
         // Its own records say what is committed: who is alone can go on up to there.
-        self.commit = self.commit.max(begun).max(self.keeping.told().min(self.log.last().index));
+        self.commit =
+            self.commit.max(begun).max(self.barrier.logged_commit().min(self.log.last().index));
         if self.log.last().term > self.term {
             self.term = self.log.last().term;
-            self.promised = TermAndVote { term: self.term, vote: None };
+            self.hard_state = TermAndVote { term: self.term, vote: None };
         }
         let covered = self.snapshot.as_ref().map_or(Index::ZERO, |s| s.position.index);
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;
         self.subjects.subscribe(self.group, context.out);
-        self.follow(context, None);
-        if self.is_whole() {
-            self.whole_since = Some(WholeSince::Start(self.log.last().index));
+        self.become_follower(context, None);
+        if self.is_intact() {
+            self.intact_since = Some(IntactSince::Start(self.log.last().index));
         }
         if self.founding == Founding::New {
-            self.lead_first(context);
+            self.campaign_early_if_preferred(context);
         }
-        self.begin_repair(context);
+        self.begin_recovery(context);
     }
 }
 

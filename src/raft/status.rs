@@ -95,7 +95,7 @@ impl Raft {
     /// How the group stands.
     pub fn status(&self) -> Status {
         let role = match &self.state {
-            State::Opening(_) | State::Aside(_) => None,
+            State::Startup(_) | State::Halted(_) => None,
             State::Follower(_) => Some(self.follower_role()),
             State::Candidate(_) => Some(Role::Candidate),
             State::Leader(_) => Some(Role::Leader),
@@ -103,7 +103,7 @@ impl Raft {
         Status {
             role,
             aside: match &self.state {
-                State::Aside(why) => Some(why.clone()),
+                State::Halted(why) => Some(why.clone()),
                 _ => None,
             },
             standing: self.standing(),
@@ -119,7 +119,7 @@ impl Raft {
             durable: self.log.durable(),
             first: self.log.first(),
             commit: self.commit,
-            applied: self.handed,
+            applied: self.dispatched,
             processed: self.processed(),
             machine_applied: self.machine_applied(),
             paused: self.paused(),

@@ -4,9 +4,9 @@
 //! member that is told of one goes part of the way by itself, with nothing of the message in what it promises: so
 //! members find together again, however far a bad message put them apart.
 
-use super::election::Occasion;
-use super::recovery::Trust;
-use super::{Context, Raft, Refusal, State};
+use super::election::CampaignReason;
+use super::recovery::RecoveryState;
+use super::{Context, DropReason, Raft, State};
 use crate::command::LogChange;
 use crate::event::TermAndVote;
 use crate::ids::{Term, WriteId};
@@ -15,18 +15,18 @@ use crate::outbox::Outbox;
 /// Terms that a peer may be ahead of this member: as many as a group comes to that elects thirty times a
 /// second for four years. Who says more sends bytes that rotted or were made up, or believed such bytes. A member that
 /// took any term on would soon be left without one to elect in, for ever.
-const MOST_AHEAD: u64 = 1 << 32;
+const MAX_TERM_LEAD: u64 = 1 << 32;
 /// Terms that some bad messages can have put members apart, each by as much as was believed. Nothing follows from more:
 /// who is further ahead could only be reached by more elections than a group has time for.
-const MOST_APART: u64 = 16 * MOST_AHEAD;
+const MAX_TERM_SPREAD: u64 = 16 * MAX_TERM_LEAD;
 
 impl Raft {
     /// That the group may have come to a term since it was heard last.
-    pub(super) fn believes(&self, term: Term) -> Result<(), Refusal> {
-        let ours = self.promised.term;
-        match term.since(ours) <= MOST_AHEAD {
+    pub(super) fn check_plausible_term(&self, term: Term) -> Result<(), DropReason> {
+        let current = self.hard_state.term;
+        match term.since(current) <= MAX_TERM_LEAD {
             true => Ok(()),
-            false => Err(Refusal::FarTerm { term, ours }),
+            false => Err(DropReason::FarTerm { term, current }),
         }
     }
 
@@ -36,17 +36,17 @@ impl Raft {
         &mut self,
         context: &mut Context<'_>,
         term: Term,
-    ) -> Result<(), Refusal> {
-        let refused = self.believes(term);
-        let ours = self.promised.term;
-        if refused.is_ok() || term.since(ours) > MOST_APART {
+    ) -> Result<(), DropReason> {
+        let refused = self.check_plausible_term(term);
+        let current = self.hard_state.term;
+        if refused.is_ok() || term.since(current) > MAX_TERM_SPREAD {
             return refused;
         }
-        let nearer = ours.plus(MOST_AHEAD / 2);
-        match self.trust {
+        let nearer = current.plus(MAX_TERM_LEAD / 2);
+        match self.recovery {
             // Not written: a term on a disk with nothing else would make it look whole after a restart.
-            Trust::Blank(_) => self.promised.term = nearer,
-            _ => self.overtaken(context, nearer),
+            RecoveryState::Blank(_) => self.hard_state.term = nearer,
+            _ => self.handle_higher_term(context, nearer),
         }
         refused
     }
@@ -54,14 +54,14 @@ impl Raft {
     /// Others are in a newer term than this member: perhaps one of them was cut off and campaigned in vain.
     /// A leader that hears a quorum all the same asks for its votes at once, so that the one who
     /// returned costs no election timeout.
-    pub(super) fn overtaken(&mut self, context: &mut Context<'_>, term: Term) {
+    pub(super) fn handle_higher_term(&mut self, context: &mut Context<'_>, term: Term) {
         let lease = context.timers.election_min;
-        let heard = matches!(&self.state, State::Leader(leader)
-            if leader.hears_quorum(self.members(), self.me, context.now, lease));
+        let has_quorum = matches!(&self.state, State::Leader(leader)
+            if leader.quorum_reachable(self.members(), self.me, context.now, lease));
         self.adopt_term(context, term);
-        self.follow(context, None);
-        if heard {
-            self.campaign(context, Occasion::Asked);
+        self.become_follower(context, None);
+        if has_quorum {
+            self.campaign(context, CampaignReason::Requested);
         }
     }
 
@@ -76,15 +76,15 @@ impl Raft {
     pub(super) fn enter_term(&mut self, term: Term) -> bool {
         assert!(term > self.term, "a term never goes back: {term} after {}", self.term);
         self.term = term;
-        let newer = term > self.promised.term;
+        let newer = term > self.hard_state.term;
         if newer {
-            self.promised = TermAndVote { term, vote: None };
+            self.hard_state = TermAndVote { term, vote: None };
         }
         newer
     }
 
     pub(super) fn write_term_and_vote(&mut self, out: &mut Outbox) -> WriteId {
-        self.term_written = out.write(self.group, LogChange::TermAndVote(self.promised));
+        self.term_written = out.write(self.group, LogChange::TermAndVote(self.hard_state));
         self.term_written
     }
 }

@@ -137,7 +137,7 @@ impl fmt::Display for Cancelled {
 
 /// A catchup that is under way.
 #[derive(Debug)]
-pub(in crate::raft) struct Asking {
+pub(in crate::raft) struct ActiveCatchup {
     /// Where the leader sends what is missing.
     pub(in crate::raft) inbox: Subject,
     pub(in crate::raft) leader: PeerId,
@@ -165,18 +165,18 @@ pub(in crate::raft) enum Phase {
     /// Nothing: the leader was not asked, since this member's disk is behind.
     OwnDisk,
     /// Nothing, after so many stalls.
-    Asked { stalls: u32 },
+    Requested { stalls: u32 },
     /// Records.
     Log,
     /// A snapshot of what is covered up to here.
     Snapshot(Index),
     /// Parts of such a snapshot.
-    Parts(Index),
+    Chunks(Index),
 }
 
-impl Asking {
+impl ActiveCatchup {
     /// Keeps a live entry for the end of the catchup, if it continues what is held and fits.
-    pub(in crate::raft) fn hold(&mut self, entry: AppendEntry, record: Bytes, most: u64) {
+    pub(in crate::raft) fn hold(&mut self, entry: AppendEntry, record: Bytes, max: u64) {
         let known = entry.previous_index.plus(u64::from(!entry.entries.is_empty()));
         self.beyond = self.beyond.max(known);
         let continues = self
@@ -184,7 +184,7 @@ impl Asking {
             .back()
             .is_none_or(|(last, _)| last.previous_index.next() == entry.previous_index);
         let bytes = record.len() as u64;
-        if !entry.entries.is_empty() && continues && self.held_bytes + bytes <= most {
+        if !entry.entries.is_empty() && continues && self.held_bytes + bytes <= max {
             self.held_bytes += bytes;
             self.held.push_back((entry, record));
         }
@@ -200,11 +200,11 @@ impl Asking {
     pub(in crate::raft) fn status(&self, have: Index) -> Catchup {
         let gap = self.gap(have);
         match self.phase {
-            Phase::Asked { stalls: 0 } => Catchup::Waiting(gap),
-            Phase::Asked { stalls } => Catchup::Stalled { gap, times: stalls },
+            Phase::Requested { stalls: 0 } => Catchup::Waiting(gap),
+            Phase::Requested { stalls } => Catchup::Stalled { gap, times: stalls },
             Phase::OwnDisk => Catchup::OwnDisk(gap),
             Phase::Log => Catchup::Log(gap),
-            Phase::Snapshot(covers) | Phase::Parts(covers) => Catchup::Snapshot { gap, covers },
+            Phase::Snapshot(covers) | Phase::Chunks(covers) => Catchup::Snapshot { gap, covers },
         }
     }
 }

@@ -17,9 +17,9 @@ use crate::event::Failure;
 use crate::ids::{ByteCount, CheckpointId, Index, LoadId, PeerId, Term};
 use crate::limits::Limits;
 use crate::raft::leader::{Leader, append_entry_of};
-use crate::raft::snapshot::send::Offered;
+use crate::raft::snapshot::send::OutgoingTransfer;
 use crate::raft::snapshot::{Body, Snapshot};
-use crate::raft::{Context, Position, Raft, Refusal, State, send_to};
+use crate::raft::{Context, DropReason, Position, Raft, State, send_to};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{
@@ -32,7 +32,7 @@ pub(in crate::raft) enum Load {
     /// The machine applies them.
     Machine(Index),
     /// A follower lacks them.
-    Feed(PeerId),
+    Catchup(PeerId),
     /// A checkpoint is made from them.
     Checkpoint {
         /// Which.
@@ -41,15 +41,15 @@ pub(in crate::raft) enum Load {
         first: Index,
     },
     /// A snapshot that was written in parts is read back.
-    Proof,
+    Readback,
     /// The machine takes a snapshot on.
-    Handing,
+    Restore,
     /// A checkpoint is made from the snapshot before it.
     LastSnapshot(CheckpointId),
     /// A follower lacks what the snapshot covers.
-    FeedSnapshot(PeerId),
+    CatchupSnapshot(PeerId),
     /// A follower asked for a part of it.
-    FeedPart {
+    CatchupChunk {
         /// Who.
         peer: PeerId,
         /// Which file it is.
@@ -64,13 +64,13 @@ const FIRST_WINDOW: u64 = 32 << 10;
 
 /// A follower that is being fed.
 #[derive(Debug)]
-pub(in crate::raft) struct Feed {
+pub(in crate::raft) struct CatchupSession {
     pub(in crate::raft) inbox: Subject,
     next: Index,
     /// Where the log ended when the follower asked.
     end: Index,
     /// The snapshot that it asks for, part by part, before it gets records.
-    pub(in crate::raft) offered: Option<Offered>,
+    pub(in crate::raft) transfer: Option<OutgoingTransfer>,
     /// Sent and not yet on the follower's disk, ascending, with sizes.
     sent: VecDeque<(Index, u64)>,
     in_flight: u64,
@@ -78,26 +78,27 @@ pub(in crate::raft) struct Feed {
     window: u64,
     loading: Option<LoadId>,
     /// Whether the follower was told where the log ends.
-    told_end: bool,
+    end_sent: bool,
     /// When it counts as dead, unless the leader's own disk keeps it waiting.
     until: Time,
 }
 
-impl Feed {
+impl CatchupSession {
     /// The follower was heard, or the leader's disk has read for it.
-    pub(in crate::raft) fn go_on(&mut self, context: &Context<'_>) {
-        self.until = give_up_at(context);
+    pub(in crate::raft) fn extend_deadline(&mut self, context: &Context<'_>) {
+        self.until = session_deadline(context);
     }
 
     /// Whether the follower has said nothing for too long. It cannot while the leader's disk reads for it.
-    pub(in crate::raft) fn is_over(&self, now: Time) -> bool {
-        let reads = self.loading.is_some() || self.offered.is_some_and(|offered| offered.is_read());
+    pub(in crate::raft) fn is_expired(&self, now: Time) -> bool {
+        let reads =
+            self.loading.is_some() || self.transfer.is_some_and(|transfer| transfer.is_reading());
         now >= self.until && !reads
     }
 
     /// Whether one more record may be sent. Who is behind must not be slower than who is not, whom live
     /// entries reach several at a time.
-    fn has_room(&self, limits: &Limits) -> bool {
+    fn has_capacity(&self, limits: &Limits) -> bool {
         let grown = self.window >= limits.log_catchup_in_flight.get();
         let records = self.sent.len() as u64;
         self.in_flight < self.window || grown && records < limits.log_catchup_records()
@@ -106,39 +107,39 @@ impl Feed {
 
 impl Raft {
     /// A follower whose log ends at `index` asks for what follows, at its inbox.
-    pub(in crate::raft) fn start_feed(
+    pub(in crate::raft) fn start_session(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,
         index: Index,
         inbox: Subject,
     ) {
-        if self.reads_already(context, peer, index, &inbox) {
+        if self.reuse_pending_load(context, peer, index, &inbox) {
             return;
         }
         let mut next = index.next();
-        let (mut loading, mut offered) = (None, None);
+        let (mut loading, mut transfer) = (None, None);
         if next < self.log.first() {
             // One that is being written is what the disk would read.
             let Some(snapshot) = self.newest_snapshot() else { return };
             next = snapshot.position.index.next();
             match &snapshot.body {
-                Body::Held(data) => {
+                Body::InMemory(data) => {
                     let parts = (snapshot.position, data, &snapshot.peer_state);
                     self.send_snapshot(context, peer, &inbox, parts);
                 }
-                Body::Filed(_) if subject::takes_parts(&inbox) => {
-                    let Some(snapshot) = self.newest_filed() else { return };
+                Body::OnDisk(_) if subject::takes_parts(&inbox) => {
+                    let Some(snapshot) = self.newest_on_disk() else { return };
                     self.offer(context, peer, &inbox, snapshot);
-                    offered = Some(Offered::new(snapshot, index));
+                    transfer = Some(OutgoingTransfer::new(snapshot, index));
                 }
-                Body::Filed(filed) if filed.length > self.most_data(context.limits) => {
-                    return self.cannot_feed(context, peer, snapshot.position.index);
+                Body::OnDisk(stored) if stored.length > self.max_inline_data(context.limits) => {
+                    return self.report_snapshot_too_large(context, peer, snapshot.position.index);
                 }
-                Body::Filed(filed) => {
-                    let (file, bytes) = (SnapshotFile::Current, ByteCount::new(filed.length));
+                Body::OnDisk(stored) => {
+                    let (file, bytes) = (SnapshotFile::Current, ByteCount::new(stored.length));
                     let load = context.out.load_snapshot(self.group, file, 0, bytes);
-                    self.loads.insert(load, Load::FeedSnapshot(peer));
+                    self.loads.insert(load, Load::CatchupSnapshot(peer));
                     loading = Some(load);
                 }
             }
@@ -148,24 +149,24 @@ impl Raft {
         if next > index.next() {
             progress.snapshot = next.previous();
         }
-        let window = window_after(index, progress.fed, context.limits);
-        progress.feed = Some(Feed {
+        let window = window_after(index, progress.last_session, context.limits);
+        progress.session = Some(CatchupSession {
             inbox,
             next,
             end: self.log.last().index,
-            offered,
+            transfer,
             sent: VecDeque::new(),
             in_flight: 0,
             window,
             loading,
-            told_end: false,
-            until: give_up_at(context),
+            end_sent: false,
+            until: session_deadline(context),
         });
-        self.feed(context, peer);
+        self.send_catchup(context, peer);
     }
 
     /// Whether the disk reads for a follower already what it asks for again. That goes to where it waits now.
-    fn reads_already(
+    fn reuse_pending_load(
         &mut self,
         context: &Context<'_>,
         peer: PeerId,
@@ -174,16 +175,16 @@ impl Raft {
     ) -> bool {
         let (first, end) = (self.log.first(), self.log.last().index);
         let State::Leader(leader) = &mut self.state else { return false };
-        let Some(feed) = feed_of(leader, peer) else { return false };
-        let reads = match feed.loading.and_then(|load| self.loads.get(&load)) {
-            Some(Load::FeedSnapshot(_)) => index.next() < first,
-            Some(_) => index.next() == feed.next && feed.next >= first,
+        let Some(session) = session_of(leader, peer) else { return false };
+        let reads = match session.loading.and_then(|load| self.loads.get(&load)) {
+            Some(Load::CatchupSnapshot(_)) => index.next() < first,
+            Some(_) => index.next() == session.next && session.next >= first,
             None => false,
         };
         if reads {
-            (feed.inbox, feed.end) = (inbox.clone(), end);
-            (feed.sent, feed.in_flight) = (VecDeque::new(), 0);
-            feed.go_on(context);
+            (session.inbox, session.end) = (inbox.clone(), end);
+            (session.sent, session.in_flight) = (VecDeque::new(), 0);
+            session.extend_deadline(context);
         }
         reads
     }
@@ -217,14 +218,14 @@ impl Raft {
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let SnapshotRequest { term, index, peer } = SnapshotRequest::decode(payload)?;
         let peer = self.check_follower(from, peer)?;
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
-        leader.peers.entry(peer).or_default().heard = Some(context.now);
+        leader.peers.entry(peer).or_default().last_contact = Some(context.now);
         if term == self.term
             && let Some(inbox) = reply
-            && let Some(Snapshot { position, peer_state, body: Body::Held(data) }) =
+            && let Some(Snapshot { position, peer_state, body: Body::InMemory(data) }) =
                 self.newest_snapshot()
             && position.index > index
         {
@@ -235,7 +236,7 @@ impl Raft {
     }
 
     /// The snapshot that a follower lacks was read.
-    fn feed_snapshot(
+    fn send_loaded_snapshot(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,
@@ -243,160 +244,168 @@ impl Raft {
         file: Bytes,
     ) {
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(feed) = feed_of(leader, peer).filter(|feed| feed.loading == Some(load)) else {
+        let Some(session) =
+            session_of(leader, peer).filter(|session| session.loading == Some(load))
+        else {
             return;
         };
-        feed.loading = None;
-        feed.go_on(context);
-        let inbox = feed.inbox.clone();
+        session.loading = None;
+        session.extend_deadline(context);
+        let inbox = session.inbox.clone();
         match RaftSnapshot::decode(&file, &self.name) {
             Ok(file) => {
                 let at = Position { index: file.last_index, term: file.last_term };
                 self.send_snapshot(context, peer, &inbox, (at, &file.data, &file.peer_state));
-                self.feed(context, peer);
+                self.send_catchup(context, peer);
             }
             Err(error) => {
                 let covered = self.log.base().index;
-                self.snapshot_is_bad(context, covered, &format!("{error}"));
+                self.halt_on_corrupt_snapshot(context, covered, &format!("{error}"));
             }
         }
     }
 
     /// A part of a snapshot file that was asked for.
     pub fn handle_snapshot_loaded(&mut self, context: &mut Context<'_>, load: LoadId, part: Bytes) {
-        if matches!(self.state, State::Opening(_)) {
-            return self.handle_opening_snapshot(context, load, &part);
+        if matches!(self.state, State::Startup(_)) {
+            return self.handle_startup_snapshot(context, load, &part);
         }
         match self.loads.remove(&load) {
-            Some(Load::Proof) => self.proof_loaded(context, &part),
-            Some(Load::Handing) => self.handing_loaded(context, &part),
+            Some(Load::Readback) => self.readback_loaded(context, &part),
+            Some(Load::Restore) => self.restore_chunk_loaded(context, &part),
             Some(Load::LastSnapshot(id)) => self.last_snapshot_loaded(context, id, &part),
-            Some(Load::FeedSnapshot(peer)) => self.feed_snapshot(context, peer, load, part),
-            Some(Load::FeedPart { peer, snapshot, offset }) => {
-                self.feed_part(context, (peer, snapshot, offset), part);
+            Some(Load::CatchupSnapshot(peer)) => {
+                self.send_loaded_snapshot(context, peer, load, part)
+            }
+            Some(Load::CatchupChunk { peer, snapshot, offset }) => {
+                self.send_chunk(context, (peer, snapshot, offset), part);
             }
             _ => {}
         }
     }
 
     /// Sends as much as the window allows, from the cache or from disk.
-    fn feed(&mut self, context: &mut Context<'_>, peer: PeerId) {
+    fn send_catchup(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let (first, last) = (self.log.first(), self.log.last().index);
         loop {
             let State::Leader(leader) = &mut self.state else { return };
-            let Some(feed) = feed_of(leader, peer) else { return };
-            if feed.loading.is_some() || feed.offered.is_some() {
+            let Some(session) = session_of(leader, peer) else { return };
+            if session.loading.is_some() || session.transfer.is_some() {
                 return;
             }
-            if feed.next < first {
+            if session.next < first {
                 // The log was compacted meanwhile: what comes next is in the snapshot alone.
-                let (inbox, index) = (feed.inbox.clone(), feed.next.previous());
-                return self.start_feed(context, peer, index, inbox);
+                let (inbox, index) = (session.inbox.clone(), session.next.previous());
+                return self.start_session(context, peer, index, inbox);
             }
-            if !feed.has_room(context.limits) || feed.next > last {
+            if !session.has_capacity(context.limits) || session.next > last {
                 break;
             }
-            let Some(record) = self.log.record(feed.next).cloned() else {
-                let room = feed.window.saturating_sub(feed.in_flight);
-                let most = ByteCount::new(context.limits.load.get().min(room));
-                let load = context.out.load(self.group, feed.next, last, most);
-                feed.loading = Some(load);
-                self.loads.insert(load, Load::Feed(peer));
+            let Some(record) = self.log.record(session.next).cloned() else {
+                let capacity = session.window.saturating_sub(session.in_flight);
+                let max = ByteCount::new(context.limits.load.get().min(capacity));
+                let load = context.out.load(self.group, session.next, last, max);
+                session.loading = Some(load);
+                self.loads.insert(load, Load::Catchup(peer));
                 return;
             };
-            if !self.feed_record(context, peer, &record) {
+            if !self.send_record(context, peer, &record) {
                 return;
             }
         }
-        self.tell_end(context, peer);
+        self.send_end_marker(context, peer);
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(progress) = leader.peers.get_mut(&peer)
-            && progress.feed.as_ref().is_some_and(|feed| feed.next > last && feed.sent.is_empty())
+            && progress
+                .session
+                .as_ref()
+                .is_some_and(|session| session.next > last && session.sent.is_empty())
         {
-            progress.feed = None;
+            progress.session = None;
         }
     }
 
     /// Behind the last record comes an empty one, once: the log ended there when the follower had
     /// asked. One that lost what it acknowledged has it all again then.
-    fn tell_end(&mut self, context: &mut Context<'_>, peer: PeerId) {
+    fn send_end_marker(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let last = self.log.last();
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(feed) = feed_of(leader, peer) else { return };
-        if feed.next <= last.index || feed.told_end {
+        let Some(session) = session_of(leader, peer) else { return };
+        if session.next <= last.index || session.end_sent {
             return;
         }
-        feed.told_end = true;
+        session.end_sent = true;
         let end = AppendEntryBuilder::new();
         let (term, commit) = (self.term, self.commit);
         let payload = end.finish(self.me, term, commit, last.term, last.index, term);
         let reply = Some(self.subjects.catchup_progress.clone());
-        context.out.push(send_to(peer, feed.inbox.clone(), reply, payload));
+        context.out.push(send_to(peer, session.inbox.clone(), reply, payload));
     }
 
-    fn feed_record(&mut self, context: &mut Context<'_>, peer: PeerId, record: &Bytes) -> bool {
+    fn send_record(&mut self, context: &mut Context<'_>, peer: PeerId, record: &Bytes) -> bool {
         let payload = match AppendEntry::decode(record) {
             Ok(mut entry) => {
                 (entry.leader_term, entry.has_leader_term) = (self.term, true);
                 entry.to_bytes()
             }
             Err(error) => {
-                self.stand_aside(context, format!("a log record for {peer}: {error}"));
+                self.halt(context, format!("a log record for {peer}: {error}"));
                 return false;
             }
         };
         let State::Leader(leader) = &mut self.state else { return false };
         let Some(progress) = leader.peers.get_mut(&peer) else { return false };
-        let Some(feed) = &mut progress.feed else { return false };
+        let Some(session) = &mut progress.session else { return false };
         let bytes = payload.len() as u64;
-        progress.fed = (feed.next, feed.window);
-        feed.sent.push_back((feed.next, bytes));
-        feed.in_flight += bytes;
-        feed.next = feed.next.next();
+        progress.last_session = (session.next, session.window);
+        session.sent.push_back((session.next, bytes));
+        session.in_flight += bytes;
+        session.next = session.next.next();
         let reply = Some(self.subjects.catchup_progress.clone());
-        context.out.push(send_to(peer, feed.inbox.clone(), reply, payload));
+        context.out.push(send_to(peer, session.inbox.clone(), reply, payload));
         true
     }
 
     /// A follower has acknowledged a live entry. If that is behind where the log ended when it asked, and behind
     /// all that it was sent, it has joined those, and nobody listens at its inbox any more.
-    pub(in crate::raft) fn end_feed_of_joined(&mut self, peer: PeerId, index: Index) {
+    pub(in crate::raft) fn end_session_if_caught_up(&mut self, peer: PeerId, index: Index) {
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(progress) = leader.peers.get_mut(&peer) {
-            let joined =
-                |feed: &mut Feed| feed.loading.is_none() && feed.end <= index && feed.next <= index;
-            progress.feed.take_if(joined);
+            let joined = |session: &mut CatchupSession| {
+                session.loading.is_none() && session.end <= index && session.next <= index
+            };
+            progress.session.take_if(joined);
         }
     }
 
     /// A follower that is fed said that it has records up to `last` on disk.
-    pub(in crate::raft) fn feed_progressed(
+    pub(in crate::raft) fn session_progressed(
         &mut self,
         context: &mut Context<'_>,
         peer: PeerId,
         last: Position,
     ) {
-        let (index, ours) = (last.index, self.log.term(last.index) == Some(last.term));
+        let (index, matches_log) = (last.index, self.log.term(last.index) == Some(last.term));
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(feed) = feed_of(leader, peer) else { return };
-        feed.go_on(context);
-        if ours && feed.loading.is_none() && feed.offered.is_none() {
+        let Some(session) = session_of(leader, peer) else { return };
+        session.extend_deadline(context);
+        if matches_log && session.loading.is_none() && session.transfer.is_none() {
             // Live entries that it had kept joined what it was sent.
-            feed.next = feed.next.max(index.next());
+            session.next = session.next.max(index.next());
         }
-        feed.offered = feed.offered.filter(|offered| !offered.is_done(index));
-        let before = feed.in_flight;
-        while let Some((sent, bytes)) = feed.sent.front().copied()
+        session.transfer = session.transfer.filter(|transfer| !transfer.is_done(index));
+        let before = session.in_flight;
+        while let Some((sent, bytes)) = session.sent.front().copied()
             && sent <= index
         {
-            feed.sent.pop_front();
-            feed.in_flight -= bytes;
+            session.sent.pop_front();
+            session.in_flight -= bytes;
         }
-        if feed.in_flight < before {
-            let most = context.limits.log_catchup_in_flight.get();
-            feed.window = feed.window.saturating_mul(2).min(most);
+        if session.in_flight < before {
+            let max = context.limits.log_catchup_in_flight.get();
+            session.window = session.window.saturating_mul(2).min(max);
         }
-        self.feed(context, peer);
+        self.send_catchup(context, peer);
     }
 
     pub(in crate::raft) fn load_for_machine(&mut self, context: &mut Context<'_>, index: Index) {
@@ -408,29 +417,30 @@ impl Raft {
 
     /// Log records that were asked for.
     pub fn handle_loaded(&mut self, context: &mut Context<'_>, load: LoadId, records: &[Bytes]) {
-        if matches!(self.state, State::Opening(_)) {
-            return self.handle_opening_records(context, load, records);
+        if matches!(self.state, State::Startup(_)) {
+            return self.handle_startup_records(context, load, records);
         }
         match self.loads.remove(&load) {
             Some(Load::Machine(first)) => {
                 self.applying = None;
-                if first == self.handed.next() {
+                if first == self.dispatched.next() {
                     self.log.keep_loaded(first, records);
                 }
             }
-            Some(Load::Feed(peer)) => {
+            Some(Load::Catchup(peer)) => {
                 let State::Leader(leader) = &mut self.state else { return };
-                let Some(feed) = feed_of(leader, peer).filter(|f| f.loading == Some(load)) else {
+                let Some(session) = session_of(leader, peer).filter(|f| f.loading == Some(load))
+                else {
                     return;
                 };
-                feed.loading = None;
-                feed.go_on(context);
+                session.loading = None;
+                session.extend_deadline(context);
                 for record in records {
-                    if !self.feed_record(context, peer, record) {
+                    if !self.send_record(context, peer, record) {
                         return;
                     }
                 }
-                self.feed(context, peer);
+                self.send_catchup(context, peer);
             }
             Some(Load::Checkpoint { id, first }) => {
                 self.checkpoint_loaded(context, (id, first), records);
@@ -448,18 +458,18 @@ impl Raft {
         load: LoadId,
         failure: &Failure,
     ) {
-        if let (State::Opening(opening), Failure::Damaged(damage)) = (&self.state, failure) {
-            return match opening.reads_snapshot() {
+        if let (State::Startup(startup), Failure::Damaged(damage)) = (&self.state, failure) {
+            return match startup.reads_snapshot() {
                 true => self.end_snapshot_at_damage(context, damage.clone()),
                 false => self.end_log_at_damage(context, damage.clone()),
             };
         }
-        if self.loads.get(&load) == Some(&Load::Proof) {
+        if self.loads.get(&load) == Some(&Load::Readback) {
             self.loads.remove(&load);
-            return self.not_proven(context, format!("{failure}"));
+            return self.verification_failed(context, format!("{failure}"));
         }
         if self.owns_load(load) {
-            self.stand_aside(context, format!("the log cannot be read: {failure}"));
+            self.halt(context, format!("the log cannot be read: {failure}"));
         }
     }
 }
@@ -471,10 +481,13 @@ fn window_after(index: Index, (last, window): (Index, u64), limits: &Limits) -> 
 }
 
 /// When a follower that says nothing from now on counts as dead: not before it would have asked again.
-fn give_up_at(context: &Context<'_>) -> Time {
+fn session_deadline(context: &Context<'_>) -> Time {
     context.now + context.timers.log_catchup_patience(u32::MAX)
 }
 
-pub(in crate::raft) fn feed_of(leader: &mut Leader, peer: PeerId) -> Option<&mut Feed> {
-    leader.peers.get_mut(&peer).and_then(|progress| progress.feed.as_mut())
+pub(in crate::raft) fn session_of(
+    leader: &mut Leader,
+    peer: PeerId,
+) -> Option<&mut CatchupSession> {
+    leader.peers.get_mut(&peer).and_then(|progress| progress.session.as_mut())
 }

@@ -204,7 +204,7 @@ impl Log {
     /// Removes every record; the log goes on behind `base`.
     pub(crate) fn reset(&mut self, base: Position, out: &mut Outbox) -> WriteId {
         let id = out.write(self.group, LogChange::Reset { last: base.index });
-        *self = Self::new(self.group, base, self.cache.most);
+        *self = Self::new(self.group, base, self.cache.max_bytes);
         id
     }
 
@@ -229,8 +229,8 @@ impl Log {
         let (base, durable, last) = (self.base.index, self.durable, self.last);
         holds!(base <= durable, "{base} is compacted, and {durable} on disk");
         holds!(durable <= last, "{durable} is on disk, and the log ends at {last}");
-        let (writing, lacking) = (self.writing.len() as u64, last.since(durable));
-        holds!(writing == lacking, "{lacking} records are not on disk, and {writing} written");
+        let (writing, unwritten) = (self.writing.len() as u64, last.since(durable));
+        holds!(writing == unwritten, "{unwritten} records are not on disk, and {writing} written");
         let ascend = |(a, b): (&Position, &Position)| a.index < b.index && a.term <= b.term;
         let terms = self.terms.iter().zip(self.terms.iter().skip(1)).all(ascend);
         holds!(terms, "terms go back: {:?}", self.terms);
@@ -258,12 +258,12 @@ struct Cache {
     first: Index,
     records: VecDeque<Bytes>,
     bytes: u64,
-    most: u64,
+    max_bytes: u64,
 }
 
 impl Cache {
-    const fn new(most: u64) -> Self {
-        Self { first: Index::new(1), records: VecDeque::new(), bytes: 0, most }
+    const fn new(max_bytes: u64) -> Self {
+        Self { first: Index::new(1), records: VecDeque::new(), bytes: 0, max_bytes }
     }
 
     fn push(&mut self, index: Index, record: Bytes) {
@@ -272,7 +272,7 @@ impl Cache {
         }
         self.bytes += record.len() as u64;
         self.records.push_back(record);
-        while self.bytes > self.most && self.records.len() > 1 {
+        while self.bytes > self.max_bytes && self.records.len() > 1 {
             self.drop_front();
         }
     }

@@ -18,7 +18,7 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::{Context, Position, Raft, Refusal, State, StateForm};
+use super::{Context, DropReason, Position, Raft, State, StateForm};
 use crate::canary::Canary;
 use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotRefusal};
 use crate::ids::{CheckpointId, GroupName, Index, WriteId};
@@ -26,8 +26,8 @@ use crate::limits::Limits;
 use crate::wire::{AppendEntry, EntryKind, Fault, PeerState, RaftSnapshot, WireError};
 use checkpoint::Checkpoint;
 use install_barrier::Received;
-use verify::Proving;
-use writer::Filed;
+use verify::ReadbackCheck;
+use writer::StoredFile;
 
 /// Bytes of an append entry that carries a snapshot, but for what its two entries hold: more than
 /// they are.
@@ -45,24 +45,24 @@ pub(super) struct Snapshot {
 #[derive(Clone, Debug)]
 pub(super) enum Body {
     /// Here.
-    Held(Bytes),
+    InMemory(Bytes),
     /// On the disk alone.
-    Filed(Filed),
+    OnDisk(StoredFile),
 }
 
 impl Body {
     /// How much there is.
     pub(super) fn bytes(&self) -> u64 {
         match self {
-            Self::Held(data) => data.len() as u64,
-            Self::Filed(filed) => filed.length,
+            Self::InMemory(data) => data.len() as u64,
+            Self::OnDisk(stored) => stored.length,
         }
     }
 }
 
 impl Snapshot {
-    pub(super) const fn held(position: Position, peer_state: Bytes, data: Bytes) -> Self {
-        Self { position, peer_state, body: Body::Held(data) }
+    pub(super) const fn in_memory(position: Position, peer_state: Bytes, data: Bytes) -> Self {
+        Self { position, peer_state, body: Body::InMemory(data) }
     }
 
     /// Verifies a file: its size, its hash, its parts.
@@ -78,7 +78,7 @@ impl Snapshot {
         }
         let file = RaftSnapshot::decode(&file, group)?;
         let position = Position { index: file.last_index, term: file.last_term };
-        Ok(Self::held(position, file.peer_state, file.data))
+        Ok(Self::in_memory(position, file.peer_state, file.data))
     }
 }
 
@@ -95,13 +95,13 @@ fn encode(position: Position, peer_state: &Bytes, data: &Bytes, group: &GroupNam
 
 /// What a group does about its next snapshot.
 #[derive(Debug, Default)]
-pub(super) enum UnderWay {
+pub(super) enum SnapshotTask {
     #[default]
-    Nothing,
+    Idle,
     /// The machine makes it.
     Checkpoint(Checkpoint),
     /// It was written in parts, and is read back.
-    Proving(Proving),
+    Verifying(ReadbackCheck),
     /// It came from the leader, and the machine takes it on before the log goes.
     Received(Received),
     /// The disk writes it.
@@ -114,7 +114,7 @@ pub(super) struct Writing {
     write: WriteId,
     snapshot: Snapshot,
     /// What is kept of it when it is durable, if it is large.
-    filed: Option<Filed>,
+    stored: Option<StoredFile>,
     origin: Origin,
 }
 
@@ -166,7 +166,7 @@ pub struct Installed {
 impl Raft {
     /// Whether a snapshot is made or written; another one waits for its end.
     pub const fn snapshotting(&self) -> bool {
-        !matches!(self.under_way, UnderWay::Nothing)
+        !matches!(self.task, SnapshotTask::Idle)
     }
 
     /// Whether a snapshot of what the machine has applied could be taken now. Unless it is forced,
@@ -180,18 +180,20 @@ impl Raft {
 
     fn may_snapshot_at(&self, index: Index, force: bool) -> Result<Position, SnapshotRefusal> {
         match &self.state {
-            State::Opening(_) => return Err(SnapshotRefusal::Opening),
-            State::Aside(why) => return Err(SnapshotRefusal::Aside(why.clone())),
-            State::Leader(leader) if !force && leader.feeds() > 0 => {
-                return Err(SnapshotRefusal::CatchupsRunning { followers: leader.feeds() });
+            State::Startup(_) => return Err(SnapshotRefusal::Opening),
+            State::Halted(why) => return Err(SnapshotRefusal::Aside(why.clone())),
+            State::Leader(leader) if !force && leader.catchups_running() > 0 => {
+                return Err(SnapshotRefusal::CatchupsRunning {
+                    followers: leader.catchups_running(),
+                });
             }
             _ => {}
         }
         if self.snapshotting() {
             return Err(SnapshotRefusal::UnderWay);
         }
-        if index > self.handed {
-            return Err(SnapshotRefusal::NotApplied { index, handed: self.handed });
+        if index > self.dispatched {
+            return Err(SnapshotRefusal::NotApplied { index, handed: self.dispatched });
         }
         let covered = self.log.base().index;
         let known = self.log.term(index).filter(|_| index > covered);
@@ -221,17 +223,17 @@ impl Raft {
         };
         self.machine_processed(index, index);
         let peer_state = self.peer_state_of_snapshot(index, context.limits).to_bytes();
-        self.keep_snapshot(context, (position, peer_state, data), Origin::Machine)
+        self.save_snapshot(context, (position, peer_state, data), Origin::Machine)
     }
 
     /// Writes a snapshot of this member's own, if it could be read again.
-    pub(super) fn keep_snapshot(
+    pub(super) fn save_snapshot(
         &mut self,
         context: &mut Context<'_>,
         (position, peer_state, data): (Position, Bytes, Bytes),
         origin: Origin,
     ) -> Result<(), SnapshotRefusal> {
-        let (found, limit) = (data.len() as u64, self.most_data(context.limits));
+        let (found, limit) = (data.len() as u64, self.max_inline_data(context.limits));
         if found > limit {
             return Err(SnapshotRefusal::TooLarge { limit, found });
         }
@@ -250,38 +252,39 @@ impl Raft {
     }
 
     /// Bytes of a state that are kept in memory at most, and written or read in one part.
-    pub(super) fn part(&self, limits: &Limits) -> usize {
-        let part = limits.snapshot_part.get().min(self.most_data(limits)).max(1);
+    pub(super) fn chunk_size(&self, limits: &Limits) -> usize {
+        let part = limits.snapshot_part.get().min(self.max_inline_data(limits)).max(1);
         usize::try_from(part).unwrap_or(usize::MAX)
     }
 
     /// Bytes of data that one snapshot may have: it must be read again as one file, and it goes to a
     /// follower as one message.
-    pub(super) fn most_data(&self, limits: &Limits) -> u64 {
-        let peers = self.peer_state_at(self.handed).encoded_len() as u64;
+    pub(super) fn max_inline_data(&self, limits: &Limits) -> u64 {
+        let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
         let file = limits.snapshot.get().saturating_sub(RaftSnapshot::LEN_MIN as u64);
         let message = limits.peer_message.get().saturating_sub(MESSAGE_HEAD);
         file.min(message).saturating_sub(peers)
     }
 
     /// Bytes of data that a snapshot may have that is never in memory whole.
-    pub(super) fn most_filed(&self, limits: &Limits) -> u64 {
-        let peers = self.peer_state_at(self.handed).encoded_len() as u64;
+    pub(super) fn max_file_data(&self, limits: &Limits) -> u64 {
+        let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
         limits.snapshot_file.get().saturating_sub(RaftSnapshot::LEN_MIN as u64 + peers)
     }
 
     /// Whether a leader's snapshot is on its way to disk: until then nothing is acknowledged.
     pub const fn receiving_snapshot(&self) -> bool {
         matches!(
-            &self.under_way,
-            UnderWay::Received(_) | UnderWay::Writing(Writing { origin: Origin::Leader, .. })
+            &self.task,
+            SnapshotTask::Received(_)
+                | SnapshotTask::Writing(Writing { origin: Origin::Leader, .. })
         )
     }
 
     /// The newest snapshot that there is, on disk or on its way there.
     pub(super) const fn newest_snapshot(&self) -> Option<&Snapshot> {
-        match &self.under_way {
-            UnderWay::Writing(writing) => Some(writing.snapshot()),
+        match &self.task {
+            SnapshotTask::Writing(writing) => Some(writing.snapshot()),
             _ => self.snapshot.as_ref(),
         }
     }
@@ -294,15 +297,15 @@ impl Raft {
     ) {
         let file = encode(position, &peer_state, &data, &self.name);
         let large =
-            matches!(self.form, StateForm::InParts) && data.len() > self.part(context.limits);
+            matches!(self.form, StateForm::InParts) && data.len() > self.chunk_size(context.limits);
         let seal = file.last_chunk().filter(|_| large);
-        let filed = seal.map(|seal| Filed { length: file.len() as u64, seal: *seal });
+        let stored = seal.map(|seal| StoredFile { length: file.len() as u64, seal: *seal });
         let change = LogChange::Snapshot { index: position.index, term: position.term, file };
         self.put_snapshot(
             context,
             change,
-            Snapshot::held(position, peer_state, data),
-            filed,
+            Snapshot::in_memory(position, peer_state, data),
+            stored,
             origin,
         );
     }
@@ -313,7 +316,7 @@ impl Raft {
         context: &mut Context<'_>,
         change: LogChange,
         snapshot: Snapshot,
-        filed: Option<Filed>,
+        stored: Option<StoredFile>,
         origin: Origin,
     ) {
         let position = snapshot.position;
@@ -325,38 +328,38 @@ impl Raft {
             // Behind the snapshot in the queue: a crash between the two leaves both.
             write = self.log.reset(position, context.out);
             self.commit = position.index;
-            self.handed = position.index;
-            self.machine.owe(position.index);
-            self.keeping.replaced(position.index);
+            self.dispatched = position.index;
+            self.apply_progress.expect_report(position.index);
+            self.barrier.replaced(position.index);
             self.snapshot = Some(snapshot.clone());
             // What the machine was to be handed is no longer there to be read.
-            self.offer_nothing();
+            self.cancel_restore();
         }
-        self.under_way = UnderWay::Writing(Writing { write, snapshot, filed, origin });
+        self.task = SnapshotTask::Writing(Writing { write, snapshot, stored, origin });
     }
 
     /// Writes are on disk: perhaps a snapshot's, whose log can go now.
     pub(super) fn snapshot_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        match core::mem::take(&mut self.under_way) {
-            UnderWay::Writing(writing) if writing.write <= through => {
+        match core::mem::take(&mut self.task) {
+            SnapshotTask::Writing(writing) if writing.write <= through => {
                 self.snapshot_durable(context, writing);
             }
-            other => self.under_way = other,
+            other => self.task = other,
         }
-        self.parts_written(context, through);
+        self.chunks_written(context, through);
     }
 
     fn snapshot_durable(&mut self, context: &mut Context<'_>, writing: Writing) {
-        let Writing { mut snapshot, filed, origin, .. } = writing;
-        if let Some(filed) = filed {
-            snapshot.body = Body::Filed(filed);
+        let Writing { mut snapshot, stored, origin, .. } = writing;
+        if let Some(stored) = stored {
+            snapshot.body = Body::OnDisk(stored);
         }
         let index = snapshot.position.index;
         self.snapshot = Some(snapshot);
         let report = Report::Snapshot { index, installed: origin == Origin::Leader };
         context.out.report(self.group, report);
         if origin == Origin::Leader {
-            return self.offer_newest();
+            return self.schedule_restore();
         }
         let freed = self.log.size_through(index);
         self.log.compact(index, context.out);
@@ -372,7 +375,7 @@ impl Raft {
     #[cfg(feature = "canaries")]
     pub(crate) fn delete_log(&mut self, context: &mut Context<'_>) {
         self.log.reset(Position::default(), context.out);
-        (self.snapshot, self.commit, self.handed) = (None, Index::ZERO, Index::ZERO);
+        (self.snapshot, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
     }
 
     /// Replaces log and state by the snapshot that a leader sent in place of records.
@@ -380,13 +383,13 @@ impl Raft {
         &mut self,
         context: &mut Context<'_>,
         entry: &AppendEntry,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let index = entry.previous_index;
         if entry.previous_term > entry.term {
-            return Err(Refusal::NewerLog { log: entry.previous_term, term: entry.term });
+            return Err(DropReason::NewerLog { log: entry.previous_term, term: entry.term });
         }
         if index <= self.commit {
-            return Err(Refusal::OldSnapshot { index });
+            return Err(DropReason::OldSnapshot { index });
         }
         if self.log.term(index) == Some(entry.previous_term) {
             // All that it covers is here, and records behind it may be acknowledged already.
@@ -405,14 +408,14 @@ impl Raft {
         let peer_state = peers.data;
         let peers = PeerState::decode(&peer_state, context.limits)?;
         let position = Position { index, term: entry.previous_term };
-        if self.must_keep_first(position) {
-            self.ask_for_catchup(context, None);
+        if self.must_sync_store_first(position) {
+            self.request_catchup(context, None);
             return Ok(());
         }
         self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
         let received = Received { position, peers, peer_state, data: data.data };
-        match self.keeping.names() {
-            true => self.under_way = UnderWay::Received(received),
+        match self.barrier.applies_first() {
+            true => self.task = SnapshotTask::Received(received),
             false => self.replace_log(context, received),
         }
         Ok(())

@@ -12,31 +12,31 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::send::READS;
-use super::verify::Proving;
-use super::writer::Filed;
-use super::{Origin, UnderWay};
+use super::send::MAX_CHUNK_READS;
+use super::verify::ReadbackCheck;
+use super::writer::StoredFile;
+use super::{Origin, SnapshotTask};
 use crate::command::{LogChange, Report, SnapshotRefusal};
 use crate::event::{Damage, Damaged};
 use crate::ids::{Index, WriteId};
 use crate::raft::catchup::follower::{Catchup, Gap, Phase};
 use crate::raft::catchup::leader::Load;
 use crate::raft::follower::Follower;
-use crate::raft::{Context, Position, Raft, Refusal, State, StateForm, send_to};
+use crate::raft::{Context, DropReason, Position, Raft, State, StateForm, send_to};
 use crate::subject::Subject;
 use crate::wire::WireError;
 use crate::wire::{Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferSays};
 
 /// A snapshot that is being received.
 #[derive(Debug)]
-pub(in crate::raft) struct Receiving {
-    of: SnapshotId,
+pub(in crate::raft) struct IncomingTransfer {
+    id: SnapshotId,
     /// What was written of it.
     reader: SnapshotReader,
     /// Bytes of one part at most.
     part: u64,
     /// The end of what was asked for.
-    asked: u64,
+    requested: u64,
     /// Where the parts begin that were asked for and did not come.
     awaited: BTreeSet<u64>,
     /// Parts that overtook others.
@@ -46,11 +46,11 @@ pub(in crate::raft) struct Receiving {
     durable: u64,
 }
 
-impl Receiving {
+impl IncomingTransfer {
     /// What comes is asked for again.
     fn resume(&mut self, part: u64) {
         self.part = part;
-        self.asked = self.reader.read();
+        self.requested = self.reader.read();
         self.awaited.clear();
         self.early.clear();
     }
@@ -63,20 +63,20 @@ impl Raft {
         context: &mut Context<'_>,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let SnapshotTransfer { sender, term, snapshot, says } = SnapshotTransfer::decode(payload)?;
-        let State::Follower(Follower { catchup: Some(asking), .. }) = &mut self.state else {
+        let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state else {
             return Ok(());
         };
-        if term != self.term || sender != asking.leader {
+        if term != self.term || sender != active.leader {
             return Ok(());
         }
-        asking.until = context.now + context.timers.log_catchup_stall;
-        asking.reply = reply;
+        active.until = context.now + context.timers.log_catchup_stall;
+        active.reply = reply;
         match says {
             TransferSays::Offer { part } => self.take_offer(context, snapshot, part),
             TransferSays::Part { offset, bytes } => {
-                self.take_part(context, snapshot, offset, bytes)
+                self.receive_chunk(context, snapshot, offset, bytes)
             }
             TransferSays::Ask { .. } => Ok(()),
         }
@@ -86,17 +86,17 @@ impl Raft {
     fn take_offer(
         &mut self,
         context: &mut Context<'_>,
-        of: SnapshotId,
+        id: SnapshotId,
         part: u64,
-    ) -> Result<(), Refusal> {
-        let (found, limit) = (of.length, context.limits.snapshot_file.get());
-        if of.term > self.term {
-            return Err(Refusal::NewerLog { log: of.term, term: self.term });
+    ) -> Result<(), DropReason> {
+        let (found, limit) = (id.length, context.limits.snapshot_file.get());
+        if id.term > self.term {
+            return Err(DropReason::NewerLog { log: id.term, term: self.term });
         }
-        if of.index <= self.commit {
-            return Err(Refusal::OldSnapshot { index: of.index });
+        if id.index <= self.commit {
+            return Err(DropReason::OldSnapshot { index: id.index });
         }
-        if self.log.term(of.index) == Some(of.term) || !matches!(self.form, StateForm::InParts) {
+        if self.log.term(id.index) == Some(id.term) || !matches!(self.form, StateForm::InParts) {
             return Ok(());
         }
         if found > limit {
@@ -104,213 +104,217 @@ impl Raft {
             let format = "snapshot_transfer";
             return Err(WireError { format, field: "length", offset: 0, fault }.into());
         }
-        if let State::Follower(Follower { catchup: Some(asking), .. }) = &mut self.state {
-            asking.phase = Phase::Parts(of.index);
+        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
+            active.phase = Phase::Chunks(id.index);
         }
-        if let UnderWay::Proving(proving) = &self.under_way
-            && proving.is_of(&of)
+        if let SnapshotTask::Verifying(readback) = &self.task
+            && readback.is_of(&id)
         {
-            self.tell_alive(context);
+            self.send_keepalive(context);
             return Ok(());
         }
-        self.make_way(context, of.index);
-        let part = part.min(self.part(context.limits) as u64).max(1);
-        match self.receiving.as_mut().filter(|receiving| receiving.of == of) {
-            Some(receiving) => {
-                receiving.resume(part);
-                let (index, at, length) = (of.index, receiving.reader.read(), of.length);
+        self.cancel_superseded(context, id.index);
+        let part = part.min(self.chunk_size(context.limits) as u64).max(1);
+        match self.incoming.as_mut().filter(|incoming| incoming.id == id) {
+            Some(incoming) => {
+                incoming.resume(part);
+                let (index, at, length) = (id.index, incoming.reader.read(), id.length);
                 let what = format!("the snapshot of {index} goes on at byte {at} of {length}");
                 context.out.report(self.group, Report::Catchup(what));
             }
-            None => self.begin_receiving(context, of, part)?,
+            None => self.begin_receiving(context, id, part)?,
         }
-        self.ask_for_parts(context);
-        self.prove_received(context);
+        self.request_chunks(context);
+        self.verify_incoming(context);
         Ok(())
     }
 
     /// What a machine makes, or what was received of another leader's, has to go.
-    fn make_way(&mut self, context: &mut Context<'_>, index: Index) {
-        match &self.under_way {
-            UnderWay::Proving(proving) if proving.origin == Origin::Leader => {
-                self.stop_proving_received();
+    fn cancel_superseded(&mut self, context: &mut Context<'_>, index: Index) {
+        match &self.task {
+            SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader => {
+                self.stop_verifying_incoming();
             }
-            UnderWay::Checkpoint(_) | UnderWay::Proving(_) => {
+            SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_) => {
                 self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
             }
             // It needs the disk's queue alone, and is done before what is asked from now on.
-            UnderWay::Writing(_) | UnderWay::Received(_) | UnderWay::Nothing => {}
+            SnapshotTask::Writing(_) | SnapshotTask::Received(_) | SnapshotTask::Idle => {}
         }
     }
 
     fn begin_receiving(
         &mut self,
         context: &mut Context<'_>,
-        of: SnapshotId,
+        id: SnapshotId,
         part: u64,
-    ) -> Result<(), Refusal> {
-        if let Some(before) = self.receiving.take() {
-            let (index, at) = (before.of.index, before.reader.read());
+    ) -> Result<(), DropReason> {
+        if let Some(before) = self.incoming.take() {
+            let (index, at) = (before.id.index, before.reader.read());
             let what = format!(
                 "the snapshot of {index} is given up at byte {at} of {}: the leader has that of {}",
-                before.of.length, of.index
+                before.id.length, id.index
             );
             context.out.report(self.group, Report::Catchup(what));
         }
-        let reader = SnapshotReader::new(&self.name, of.length, context.limits)?;
-        self.receiving = Some(Box::new(Receiving {
-            of,
+        let reader = SnapshotReader::new(&self.name, id.length, context.limits)?;
+        self.incoming = Some(Box::new(IncomingTransfer {
+            id,
             reader,
             part,
-            asked: 0,
+            requested: 0,
             awaited: BTreeSet::new(),
             early: BTreeMap::new(),
             writing: VecDeque::new(),
             durable: 0,
         }));
-        let what = format!("the snapshot of {} comes in parts of {part} bytes", of.index);
+        let what = format!("the snapshot of {} comes in parts of {part} bytes", id.index);
         context.out.report(self.group, Report::Catchup(what));
         Ok(())
     }
 
     /// Asks for as much as may be on its way to the disk.
-    fn ask_for_parts(&mut self, context: &mut Context<'_>) {
+    fn request_chunks(&mut self, context: &mut Context<'_>) {
         let window = context.limits.snapshot_parts_in_flight.get();
         loop {
-            let Some(receiving) = &mut self.receiving else { return };
-            let (offset, length) = (receiving.asked, receiving.of.length);
-            let bytes = receiving.part.min(length - offset);
-            let in_flight = offset - receiving.durable;
-            let most = receiving.awaited.len() >= READS;
-            if bytes == 0 || most || in_flight > 0 && in_flight + bytes > window {
+            let Some(incoming) = &mut self.incoming else { return };
+            let (offset, length) = (incoming.requested, incoming.id.length);
+            let bytes = incoming.part.min(length - offset);
+            let in_flight = offset - incoming.durable;
+            let at_limit = incoming.awaited.len() >= MAX_CHUNK_READS;
+            if bytes == 0 || at_limit || in_flight > 0 && in_flight + bytes > window {
                 return;
             }
-            receiving.asked += bytes;
-            receiving.awaited.insert(offset);
-            let of = receiving.of;
-            self.tell_leader(context, of, TransferSays::Ask { offset, bytes });
+            incoming.requested += bytes;
+            incoming.awaited.insert(offset);
+            let id = incoming.id;
+            self.send_to_leader(context, id, TransferSays::Ask { offset, bytes });
         }
     }
 
-    fn tell_leader(&self, context: &mut Context<'_>, snapshot: SnapshotId, says: TransferSays) {
-        let State::Follower(Follower { catchup: Some(asking), .. }) = &self.state else { return };
-        let Some(reply) = asking.reply.clone() else { return };
+    fn send_to_leader(&self, context: &mut Context<'_>, snapshot: SnapshotId, says: TransferSays) {
+        let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else { return };
+        let Some(reply) = active.reply.clone() else { return };
         let message = SnapshotTransfer { sender: self.me, term: self.term, snapshot, says };
-        context.out.push(send_to(asking.leader, reply, None, message.to_bytes()));
+        context.out.push(send_to(active.leader, reply, None, message.to_bytes()));
     }
 
     /// Its own disk is at work, so nothing is asked for: the leader shall not take it for dead.
-    fn tell_alive(&mut self, context: &mut Context<'_>) {
-        let of = match (&self.receiving, &self.under_way) {
-            (Some(receiving), _) => receiving.of,
-            (None, UnderWay::Proving(proving)) => proving.id(),
+    fn send_keepalive(&mut self, context: &mut Context<'_>) {
+        let id = match (&self.incoming, &self.task) {
+            (Some(incoming), _) => incoming.id,
+            (None, SnapshotTask::Verifying(readback)) => readback.id(),
             _ => return,
         };
-        self.tell_leader(context, of, TransferSays::Ask { offset: 0, bytes: 0 });
-        if let State::Follower(Follower { catchup: Some(asking), .. }) = &mut self.state {
-            asking.until = context.now + context.timers.log_catchup_stall / 2;
+        self.send_to_leader(context, id, TransferSays::Ask { offset: 0, bytes: 0 });
+        if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
+            active.until = context.now + context.timers.log_catchup_stall / 2;
         }
     }
 
     /// Nothing came for too long. Whether that is because of this member's own disk.
-    pub(in crate::raft) fn waits_for_own_parts(&mut self, context: &mut Context<'_>) -> bool {
-        let writes = self.receiving.as_ref().is_some_and(|receiving| !receiving.writing.is_empty());
-        let proves = matches!(&self.under_way, UnderWay::Proving(proving)
-            if proving.origin == Origin::Leader);
-        let waits = writes || proves;
+    pub(in crate::raft) fn waits_for_chunk_io(&mut self, context: &mut Context<'_>) -> bool {
+        let writes = self.incoming.as_ref().is_some_and(|incoming| !incoming.writing.is_empty());
+        let verifies = matches!(&self.task, SnapshotTask::Verifying(readback)
+            if readback.origin == Origin::Leader);
+        let waits = writes || verifies;
         if waits {
-            self.tell_alive(context);
+            self.send_keepalive(context);
         }
         waits
     }
 
-    fn take_part(
+    fn receive_chunk(
         &mut self,
         context: &mut Context<'_>,
-        of: SnapshotId,
+        id: SnapshotId,
         offset: u64,
         bytes: Bytes,
-    ) -> Result<(), Refusal> {
-        let Some(receiving) = self.receiving.as_mut().filter(|receiving| receiving.of == of) else {
+    ) -> Result<(), DropReason> {
+        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.id == id) else {
             return Ok(());
         };
-        let fits = !bytes.is_empty() && bytes.len() as u64 <= receiving.part;
-        if !fits || !receiving.awaited.remove(&offset) {
+        let fits = !bytes.is_empty() && bytes.len() as u64 <= incoming.part;
+        if !fits || !incoming.awaited.remove(&offset) {
             return Ok(());
         }
-        receiving.early.insert(offset, bytes);
-        while let Some(receiving) = &mut self.receiving
-            && let at = receiving.reader.read()
-            && let Some(part) = receiving.early.remove(&at)
+        incoming.early.insert(offset, bytes);
+        while let Some(incoming) = &mut self.incoming
+            && let at = incoming.reader.read()
+            && let Some(part) = incoming.early.remove(&at)
         {
-            if let Err(error) = receiving.reader.push(&part) {
-                self.forget_received(context);
+            if let Err(error) = incoming.reader.push(&part) {
+                self.discard_incoming(context);
                 return Err(error.into());
             }
-            let end = receiving.reader.read();
-            let id = context.out.write(self.group, LogChange::SnapshotPart { offset: at, part });
-            receiving.writing.push_back((id, end));
+            let end = incoming.reader.read();
+            let write = context.out.write(self.group, LogChange::SnapshotPart { offset: at, part });
+            incoming.writing.push_back((write, end));
         }
         Ok(())
     }
 
     /// It is not what it should be: it is asked for again when the catchup has stalled.
-    fn forget_received(&mut self, context: &mut Context<'_>) {
-        self.receiving = None;
+    fn discard_incoming(&mut self, context: &mut Context<'_>) {
+        self.incoming = None;
         context.out.write(self.group, LogChange::DropSnapshotParts);
     }
 
     /// Writes up to this one are on disk: perhaps parts that were received.
-    pub(in crate::raft) fn received_written(
+    pub(in crate::raft) fn incoming_written(
         &mut self,
         context: &mut Context<'_>,
         through: WriteId,
     ) {
-        let Some(receiving) = &mut self.receiving else { return };
-        let before = receiving.durable;
-        while let Some((id, end)) = receiving.writing.front().copied()
+        let Some(incoming) = &mut self.incoming else { return };
+        let before = incoming.durable;
+        while let Some((id, end)) = incoming.writing.front().copied()
             && id <= through
         {
-            receiving.writing.pop_front();
-            receiving.durable = end;
+            incoming.writing.pop_front();
+            incoming.durable = end;
         }
-        if receiving.durable > before && self.receives() {
-            self.ask_for_parts(context);
+        if incoming.durable > before && self.is_receiving_chunks() {
+            self.request_chunks(context);
         }
-        self.prove_received(context);
+        self.verify_incoming(context);
     }
 
     /// Reads all of it back, once it is there.
-    fn prove_received(&mut self, context: &mut Context<'_>) {
-        let whole = |receiving: &Receiving| receiving.durable == receiving.of.length;
-        let free = matches!(self.under_way, UnderWay::Nothing);
-        if !free || !self.receives() || !self.receiving.as_deref().is_some_and(whole) {
+    fn verify_incoming(&mut self, context: &mut Context<'_>) {
+        let complete = |incoming: &IncomingTransfer| incoming.durable == incoming.id.length;
+        let free = matches!(self.task, SnapshotTask::Idle);
+        if !free || !self.is_receiving_chunks() || !self.incoming.as_deref().is_some_and(complete) {
             return;
         }
-        let Some(receiving) = self.receiving.take() else { return };
-        let Receiving { of, reader, .. } = *receiving;
-        match checked(reader, &of, context) {
+        let Some(incoming) = self.incoming.take() else { return };
+        let IncomingTransfer { id, reader, .. } = *incoming;
+        match verified_peer_state(reader, &id, context) {
             Ok(peer_state) => {
-                let position = Position { index: of.index, term: of.term };
-                let filed = Filed { length: of.length, seal: of.seal };
-                let made = (position, peer_state);
-                let proving = Proving::new(made, filed, Origin::Leader, WriteId::ZERO);
-                self.under_way = UnderWay::Proving(proving);
+                let position = Position { index: id.index, term: id.term };
+                let stored = StoredFile { length: id.length, seal: id.seal };
+                let head = (position, peer_state);
+                let readback = ReadbackCheck::new(head, stored, Origin::Leader, WriteId::ZERO);
+                self.task = SnapshotTask::Verifying(readback);
                 self.begin_reading_back(context);
-                self.tell_alive(context);
+                self.send_keepalive(context);
             }
             Err(what) => {
-                self.forget_received(context);
-                let what = format!("the snapshot of {} is not what was offered: {what}", of.index);
+                self.discard_incoming(context);
+                let what = format!("the snapshot of {} is not what was offered: {what}", id.index);
                 context.out.report(self.group, Report::Catchup(what));
             }
         }
     }
 
     /// What was received cannot be read back: it is fetched again.
-    pub(in crate::raft) fn received_not_proven(&mut self, context: &mut Context<'_>, what: String) {
-        self.stop_proving_received();
-        self.forget_received(context);
+    pub(in crate::raft) fn incoming_verification_failed(
+        &mut self,
+        context: &mut Context<'_>,
+        what: String,
+    ) {
+        self.stop_verifying_incoming();
+        self.discard_incoming(context);
         let damage = Damage { file: "snapshot".into(), offset: None, what };
         self.note_damage(context, Damaged::Snapshot(damage));
     }
@@ -320,15 +324,15 @@ impl Raft {
     pub(in crate::raft) fn may_install(
         &mut self,
         context: &mut Context<'_>,
-        proving: &Proving,
+        readback: &ReadbackCheck,
     ) -> bool {
-        let SnapshotId { index, term, .. } = proving.id();
+        let SnapshotId { index, term, .. } = readback.id();
         let known = index <= self.commit || self.log.term(index) == Some(term);
         let follows = matches!(&self.state, State::Follower(follower) if follower.catching_up());
         if known || !follows {
             return false;
         }
-        let Ok(peers) = PeerState::decode(proving.peer_state(), context.limits) else {
+        let Ok(peers) = PeerState::decode(readback.peer_state(), context.limits) else {
             return false;
         };
         self.take_members(&peers);
@@ -336,37 +340,39 @@ impl Raft {
     }
 
     /// Whether parts are asked for and come.
-    pub(in crate::raft) fn receives(&self) -> bool {
-        let State::Follower(Follower { catchup: Some(asking), .. }) = &self.state else {
+    pub(in crate::raft) fn is_receiving_chunks(&self) -> bool {
+        let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else {
             return false;
         };
-        self.receiving.is_some() && matches!(asking.phase, Phase::Parts(_))
+        self.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
     }
 
     /// The catchup is over, or given up: what came of a snapshot stays for the next one.
     pub(in crate::raft) fn stop_receiving(&mut self) {
-        self.stop_proving_received();
+        self.stop_verifying_incoming();
         let commit = self.commit;
-        self.receiving = self.receiving.take().filter(|receiving| receiving.of.index > commit);
-        if let Some(receiving) = &mut self.receiving {
-            let part = receiving.part;
-            receiving.resume(part);
+        self.incoming = self.incoming.take().filter(|incoming| incoming.id.index > commit);
+        if let Some(incoming) = &mut self.incoming {
+            let part = incoming.part;
+            incoming.resume(part);
         }
     }
 
-    fn stop_proving_received(&mut self) {
-        if matches!(&self.under_way, UnderWay::Proving(proving) if proving.origin == Origin::Leader)
+    fn stop_verifying_incoming(&mut self) {
+        if matches!(&self.task, SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader)
         {
-            self.under_way = UnderWay::Nothing;
-            self.loads.retain(|_, load| !matches!(load, Load::Proof));
+            self.task = SnapshotTask::Idle;
+            self.loads.retain(|_, load| !matches!(load, Load::Readback));
         }
     }
 
     /// How far a snapshot in parts is.
-    pub(in crate::raft) fn parts_status(&self, gap: Gap, covers: Index) -> Catchup {
-        let (bytes, of) = match (&self.receiving, &self.under_way) {
-            (Some(receiving), _) => (receiving.reader.read(), receiving.of.length),
-            (None, UnderWay::Proving(proving)) => (proving.id().length, proving.id().length),
+    pub(in crate::raft) fn transfer_status(&self, gap: Gap, covers: Index) -> Catchup {
+        let (bytes, of) = match (&self.incoming, &self.task) {
+            (Some(incoming), _) => (incoming.reader.read(), incoming.id.length),
+            (None, SnapshotTask::Verifying(readback)) => {
+                (readback.id().length, readback.id().length)
+            }
             _ => (0, 0),
         };
         Catchup::Parts { gap, covers, bytes, of }
@@ -374,13 +380,13 @@ impl Raft {
 }
 
 /// The peer state of a file that came whole, if it is the one that was offered.
-fn checked(
+fn verified_peer_state(
     reader: SnapshotReader,
-    of: &SnapshotId,
+    id: &SnapshotId,
     context: &Context<'_>,
 ) -> Result<Bytes, String> {
     let (head, seal) = reader.finish().map_err(|error| format!("{error}"))?;
-    if (head.last_index, head.last_term, seal) != (of.index, of.term, of.seal) {
+    if (head.last_index, head.last_term, seal) != (id.index, id.term, id.seal) {
         return Err(format!("it covers {}", head.last_index));
     }
     PeerState::decode(&head.peer_state, context.limits).map_err(|error| format!("{error}"))?;

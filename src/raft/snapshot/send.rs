@@ -11,17 +11,17 @@ use bytes::Bytes;
 use super::Body;
 use crate::command::{Report, SnapshotFile};
 use crate::ids::{ByteCount, Index, PeerId};
-use crate::raft::catchup::leader::{Load, feed_of};
-use crate::raft::{Context, Raft, Refusal, State, send_to};
+use crate::raft::catchup::leader::{Load, session_of};
+use crate::raft::{Context, DropReason, Raft, State, send_to};
 use crate::subject::Subject;
 use crate::wire::{SnapshotId, SnapshotTransfer, TransferSays};
 
 /// Parts that are read for one follower at the same time; it asks for no more.
-pub(in crate::raft) const READS: usize = 16;
+pub(in crate::raft) const MAX_CHUNK_READS: usize = 16;
 
 /// A snapshot that a follower was offered, and does not have yet.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::raft) struct Offered {
+pub(in crate::raft) struct OutgoingTransfer {
     snapshot: SnapshotId,
     /// Where its log ends.
     from: Index,
@@ -29,7 +29,7 @@ pub(in crate::raft) struct Offered {
     reading: usize,
 }
 
-impl Offered {
+impl OutgoingTransfer {
     pub(in crate::raft) const fn new(snapshot: SnapshotId, from: Index) -> Self {
         Self { snapshot, from, reading: 0 }
     }
@@ -40,18 +40,18 @@ impl Offered {
     }
 
     /// Whether the disk reads a part of it.
-    pub(in crate::raft) const fn is_read(&self) -> bool {
+    pub(in crate::raft) const fn is_reading(&self) -> bool {
         self.reading > 0
     }
 }
 
 impl Raft {
     /// The newest snapshot, if it lies on the disk alone: what a load would read.
-    pub(in crate::raft) fn newest_filed(&self) -> Option<SnapshotId> {
+    pub(in crate::raft) fn newest_on_disk(&self) -> Option<SnapshotId> {
         let newest = self.newest_snapshot()?;
-        let Body::Filed(filed) = &newest.body else { return None };
+        let Body::OnDisk(stored) = &newest.body else { return None };
         let (index, term) = (newest.position.index, newest.position.term);
-        Some(SnapshotId { index, term, length: filed.length, seal: filed.seal })
+        Some(SnapshotId { index, term, length: stored.length, seal: stored.seal })
     }
 
     pub(in crate::raft) fn offer(
@@ -61,7 +61,7 @@ impl Raft {
         inbox: &Subject,
         snapshot: SnapshotId,
     ) {
-        let part = self.part(context.limits) as u64;
+        let part = self.chunk_size(context.limits) as u64;
         self.send_transfer(context, peer, inbox, snapshot, TransferSays::Offer { part });
     }
 
@@ -79,36 +79,36 @@ impl Raft {
     }
 
     /// A follower asks for a part of the snapshot that it was offered.
-    pub(in crate::raft) fn handle_ask(
+    pub(in crate::raft) fn handle_chunk_request(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
         payload: &Bytes,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let SnapshotTransfer { sender, term, snapshot, says } = SnapshotTransfer::decode(payload)?;
         let peer = self.check_follower(from, sender)?;
-        let (newest, most) = (self.newest_filed(), self.part(context.limits) as u64);
+        let (newest, max) = (self.newest_on_disk(), self.chunk_size(context.limits) as u64);
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
         let TransferSays::Ask { offset, bytes } = says else { return Ok(()) };
         if term != self.term {
             return Ok(());
         }
         let progress = leader.peers.entry(peer).or_default();
-        progress.heard = Some(context.now);
-        let Some(feed) = &mut progress.feed else { return Ok(()) };
-        feed.go_on(context);
-        let Some(offered) = &mut feed.offered else { return Ok(()) };
+        progress.last_contact = Some(context.now);
+        let Some(session) = &mut progress.session else { return Ok(()) };
+        session.extend_deadline(context);
+        let Some(transfer) = &mut session.transfer else { return Ok(()) };
         if Some(snapshot) != newest {
             return self.offer_newer(context, peer, newest);
         }
-        let bytes = bytes.min(most).min(snapshot.length.saturating_sub(offset));
-        if bytes == 0 || offered.reading >= READS {
+        let bytes = bytes.min(max).min(snapshot.length.saturating_sub(offset));
+        if bytes == 0 || transfer.reading >= MAX_CHUNK_READS {
             return Ok(());
         }
-        offered.reading += 1;
+        transfer.reading += 1;
         let (file, bytes) = (SnapshotFile::Current, ByteCount::new(bytes));
         let load = context.out.load_snapshot(self.group, file, offset, bytes);
-        self.loads.insert(load, Load::FeedPart { peer, snapshot, offset });
+        self.loads.insert(load, Load::CatchupChunk { peer, snapshot, offset });
         Ok(())
     }
 
@@ -118,40 +118,42 @@ impl Raft {
         context: &mut Context<'_>,
         peer: PeerId,
         newest: Option<SnapshotId>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), DropReason> {
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
-        let Some(feed) = feed_of(leader, peer) else { return Ok(()) };
-        let inbox = feed.inbox.clone();
-        let Some(Offered { snapshot: offered, from, .. }) = feed.offered else { return Ok(()) };
+        let Some(session) = session_of(leader, peer) else { return Ok(()) };
+        let inbox = session.inbox.clone();
+        let Some(OutgoingTransfer { snapshot: id, from, .. }) = session.transfer else {
+            return Ok(());
+        };
         match newest {
-            Some(newest) if offered == newest => self.offer(context, peer, &inbox, newest),
+            Some(newest) if id == newest => self.offer(context, peer, &inbox, newest),
             // The new one may be small.
-            _ => self.start_feed(context, peer, from, inbox),
+            _ => self.start_session(context, peer, from, inbox),
         }
         Ok(())
     }
 
     /// A part that was read for a follower.
-    pub(in crate::raft) fn feed_part(
+    pub(in crate::raft) fn send_chunk(
         &mut self,
         context: &mut Context<'_>,
         (peer, snapshot, offset): (PeerId, SnapshotId, u64),
         bytes: Bytes,
     ) {
-        let newest = self.newest_filed();
+        let newest = self.newest_on_disk();
         let State::Leader(leader) = &mut self.state else { return };
-        let Some(feed) = feed_of(leader, peer) else { return };
-        feed.go_on(context);
-        let inbox = feed.inbox.clone();
-        let Some(offered) = &mut feed.offered else { return };
-        offered.reading = offered.reading.saturating_sub(1);
+        let Some(session) = session_of(leader, peer) else { return };
+        session.extend_deadline(context);
+        let inbox = session.inbox.clone();
+        let Some(transfer) = &mut session.transfer else { return };
+        transfer.reading = transfer.reading.saturating_sub(1);
         // What was read may be bytes of a newer one, which is offered when this one is asked for again.
-        if Some(snapshot) != newest || offered.snapshot != snapshot {
+        if Some(snapshot) != newest || transfer.snapshot != snapshot {
             return;
         }
         if bytes.is_empty() {
             let what = format!("it ends before byte {offset}");
-            self.snapshot_is_bad(context, snapshot.index, &what);
+            self.halt_on_corrupt_snapshot(context, snapshot.index, &what);
         } else {
             let says = TransferSays::Part { offset, bytes };
             self.send_transfer(context, peer, &inbox, snapshot, says);
@@ -159,7 +161,7 @@ impl Raft {
     }
 
     /// A server of another kind lacks what only a large snapshot covers.
-    pub(in crate::raft) fn cannot_feed(
+    pub(in crate::raft) fn report_snapshot_too_large(
         &self,
         context: &mut Context<'_>,
         peer: PeerId,

@@ -8,8 +8,8 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
-use super::writer::Filed;
-use super::{Body, Origin, Snapshot, UnderWay};
+use super::writer::StoredFile;
+use super::{Body, Origin, Snapshot, SnapshotTask};
 use crate::command::{CheckpointNews, LogChange, SnapshotFile, SnapshotRefusal};
 use crate::event::{Damage, Damaged};
 use crate::ids::{ByteCount, WriteId};
@@ -19,10 +19,10 @@ use crate::wire::{SnapshotId, SnapshotReader, WireError};
 
 /// A file in parts that is to become the snapshot.
 #[derive(Debug)]
-pub(in crate::raft) struct Proving {
+pub(in crate::raft) struct ReadbackCheck {
     position: Position,
     peer_state: Bytes,
-    filed: Filed,
+    stored: StoredFile,
     pub(in crate::raft) origin: Origin,
     /// The write that its end rests on.
     last: WriteId,
@@ -30,19 +30,19 @@ pub(in crate::raft) struct Proving {
     reading: Option<SnapshotReader>,
 }
 
-impl Proving {
+impl ReadbackCheck {
     pub(in crate::raft) fn new(
         (position, peer_state): (Position, Bytes),
-        filed: Filed,
+        stored: StoredFile,
         origin: Origin,
         last: WriteId,
     ) -> Self {
-        Self { position, peer_state, filed, origin, last, reading: None }
+        Self { position, peer_state, stored, origin, last, reading: None }
     }
 
     pub(in crate::raft) const fn id(&self) -> SnapshotId {
         let (index, term) = (self.position.index, self.position.term);
-        SnapshotId { index, term, length: self.filed.length, seal: self.filed.seal }
+        SnapshotId { index, term, length: self.stored.length, seal: self.stored.seal }
     }
 
     pub(in crate::raft) fn is_of(&self, of: &SnapshotId) -> bool {
@@ -56,81 +56,85 @@ impl Proving {
 
 impl Raft {
     /// Writes up to this one are on disk: perhaps parts of a snapshot.
-    pub(in crate::raft) fn parts_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        match &mut self.under_way {
-            UnderWay::Checkpoint(checkpoint) => {
+    pub(in crate::raft) fn chunks_written(&mut self, context: &mut Context<'_>, through: WriteId) {
+        match &mut self.task {
+            SnapshotTask::Checkpoint(checkpoint) => {
                 let id = checkpoint.id();
-                if let Some(bytes) = checkpoint.filing.written(through) {
-                    self.tell_checkpoint(context.out, CheckpointNews::Written { id, bytes });
+                if let Some(bytes) = checkpoint.writer.written(through) {
+                    self.send_checkpoint_update(context.out, CheckpointNews::Written { id, bytes });
                 }
             }
-            UnderWay::Proving(proving) if proving.reading.is_none() && proving.last <= through => {
+            SnapshotTask::Verifying(readback)
+                if readback.reading.is_none() && readback.last <= through =>
+            {
                 self.begin_reading_back(context);
             }
             _ => {}
         }
-        self.received_written(context, through);
+        self.incoming_written(context, through);
     }
 
     /// All of it is on disk.
     pub(in crate::raft) fn begin_reading_back(&mut self, context: &mut Context<'_>) {
-        let UnderWay::Proving(proving) = &mut self.under_way else { return };
-        match SnapshotReader::new(&self.name, proving.filed.length, context.limits) {
-            Ok(reader) => proving.reading = Some(reader),
-            Err(error) => return self.not_proven(context, format!("{error}")),
+        let SnapshotTask::Verifying(readback) = &mut self.task else { return };
+        match SnapshotReader::new(&self.name, readback.stored.length, context.limits) {
+            Ok(reader) => readback.reading = Some(reader),
+            Err(error) => return self.verification_failed(context, format!("{error}")),
         }
         self.read_back(context);
     }
 
     fn read_back(&mut self, context: &mut Context<'_>) {
-        let bytes = ByteCount::new(self.part(context.limits) as u64);
-        let UnderWay::Proving(Proving { reading: Some(reader), .. }) = &self.under_way else {
+        let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
+        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) = &self.task
+        else {
             return;
         };
         let (file, offset) = (SnapshotFile::Parts, reader.read());
         let load = context.out.load_snapshot(self.group, file, offset, bytes);
-        self.loads.insert(load, Load::Proof);
+        self.loads.insert(load, Load::Readback);
     }
 
     /// A part of what was written.
-    pub(in crate::raft) fn proof_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
-        let UnderWay::Proving(Proving { reading: Some(reader), .. }) = &mut self.under_way else {
+    pub(in crate::raft) fn readback_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
+        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) = &mut self.task
+        else {
             return;
         };
         match reader.push(part) {
-            Err(error) => self.not_proven(context, format!("{error}")),
+            Err(error) => self.verification_failed(context, format!("{error}")),
             Ok(_) if !reader.is_whole() => self.read_back(context),
             Ok(_) => {
-                let UnderWay::Proving(proving) = core::mem::take(&mut self.under_way) else {
+                let SnapshotTask::Verifying(readback) = core::mem::take(&mut self.task) else {
                     return;
                 };
-                self.proven(context, proving);
+                self.finish_readback(context, readback);
             }
         }
     }
 
-    fn proven(&mut self, context: &mut Context<'_>, mut proving: Proving) {
-        let Some(reader) = proving.reading.take() else { return };
-        if let Err(error) = proving.check(reader) {
-            self.under_way = UnderWay::Proving(proving);
-            return self.not_proven(context, error);
+    fn finish_readback(&mut self, context: &mut Context<'_>, mut readback: ReadbackCheck) {
+        let Some(reader) = readback.reading.take() else { return };
+        if let Err(error) = readback.verify(reader) {
+            self.task = SnapshotTask::Verifying(readback);
+            return self.verification_failed(context, error);
         }
-        if proving.origin == Origin::Leader && !self.may_install(context, &proving) {
+        if readback.origin == Origin::Leader && !self.may_install(context, &readback) {
             context.out.write(self.group, LogChange::DropSnapshotParts);
             return;
         }
-        let Proving { position, peer_state, filed, origin, .. } = proving;
+        let ReadbackCheck { position, peer_state, stored, origin, .. } = readback;
         let Position { index, term } = position;
-        let change = LogChange::PlaceSnapshot { index, term, length: filed.length };
-        let snapshot = Snapshot { position, peer_state, body: Body::Filed(filed) };
+        let change = LogChange::PlaceSnapshot { index, term, length: stored.length };
+        let snapshot = Snapshot { position, peer_state, body: Body::OnDisk(stored) };
         self.put_snapshot(context, change, snapshot, None, origin);
     }
 
     /// What was written cannot be read, or is something else.
-    pub(in crate::raft) fn not_proven(&mut self, context: &mut Context<'_>, what: String) {
-        if matches!(&self.under_way, UnderWay::Proving(proving) if proving.origin == Origin::Leader)
+    pub(in crate::raft) fn verification_failed(&mut self, context: &mut Context<'_>, what: String) {
+        if matches!(&self.task, SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader)
         {
-            return self.received_not_proven(context, what);
+            return self.incoming_verification_failed(context, what);
         }
         let damage = Damage { file: "snapshot".into(), offset: None, what: what.clone() };
         self.note_damage(context, Damaged::Snapshot(damage));
@@ -138,13 +142,14 @@ impl Raft {
     }
 }
 
-impl Proving {
-    fn check(&self, reader: SnapshotReader) -> Result<(), String> {
-        let words = |error: WireError| format!("{error}");
-        let (head, seal) = reader.finish().map_err(words)?;
+impl ReadbackCheck {
+    fn verify(&self, reader: SnapshotReader) -> Result<(), String> {
+        let describe = |error: WireError| format!("{error}");
+        let (head, seal) = reader.finish().map_err(describe)?;
         let found = Position { index: head.last_index, term: head.last_term };
-        let same =
-            found == self.position && seal == self.filed.seal && head.peer_state == self.peer_state;
+        let same = found == self.position
+            && seal == self.stored.seal
+            && head.peer_state == self.peer_state;
         if same { Ok(()) } else { Err("it is not what was written".into()) }
     }
 }

@@ -13,7 +13,7 @@ use crate::wire::{SnapshotHash, SnapshotHead, SnapshotSeal};
 
 /// A snapshot file that the disk has, and the core has not.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::raft) struct Filed {
+pub(in crate::raft) struct StoredFile {
     /// How many bytes it has.
     pub(in crate::raft) length: u64,
     /// What it ends with.
@@ -22,7 +22,7 @@ pub(in crate::raft) struct Filed {
 
 /// A file that is being made.
 #[derive(Debug)]
-pub(in crate::raft) struct Filing {
+pub(in crate::raft) struct ChunkedWriter {
     head: SnapshotHead,
     hash: SnapshotHash,
     /// What is to be the next part; all of the data while nothing was handed to the disk.
@@ -30,14 +30,14 @@ pub(in crate::raft) struct Filing {
     /// Bytes of data that were taken.
     data: u64,
     /// Bytes of the file that were handed to the disk.
-    handed: u64,
+    submitted: u64,
     /// Parts that are not on disk, and the bytes of data up to the end of each.
     writing: VecDeque<(WriteId, u64)>,
     /// Bytes of data on disk.
     durable: u64,
 }
 
-impl Filing {
+impl ChunkedWriter {
     pub(in crate::raft) fn new(group: &GroupName, position: Position, peer_state: Bytes) -> Self {
         let (last_term, last_index) = (position.term, position.index);
         Self {
@@ -45,7 +45,7 @@ impl Filing {
             hash: SnapshotHash::new(group),
             buffer: BytesMut::new(),
             data: 0,
-            handed: 0,
+            submitted: 0,
             writing: VecDeque::new(),
             durable: 0,
         }
@@ -63,7 +63,7 @@ impl Filing {
 
     /// Whether any of it lies on the disk.
     pub(in crate::raft) const fn on_disk(&self) -> bool {
-        self.handed > 0
+        self.submitted > 0
     }
 
     /// Takes the next bytes of the data. What is more than `part` bytes in all goes to the disk, in
@@ -90,8 +90,8 @@ impl Filing {
             let next = match self.buffer.is_empty() {
                 true => left.split_to(part),
                 false => {
-                    let room = part.saturating_sub(self.buffer.len());
-                    self.buffer.extend_from_slice(&left.split_to(room));
+                    let capacity = part.saturating_sub(self.buffer.len());
+                    self.buffer.extend_from_slice(&left.split_to(capacity));
                     self.buffer.split_to(part).freeze()
                 }
             };
@@ -104,9 +104,9 @@ impl Filing {
     /// Hands bytes of the file to the disk; with them, so many bytes of the data are there.
     fn write(&mut self, group: GroupId, part: Bytes, data: u64, out: &mut Outbox) {
         self.hash.append(&part);
-        let (offset, bytes) = (self.handed, part.len() as u64);
+        let (offset, bytes) = (self.submitted, part.len() as u64);
         let id = out.write(group, LogChange::SnapshotPart { offset, part });
-        self.handed += bytes;
+        self.submitted += bytes;
         self.writing.push_back((id, data));
     }
 
@@ -123,30 +123,34 @@ impl Filing {
     }
 
     /// All data was taken: what is left goes to the disk with the hash, if anything is there.
-    pub(in crate::raft) fn finish(mut self, group: GroupId, out: &mut Outbox) -> Made {
+    pub(in crate::raft) fn finish(mut self, group: GroupId, out: &mut Outbox) -> WriteOutcome {
         let rest = core::mem::take(&mut self.buffer).freeze();
         let Self { head: SnapshotHead { last_term, last_index, .. }, data, .. } = self;
         let position = Position { index: last_index, term: last_term };
         if !self.on_disk() {
-            return Made::Held { position, peer_state: self.head.peer_state, data: rest };
+            return WriteOutcome::InMemory {
+                position,
+                peer_state: self.head.peer_state,
+                data: rest,
+            };
         }
         if !rest.is_empty() {
             self.write(group, rest, data, out);
         }
-        let Self { head: SnapshotHead { peer_state, .. }, hash, handed: offset, .. } = self;
+        let Self { head: SnapshotHead { peer_state, .. }, hash, submitted: offset, .. } = self;
         let seal = hash.seal();
         let part = Bytes::copy_from_slice(&seal);
         let length = offset + part.len() as u64;
         let last = out.write(group, LogChange::SnapshotPart { offset, part });
-        Made::Filed { position, peer_state, filed: Filed { length, seal }, last }
+        WriteOutcome::OnDisk { position, peer_state, stored: StoredFile { length, seal }, last }
     }
 }
 
 /// What came of it.
 #[derive(Debug)]
-pub(in crate::raft) enum Made {
+pub(in crate::raft) enum WriteOutcome {
     /// It is small.
-    Held { position: Position, peer_state: Bytes, data: Bytes },
+    InMemory { position: Position, peer_state: Bytes, data: Bytes },
     /// It lies on the disk when this last write does.
-    Filed { position: Position, peer_state: Bytes, filed: Filed, last: WriteId },
+    OnDisk { position: Position, peer_state: Bytes, stored: StoredFile, last: WriteId },
 }
