@@ -1,25 +1,26 @@
-//! How far the machine is: what it was handed, what it has taken in, what its state contains.
+//! The state machine's progress: records dispatched to it, processed by it, and applied to its
+//! state.
 //!
-//! A member hands records out in order and never waits for the machine; what the machine says it
-//! has done counts for health and snapshots, never for consensus. Records without a normal entry
-//! are never handed out: they count as done with those before them.
+//! A member dispatches records in order and never waits for the state machine. Reported progress
+//! affects health and snapshots, never consensus. Records without a normal entry are never passed
+//! to the state machine; they count as done together with the records before them.
 
 use super::snapshot::SnapshotTask;
 use super::{Context, Raft, State};
 use crate::command::{Report, SnapshotRefusal};
 use crate::ids::Index;
 
-/// What a machine has said.
+/// The progress that a state machine has reported.
 #[derive(Debug, Default)]
 pub(super) struct ApplyProgress {
-    /// The last record that it was handed, or a snapshot's: what it has to speak of.
+    /// The last record or snapshot index passed to the state machine, on which it must report.
     expected: Index,
     processed: Index,
     applied: Index,
     intake: Intake,
 }
 
-/// What a machine may be handed.
+/// The input that a state machine currently accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Intake {
     #[default]
@@ -31,24 +32,24 @@ enum Intake {
 }
 
 impl ApplyProgress {
-    /// The machine was handed this record, or the snapshot of it.
+    /// Notes that the state machine was given this record, or a snapshot at this index.
     pub(super) fn expect_report(&mut self, index: Index) {
         self.expected = index;
     }
 
-    /// The machine goes back to the snapshot of this record.
+    /// Rewinds the progress for a replay of the snapshot at this index.
     fn rewind(&mut self, index: Index) {
         self.expected = index;
         self.processed = self.processed.min(index.previous());
         self.applied = self.applied.min(index.previous());
     }
 
-    /// Whether the machine takes records.
+    /// Whether the state machine accepts records.
     pub(super) const fn open(&self) -> bool {
         matches!(self.intake, Intake::Open)
     }
 
-    /// Whether the machine takes a snapshot; a replay is granted once.
+    /// Whether the state machine accepts a snapshot. A replay is allowed once.
     pub(super) fn admits_snapshot(&mut self) -> bool {
         if self.intake == Intake::Replay {
             self.intake = Intake::Paused;
@@ -59,13 +60,14 @@ impl ApplyProgress {
 }
 
 impl Raft {
-    /// The machine was handed this record and will say when it has done it.
+    /// Notes that the state machine was given this record and will report when it is done.
     pub fn handed_out(&mut self, index: Index) {
         self.apply_progress.expect_report(index);
     }
 
-    /// The machine has taken in what it was handed up to `through`, and its state contains what is
-    /// up to `applied`. More than it was handed is ignored, and neither ever goes back.
+    /// Notes that the state machine has processed the records up to `through`, and that its state
+    /// contains those up to `applied`. A report beyond the dispatched records is ignored, and
+    /// neither index ever decreases.
     pub fn machine_processed(&mut self, through: Index, applied: Index) {
         if through <= self.dispatched {
             let progress = &mut self.apply_progress;
@@ -74,22 +76,22 @@ impl Raft {
         }
     }
 
-    /// The last record that the machine has taken in.
+    /// The last record that the state machine has processed.
     pub(super) fn processed(&self) -> Index {
         self.effective_index(self.apply_progress.processed)
     }
 
-    /// The last record that the machine's state contains.
+    /// The last record that the state machine's state contains.
     pub(super) fn machine_applied(&self) -> Index {
         self.effective_index(self.apply_progress.applied)
     }
 
-    /// What was handed out behind the last record that the machine must speak of needs no word.
+    /// Extends a reported index over the later dispatched records that need no report.
     fn effective_index(&self, reported: Index) -> Index {
         if reported >= self.apply_progress.expected { self.dispatched } else { reported }
     }
 
-    /// The machine takes nothing more for now. Who cannot apply does not lead.
+    /// Stops dispatching to the state machine. A member that cannot apply does not lead.
     pub fn pause_applies(&mut self, context: &mut Context<'_>) {
         if !self.apply_progress.open() {
             return;
@@ -99,7 +101,7 @@ impl Raft {
         self.set_may_lead(false);
         match &self.state {
             State::Leader(_) => {
-                // It leads, so this cannot be refused.
+                // Cannot fail: this member is the leader.
                 let _ = self.step_down(context, None);
             }
             State::Candidate(_) => self.become_follower(context, None),
@@ -107,7 +109,7 @@ impl Raft {
         }
     }
 
-    /// The machine goes on with what it lacks.
+    /// Resumes dispatching to the state machine.
     pub fn resume_applies(&mut self, context: &mut Context<'_>) {
         if self.apply_progress.open() {
             return;
@@ -118,13 +120,13 @@ impl Raft {
         self.set_may_lead(true);
     }
 
-    /// Whether the machine takes nothing for now.
+    /// Whether dispatching to the state machine is paused.
     pub(super) const fn paused(&self) -> bool {
         !self.apply_progress.open()
     }
 
-    /// Hands the newest snapshot out again, and nothing behind it before the machine goes on.
-    /// Whether there is one; without it nothing changes.
+    /// Dispatches the newest snapshot again, and no later record until applies are resumed. Returns
+    /// false, and changes nothing, if there is no snapshot.
     pub fn replay_snapshot(&mut self, context: &mut Context<'_>) -> bool {
         let Some(index) = self.newest_snapshot().map(|snapshot| snapshot.position.index) else {
             return false;
@@ -139,7 +141,7 @@ impl Raft {
         }
         self.dispatched = index;
         self.apply_progress.rewind(index);
-        // A leader's that is still being written is offered when it is durable.
+        // A leader's snapshot that is still being written is dispatched once it is durable.
         if !self.receiving_snapshot() {
             self.schedule_restore();
         }

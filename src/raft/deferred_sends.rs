@@ -1,7 +1,7 @@
-//! Messages that promise something which is not on disk yet.
+//! Messages that depend on a write that is not durable yet.
 //!
-//! The rule of the whole crate is kept here: an ack or a vote leaves only after the write that it
-//! rests on was reported durable.
+//! This enforces the crate's central rule: an ack or a vote is sent only after the write that it
+//! depends on has been reported durable.
 
 use alloc::collections::VecDeque;
 use alloc::string::String;
@@ -11,7 +11,7 @@ use crate::command::Command;
 use crate::ids::WriteId;
 use crate::outbox::Outbox;
 
-/// Commands, each with the write that must be durable before it leaves; ascending.
+/// Commands, each with the write that must be durable before it is sent, in write order.
 #[derive(Debug, Default)]
 pub(crate) struct DeferredSends {
     waiting: VecDeque<(WriteId, Command)>,
@@ -19,7 +19,7 @@ pub(crate) struct DeferredSends {
 }
 
 impl DeferredSends {
-    /// Hands the command out once `write` is durable, at once if it is.
+    /// Emits the command once `write` is durable, or immediately if it already is.
     pub(crate) fn send_after(&mut self, write: WriteId, command: Command, out: &mut Outbox) {
         if write <= self.written {
             out.push(command);
@@ -28,7 +28,7 @@ impl DeferredSends {
         }
     }
 
-    /// Releases what rests on writes up to `through`.
+    /// Releases the commands that depend on writes up to `through`.
     pub(crate) fn written(&mut self, through: WriteId, out: &mut Outbox) {
         self.written = self.written.max(through);
         while self.waiting.front().is_some_and(|(write, _)| *write <= through) {
@@ -38,7 +38,7 @@ impl DeferredSends {
         }
     }
 
-    /// Looks for a relation that does not hold, and says which.
+    /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(&self) -> Result<(), String> {
         let written = self.written;
         let mut after = written;
@@ -50,7 +50,7 @@ impl DeferredSends {
         Ok(())
     }
 
-    /// Forgets all that waits: what it rests on will not be written.
+    /// Drops all waiting commands, because their writes will not complete.
     pub(crate) fn clear(&mut self) {
         self.waiting.clear();
     }

@@ -1,10 +1,10 @@
-//! Why messages of peers are dropped, and who may have sent them.
+//! The reasons for dropping a peer's message, and the checks on its sender.
 
 use super::{ChangeError, Raft};
 use crate::ids::{Index, PeerId, Term};
 use crate::wire::WireError;
 
-/// Why a message of a peer was dropped.
+/// The reason why a peer's message was dropped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DropReason {
     #[error(transparent)]
@@ -32,7 +32,7 @@ pub(super) enum DropReason {
 }
 
 impl Raft {
-    /// That a message may be who it says it is from: a member, and whom the transport knows.
+    /// Checks that the claimed sender is a member and matches the sender known to the transport.
     pub(super) fn check_sender(
         &self,
         from: Option<PeerId>,
@@ -46,7 +46,7 @@ impl Raft {
     }
 }
 
-/// That a message may be from whom it says: whom the transport knows, if it knows.
+/// Checks that the claimed sender matches the sender known to the transport, if any.
 pub(super) fn check_identity(
     from: Option<PeerId>,
     claimed: Option<PeerId>,

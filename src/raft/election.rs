@@ -1,8 +1,9 @@
-//! Who leads: campaigns, votes, and the lease that keeps a live leader.
+//! Leader election: campaigns, votes, and the lease that protects a live leader.
 //!
-//! A vote leaves only after it is on disk, the candidate's own counts only then too. A member
-//! that hears from a live leader ignores vote requests until that leader has been silent for the
-//! shortest election timeout (Raft thesis, section 6.4.1), unless it announced a transfer.
+//! A vote is sent only after it is durable, and the candidate's own vote also counts only then. A
+//! member in contact with a live leader ignores vote requests until that leader has been silent for
+//! the minimum election timeout (Raft thesis, section 6.4.1), unless the leader announced a
+//! transfer.
 
 use alloc::collections::BTreeSet;
 
@@ -19,43 +20,45 @@ use crate::subject::Subject;
 use crate::time::{Duration, Time};
 use crate::wire::{VoteRequest, VoteResponse};
 
-/// The earliest and latest that a member whose log is better than a candidate's campaigns itself.
+/// The range of delays after which a member campaigns if its log is newer than a candidate's.
 const CAMPAIGN_SOON: (Duration, Duration) =
     (Duration::from_millis(100), Duration::from_millis(800));
 
-/// Why a member asks for votes.
+/// The reason for a campaign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CampaignReason {
-    /// It has not heard a leader.
+    /// The election timeout expired.
     Timeout,
-    /// The leader hands over to it, or somebody in charge wants it.
+    /// The leader transferred leadership to this member, or a campaign was explicitly requested.
     Requested,
 }
 
-/// A member that asks for votes.
+/// The state of a candidate.
 #[derive(Debug)]
 pub(super) struct Candidate {
-    /// When it gives up and tries the next term.
+    /// The time at which the candidate gives up and tries the next term.
     pub(super) until: Time,
-    /// How long the others have to answer.
+    /// The time that the other members have to respond.
     timeout: Duration,
-    /// The write of its own vote, until that is durable.
+    /// The write of the candidate's own vote, until it is durable.
     own_vote: Option<WriteId>,
-    /// The oldest term whose leader it may still follow, as long as nobody supports it.
+    /// The lowest term whose leader the candidate may still follow, as long as it has no vote from
+    /// another member.
     fallback_term: Option<Term>,
     granted: BTreeSet<PeerId>,
-    /// Granted by members whose log is empty: perhaps they lost it (upstream defect 7038).
+    /// Votes from members with an empty log, which they may have lost (nats-server defect 7038).
     granted_empty: BTreeSet<PeerId>,
 }
 
 impl Raft {
-    /// Asks for votes in the next term, at once. Does nothing in a member that may not lead.
+    /// Starts an election in the next term immediately. A member that may not lead does not
+    /// campaign.
     pub(super) fn campaign(&mut self, context: &mut Context<'_>, reason: CampaignReason) {
         if matches!(self.state, State::Startup(_) | State::Halted(_) | State::Leader(_)) {
             return;
         }
         self.cancel_catchup(context.out, Cancelled::Campaign);
-        // There is no term behind the last: one could vote twice in it.
+        // No term follows the last one, and reusing it could lead to a second vote.
         let last_term = self.hard_state.term == Term::MAX;
         let may_lead = self.may_lead || context.limits.planted(Canary::HalfCaughtUpLeads);
         let able = may_lead && !self.observer && self.is_intact();
@@ -103,8 +106,9 @@ impl Raft {
         }
     }
 
-    /// Nobody was elected in time: on to the next term. But as long as its own vote is not on disk it has asked
-    /// nobody, and another write would only wait behind that one.
+    /// Starts the next term after an election timed out. While its own vote is not durable, the
+    /// candidate has sent no request yet and only extends the deadline: another write would just
+    /// queue after the first.
     pub(super) fn candidate_deadline(&mut self, context: &mut Context<'_>) {
         let State::Candidate(candidate) = &mut self.state else { return };
         if context.now < candidate.until {
@@ -125,7 +129,8 @@ impl Raft {
     ) -> Result<(), DropReason> {
         let request = VoteRequest::decode(payload)?;
         if request.term == Term::ZERO {
-            // Nobody's term: who asks in it wants to know which one this is, member or not.
+            // Term 0 is never used for elections: the sender, member or not, is probing for the
+            // current term.
             let candidate = check_identity(from, Some(request.candidate))?;
             self.note_removed_replica(candidate, &request);
             self.refuse_vote(context, candidate, reply);
@@ -136,7 +141,7 @@ impl Raft {
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
-        // A leader that asks for votes has given its own lease up.
+        // A leader that requests votes has given up its own lease.
         let ignored = self.leader_is_live(context) && self.leader() != Some(candidate);
         if candidate == self.me || ignored && request.term > self.hard_state.term {
             return Ok(());
@@ -148,7 +153,8 @@ impl Raft {
             self.cancel_catchup(context.out, Cancelled::NewTerm(request.term));
             match &mut self.state {
                 State::Follower(follower) => {
-                    // Its timer runs on: who asks for votes in vain does not put it off.
+                    // The election timer keeps running: an unsuccessful candidate must not reset
+                    // it.
                     follower.forget_leader();
                     self.report_role(context.out, Role::Follower);
                 }
@@ -157,11 +163,11 @@ impl Raft {
         }
         let granted = request.term == self.hard_state.term && self.grant(context, &request);
         if self.hard_state != before {
-            // A new term and the vote in it are one write.
+            // A new term and the vote in it share one write.
             self.write_term_and_vote(context.out);
         }
         let wiped_votes = context.limits.planted(Canary::WipedDiskVotes);
-        // A founder that has all that it promised lacks no record: its vote counts like any other.
+        // An intact initial member has lost no record, so its vote counts even with an empty log.
         let initial_member = self.founding.is_initial_member() || wiped_votes;
         let response = VoteResponse {
             term: self.hard_state.term,
@@ -178,9 +184,9 @@ impl Raft {
         Ok(())
     }
 
-    /// That a candidate is whom it says, and one who could win. A member may be added behind the
-    /// end of this log; but whoever is not a member here and lacks what is committed here was
-    /// removed, and its term is none of ours.
+    /// Checks the candidate's identity, and that it could win. An unknown candidate may have been
+    /// added after the end of this log. But a non-member that is missing records committed here was
+    /// removed, and its term must be ignored.
     fn check_candidate(
         &self,
         from: Option<PeerId>,
@@ -195,13 +201,13 @@ impl Raft {
         Ok(candidate)
     }
 
-    /// A leader of an older term is heard: whether this member, which asked for votes because it
-    /// heard none, and asked in vain, goes back to follow it.
+    /// Handles contact from a leader of an older term. A candidate that campaigned after a timeout
+    /// and received no vote returns to following that leader. Returns whether it did.
     ///
-    /// That is safe. Its votes of the terms since were its own and are never given again, so a
-    /// leader of one of them was elected without it; and a later one needs its vote, which it
-    /// gives only to a log that has what it acknowledged. So a member that was cut off deposes no
-    /// leader when it returns.
+    /// This is safe. In the terms since, the member voted only for itself and never votes again, so
+    /// any leader of those terms was elected without it. A later leader that needs its vote gets it
+    /// only with a log that contains everything it acknowledged. As a result, a partitioned member
+    /// does not depose the leader when it returns.
     pub(super) fn yield_to_older_leader(&mut self, context: &mut Context<'_>, term: Term) -> bool {
         let State::Candidate(candidate) = &self.state else { return false };
         if candidate.fallback_term.is_none_or(|fallback_term| term < fallback_term) {
@@ -212,8 +218,8 @@ impl Raft {
         true
     }
 
-    /// Asks for votes now, as if the leader had fallen silent; whether it does. It does not while
-    /// it hears a leader, leads, or may not lead.
+    /// Campaigns now, as if the election timeout had expired, and returns whether it did. A member
+    /// does not campaign while it has a live leader, is the leader, or may not lead.
     pub fn campaign_now(&mut self, context: &mut Context<'_>) -> bool {
         let State::Follower(_) = &self.state else { return false };
         if !self.leader_is_live(context) {
@@ -223,22 +229,23 @@ impl Raft {
     }
 
     /// Makes this member an observer, or an ordinary member again. An observer follows,
-    /// acknowledges and votes, but never asks for votes; who leads hands over first, and a
-    /// leadership that is offered to it is not taken. Not remembered over a restart.
+    /// acknowledges and votes, but never campaigns. A leader first transfers leadership, and an
+    /// observer declines a transfer to itself. The setting is not persisted.
     pub fn set_observer(&mut self, context: &mut Context<'_>, observer: bool) {
         if observer == self.observer {
             return;
         }
         self.observer = observer;
         match &self.state {
-            // It leads, so there is something to give up.
+            // Cannot fail: this member is the leader.
             State::Leader(_) => drop(self.step_down(context, None)),
             State::Candidate(_) => self.become_follower(context, None),
             State::Follower(_) => {
                 let timers = context.timers;
                 let timeout = context.random.duration(timers.election_min..timers.election_max);
                 if let State::Follower(follower) = &mut self.state {
-                    // Whoever returns waits for as long as a member that just started.
+                    // A former observer waits a full election timeout, like a member that just
+                    // started.
                     (follower.last_contact, follower.timeout) = (context.now, timeout);
                 }
                 self.report_role(context.out, Role::Follower);
@@ -251,11 +258,11 @@ impl Raft {
         if self.observer { Role::Observer } else { Role::Follower }
     }
 
-    /// Decides on a request of this member's own term. The vote is to be written.
+    /// Decides on a vote request for this member's current term. The caller persists the vote.
     fn grant(&mut self, context: &mut Context<'_>, request: &VoteRequest) -> bool {
         let free = self.hard_state.vote.is_none_or(|vote| vote == request.candidate);
         let last = self.log.last();
-        // Who asks in a term has no record of it yet, nor of a later one.
+        // A candidate cannot have a record from the term it campaigns in, or from a later one.
         let current = request.last_term < request.term
             && (request.last_term, request.last_index) >= (last.term, last.index);
         if free && current {
@@ -268,7 +275,7 @@ impl Raft {
         if let (None, State::Follower(follower)) = (self.hard_state.vote, &mut self.state)
             && follower.leader.is_none()
         {
-            // The candidate cannot win with our log around: campaign before it tries again.
+            // This member's log is newer than the candidate's: campaign before it retries.
             let (soonest, latest) = CAMPAIGN_SOON;
             follower.last_contact = context.now;
             follower.timeout = follower.timeout.min(context.random.duration(soonest..latest));
@@ -276,7 +283,7 @@ impl Raft {
         false
     }
 
-    /// Whether a leader was heard so lately that nobody else can need votes.
+    /// Whether the leader's lease is still valid, so that no election is needed.
     fn leader_is_live(&self, context: &Context<'_>) -> bool {
         let lease = context.timers.election_min;
         match &self.state {
@@ -304,7 +311,8 @@ impl Raft {
             true => check_identity(from, Some(response.peer))?,
         };
         if self.is_intact() {
-            // The others' votes may be enough: one who is far ahead does not end a candidacy.
+            // The other votes may suffice: one peer with an implausible term does not end a
+            // candidacy.
             self.check_plausible_term(response.term)?;
         } else {
             self.check_term(context, response.term)?;
@@ -329,14 +337,14 @@ impl Raft {
         Ok(())
     }
 
-    /// Leads if the votes suffice: a quorum of members with a log, or every single member.
+    /// Becomes leader given votes from a quorum of members with a log, or from every member.
     pub(super) fn count_votes(&mut self, context: &mut Context<'_>, written: Option<WriteId>) {
         let State::Candidate(candidate) = &mut self.state else { return };
         let members = self.membership.current();
         if written >= candidate.own_vote && candidate.own_vote.take().is_some() {
-            // One that is being removed votes, but does not count.
+            // A candidate that is being removed votes, but its vote does not count.
             candidate.granted.extend(Some(self.me).filter(|me| members.contains(me)));
-            // The others are asked only now.
+            // The vote requests are sent only now.
             candidate.until = context.now + candidate.timeout;
         }
         if candidate.own_vote.is_some() {
@@ -348,7 +356,7 @@ impl Raft {
         }
     }
 
-    /// Becomes a follower, of this leader if it is known.
+    /// Becomes a follower of `leader`, or of an unknown leader.
     pub(super) fn become_follower(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
         self.cancel_catchup(context.out, Cancelled::NewTerm(self.term));
         self.stop_listening_for_proposals(context.out);
@@ -361,14 +369,14 @@ impl Raft {
         self.report_role(context.out, Role::Follower);
     }
 
-    /// Whether nobody else could lead, and this member may: then there is nobody to wait for.
+    /// Whether this member may lead and no other member could, so that it need not wait.
     pub(super) fn is_sole_candidate(&self) -> bool {
         let alone = self.others.is_empty() && self.members().contains(&self.me);
         let able = self.may_lead && !self.observer && self.is_intact();
         alone && able && self.hard_state.term < Term::MAX
     }
 
-    /// Who waits for a leader campaigns now if nobody else could lead.
+    /// Makes a follower campaign immediately if no other member could lead.
     pub(super) fn campaign_if_alone(&mut self) {
         if self.is_sole_candidate()
             && let State::Follower(follower) = &mut self.state

@@ -1,8 +1,8 @@
-//! A member that can be trusted with nothing any more: its disk failed, or what it read cannot be.
+//! Fail-stop handling for a member whose disk failed or that read inconsistent data.
 //!
-//! It promises nothing from then on, and what was promised and not yet sent is dropped. One that
-//! leads names the follower that has most as its heir, without a write of its own: the others need
-//! not wait for its silence.
+//! A halted member stops voting and acknowledging, and drops any votes and acks still queued. If it
+//! is the leader, it transfers leadership to the most up-to-date follower without writing to disk,
+//! so the group does not wait for an election timeout.
 
 use alloc::format;
 use alloc::string::String;
@@ -15,17 +15,19 @@ use crate::ids::Term;
 use crate::wire::{EntryKind, NamedPeer};
 
 impl Raft {
-    /// Whether this member takes no part in the group any more.
+    /// Whether this member has halted and no longer takes part in the group.
+    #[doc(alias = "is_halted")]
     pub const fn stands_aside(&self) -> bool {
         matches!(self.state, State::Halted(_))
     }
 
-    /// A write of the group's log or store failed: nothing may rest on it.
+    /// Halts after a failed write to the group's log or store, so that nothing depends on that
+    /// write.
     pub fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
         self.stop(context, format!("a write failed: {failure}"));
     }
 
-    /// The machine cannot go on: the group stands aside.
+    /// Halts this member because its state machine cannot continue.
     pub fn stop(&mut self, context: &mut Context<'_>, why: String) {
         if !matches!(self.state, State::Halted(_)) {
             self.halt(context, why);
@@ -43,8 +45,8 @@ impl Raft {
         self.state = State::Halted(why);
     }
 
-    /// Asks the follower that has most to lead. The record that says so is sent and not written:
-    /// like any record of a leader that dies, it may be kept by the others or not.
+    /// Transfers leadership to the most up-to-date follower. The transfer record is sent but not
+    /// written: like any record of a leader that crashes, the others may or may not keep it.
     fn transfer_before_halt(&mut self, context: &mut Context<'_>) {
         let Some(target) = self.transfer_target(context, None) else { return };
         let last = self.log.last();

@@ -1,8 +1,9 @@
-//! A follower: takes append entries in, acknowledges what is on disk, and asks for what it lacks.
+//! The follower role: stores append entries, acknowledges durable records, and requests missing
+//! ones.
 //!
-//! The rule: `matched` is how far a live append entry of this term's leader has shown the log to be
-//! the leader's own; an ack says no more than that, and no more than is durable. What came by a
-//! catchup is never acknowledged by itself, so it never counts towards a quorum.
+//! `matched` is the index up to which a live append entry from this term's leader has shown the log
+//! to match the leader's. An ack never exceeds `matched` or the durable index. A record received
+//! through catchup is never acknowledged on its own, so catchup never counts towards a quorum.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -28,47 +29,47 @@ use crate::time::{Duration, Time};
 use crate::wake::Wake;
 use crate::wire::{AppendEntry, AppendResponse, EntryKind, NamedPeer, SnapshotTransfer};
 
-/// A member that follows a leader, or waits for one.
+/// The state of a follower, with or without a known leader.
 #[derive(Debug)]
 pub(super) struct Follower {
     pub(super) leader: Option<PeerId>,
-    /// When a leader or a worthy candidate was last heard.
+    /// The last contact with a leader or an acceptable candidate.
     pub(super) last_contact: Time,
-    /// The silence after which it campaigns.
+    /// The election timeout, counted from `last_contact`.
     pub(super) timeout: Duration,
-    /// Whether the leader announced that it hands over.
+    /// Whether the leader has announced a leadership transfer.
     pub(super) transfer: bool,
-    /// The last record that a live append entry of this term showed to be the leader's.
+    /// The last record that a live append entry of this term showed to match the leader's log.
     matched: Index,
-    /// The leader alone, as the destination of acks.
+    /// The destination of acks, cached: a list with only the leader.
     acks_to: Option<Arc<[PeerId]>>,
-    /// Where the leader awaits acks, and whether it is owed one.
+    /// The leader's inbox for acks. `owes_ack` is set while an ack is due.
     reply: Option<Subject>,
     owes_ack: bool,
     acknowledged: Index,
     pub(super) catchup: Option<ActiveCatchup>,
 }
 
-/// How an append entry joins the log.
+/// The result of the log matching check for an append entry.
 #[derive(Debug, PartialEq, Eq)]
 enum LogMatch {
-    /// The record before it is here, with its term.
+    /// The previous record is in the log, with the same term.
     Matches,
-    /// It begins within what is committed: seen before.
+    /// The entry starts within the committed records, so it is a duplicate.
     Covered,
-    /// Another term stands in its place before it.
+    /// The previous record has a different term here.
     Conflicts,
-    /// Records are missing between.
+    /// Records are missing before the entry.
     Gap,
 }
 
 impl Follower {
-    /// Bytes of live entries that wait for the end of a catchup.
+    /// Bytes of live entries buffered until the catchup ends.
     pub(super) fn held(&self) -> ByteCount {
         ByteCount::new(self.catchup.as_ref().map_or(0, |catchup| catchup.held_bytes))
     }
 
-    /// Looks for a relation that does not hold, and says which.
+    /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(&self, log: &Log, limits: &Limits) -> Result<(), String> {
         let (matched, last, durable) = (self.matched, log.last().index, log.durable());
         holds!(matched <= last, "{matched} is the leader's, and the log ends at {last}");
@@ -94,7 +95,7 @@ impl Follower {
         }
     }
 
-    /// A newer term began, and nobody is known to lead in it.
+    /// Resets the state for a new term whose leader is unknown.
     pub(super) fn forget_leader(&mut self) {
         (self.leader, self.transfer) = (None, false);
         (self.reply, self.owes_ack) = (None, false);
@@ -115,7 +116,7 @@ impl Follower {
 }
 
 impl Raft {
-    /// A live append entry: on the group's subject.
+    /// Handles a live append entry: one received on the group's subject, not a catchup inbox.
     pub(super) fn handle_append_entry(
         &mut self,
         context: &mut Context<'_>,
@@ -124,7 +125,7 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let entry = AppendEntry::decode(payload)?;
-        // A leader may be a member that was added behind the end of this log.
+        // The leader may be a member that was added after the end of this log.
         let leader = check_identity(from, entry.leader)?;
         if leader == self.me {
             return Ok(());
@@ -155,7 +156,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Tells a leader of an older term which term this is.
+    /// Reports the current term to a leader of an older term.
     fn reject(&self, context: &mut Context<'_>, leader: PeerId, reply: Option<Subject>) {
         let response = AppendResponse {
             term: self.term,
@@ -191,7 +192,7 @@ impl Raft {
         }
     }
 
-    /// Takes in, holds or asks for what is before a live entry.
+    /// Stores a live entry, or buffers it and requests the records before it.
     fn take_live(&mut self, context: &mut Context<'_>, entry: AppendEntry, record: Bytes) {
         match self.match_log(context.limits, &entry) {
             LogMatch::Matches if self.has_capacity(context, &entry) => {
@@ -225,7 +226,7 @@ impl Raft {
             return LogMatch::Gap;
         }
         match self.log.term(before) {
-            // Nothing stands there; nats-server's leaders may name a term for it all the same.
+            // Index 0 has no record, but nats-server leaders may still send a term for it.
             Some(_) if before == Index::ZERO => LogMatch::Matches,
             Some(term) if term == entry.previous_term => LogMatch::Matches,
             Some(_) if stays && before > self.commit => LogMatch::Matches,
@@ -236,7 +237,8 @@ impl Raft {
         }
     }
 
-    /// Removes the record at `index`, of another term than the leader's, and all behind it.
+    /// Removes the record at `index`, whose term conflicts with the leader's, and all later ones.
+    /// Halts and returns false if that record is committed.
     fn drop_conflict(&mut self, context: &mut Context<'_>, index: Index) -> bool {
         if context.limits.planted(Canary::UnknownTermConflicts) {
             self.commit = self.commit.min(self.log.base().index);
@@ -266,7 +268,8 @@ impl Raft {
         }
     }
 
-    /// Stores an entry whose predecessor is here. Says whether the group goes on.
+    /// Stores an entry whose predecessor is in the log. Returns whether the entry was accepted and
+    /// this member is still a follower.
     fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -306,7 +309,7 @@ impl Raft {
         matches!(self.state, State::Follower(_))
     }
 
-    /// A leader that hands over says to whom, in an entry of its own.
+    /// Handles a leadership transfer, which the leader announces in an entry that names the target.
     fn follow_transfer(&mut self, context: &mut Context<'_>, entry: &AppendEntry) {
         let mut parts = entry.entries.views();
         let named = parts.find(|(kind, _)| *kind == EntryKind::LeaderTransfer);
@@ -322,7 +325,7 @@ impl Raft {
         }
     }
 
-    /// Live entries that were held because of a gap that is closed now.
+    /// Stores the buffered live entries whose gap has closed.
     fn take_held(&mut self, context: &mut Context<'_>) {
         loop {
             let State::Follower(follower) = &mut self.state else { return };
@@ -347,7 +350,7 @@ impl Raft {
         }
     }
 
-    /// Nothing is held and a live entry joined: the gap is closed.
+    /// Ends the catchup once the buffer is empty and a live entry has matched the end of the log.
     fn end_catchup_if_joined(&mut self, context: &mut Context<'_>) {
         if self.awaits_leader_end() {
             return;
@@ -364,8 +367,8 @@ impl Raft {
         }
     }
 
-    /// An impaired member asks its leader even for what it has: where the leader's log ends is said
-    /// at the end of a catchup.
+    /// Makes an impaired member request a catchup even without a gap, because the end marker of a
+    /// catchup reports where the leader's log ends.
     fn request_leader_end(&mut self, context: &mut Context<'_>) {
         if self.awaits_leader_end()
             && matches!(&self.state, State::Follower(follower) if !follower.catching_up())
@@ -374,7 +377,7 @@ impl Raft {
         }
     }
 
-    /// The gap is closed, or shows anew whether it is.
+    /// Ends the catchup. If a gap remains, the next live entry reveals it again.
     pub(super) fn end_catchup(&mut self, out: &mut Outbox) {
         self.stop_receiving();
         if let State::Follower(follower) = &mut self.state
@@ -393,7 +396,7 @@ impl Raft {
         }
     }
 
-    /// Gives a catchup up: nothing that its leader sends counts from now on.
+    /// Cancels the catchup. Anything that its leader still sends for it is ignored.
     pub(super) fn cancel_catchup(&mut self, out: &mut Outbox, why: Cancelled) {
         if let State::Follower(follower) = &self.state
             && let Some(active) = &follower.catchup
@@ -406,7 +409,7 @@ impl Raft {
         }
     }
 
-    /// What is done about what the log lacks.
+    /// The status of the log catchup.
     pub(super) fn catchup(&self) -> Catchup {
         let active = match &self.state {
             State::Follower(follower) => follower.catchup.as_ref(),
@@ -425,8 +428,8 @@ impl Raft {
         }
     }
 
-    /// Asks the leader for everything behind the end of the log, at a fresh inbox; not while this
-    /// member's own disk is behind.
+    /// Requests all records after the end of the log from the leader, on a new inbox. The request
+    /// is postponed while this member's disk lags.
     pub(super) fn request_catchup(
         &mut self,
         context: &mut Context<'_>,
@@ -449,7 +452,7 @@ impl Raft {
             inbox: inbox.clone(),
             leader,
             since: before.as_ref().map_or(context.now, |active| active.since),
-            // A record that was found to be another's is lacking too.
+            // A record that was truncated after a conflict counts as missing too.
             from: before.as_ref().map_or(last.index, |active| active.from.min(last.index)),
             seen: last.index,
             beyond: before.as_ref().map_or(Index::ZERO, |active| active.beyond),
@@ -479,17 +482,18 @@ impl Raft {
         context.out.report(self.group, Report::Catchup(phase));
     }
 
-    /// Whether this member's own disk keeps up, so that one more record may be handed to it.
+    /// Whether this member's disk keeps up well enough to accept one more record.
     fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry) -> bool {
         has_capacity(&self.log, context.limits, entry)
     }
 
-    /// Whether most of what is here is not written, or not all that a snapshot would take the place of.
+    /// Whether the unwritten records fill at least half their limit, or the store must be synced
+    /// before a snapshot can replace the log.
     fn disk_is_behind(&self, limits: &Limits) -> bool {
         self.barrier.awaiting_sync() || self.log.unwritten() * 2 >= max_unwritten(limits)
     }
 
-    /// Goes on with what its own disk had no room for, once that has caught up.
+    /// Resumes a catchup that was waiting for this member's disk, once the disk has caught up.
     pub(super) fn resume_after_disk_wait(&mut self, context: &mut Context<'_>) {
         let waits = matches!(&self.state, State::Follower(Follower { catchup: Some(active), .. })
             if active.phase == Phase::OwnDisk);
@@ -499,7 +503,7 @@ impl Raft {
         self.take_held(context);
         self.end_catchup_if_joined(context);
         let last = self.log.last().index;
-        // What is held may begin behind a record that was lost meanwhile.
+        // The buffered entries may start after a record that was lost in the meantime.
         if let State::Follower(Follower { catchup: Some(active), .. }) = &self.state
             && active.phase == Phase::OwnDisk
             && active.held.front().is_none_or(|(entry, _)| entry.previous_index > last)
@@ -508,7 +512,7 @@ impl Raft {
         }
     }
 
-    /// Nothing came for too long: the leader is asked again.
+    /// Repeats the catchup request after nothing has arrived for too long.
     fn retry_stalled_catchup(&mut self, context: &mut Context<'_>, stalls: u32) {
         let phase = format!("the log's catchup stalled at {}", self.log.last().index);
         context.out.report(self.group, Report::Catchup(phase));
@@ -522,7 +526,7 @@ impl Raft {
         }
     }
 
-    /// An append entry on a catchup inbox; one of an earlier catchup is ignored.
+    /// Handles an append entry on a catchup inbox. Entries for an earlier catchup are ignored.
     pub(super) fn handle_catchup_entry(
         &mut self,
         context: &mut Context<'_>,
@@ -542,7 +546,7 @@ impl Raft {
             return self.handle_transfer(context, reply, payload);
         }
         let entry = AppendEntry::decode(payload)?;
-        // A leader names its own term here; servers before 2.11 do not.
+        // The leader sends its own term here, except for nats-server before 2.11.
         let explicit = entry.leader_term.get() != 0;
         if entry.term > self.term || explicit && entry.leader_term != self.term {
             return Ok(());
@@ -550,7 +554,7 @@ impl Raft {
         catchup.until = context.now + context.timers.log_catchup_stall;
         catchup.reply = reply;
         if entry.entries.is_empty() {
-            // The leader's log ended there: whatever seemed to show more of it did not.
+            // The end marker: the leader's log ended here, which overrides any higher estimate.
             catchup.beyond = catchup.beyond.min(entry.previous_index);
         }
         catchup.phase = match is_snapshot(&entry) {
@@ -570,7 +574,7 @@ impl Raft {
                         self.request_catchup(context, None);
                     }
                 }
-                // Its own disk is behind: what it has no room for is asked for again when it has.
+                // The disk lags: the record is requested again once the disk has capacity.
                 LogMatch::Matches => self.request_catchup(context, None),
                 LogMatch::Covered | LogMatch::Gap => {}
             }
@@ -581,7 +585,7 @@ impl Raft {
         Ok(())
     }
 
-    /// What follows from an entry of a catchup.
+    /// Runs the steps that follow each catchup entry.
     pub(super) fn follow_catchup(&mut self, context: &mut Context<'_>) {
         self.take_held(context);
         self.end_catchup_if_joined(context);
@@ -589,7 +593,7 @@ impl Raft {
         self.acknowledge(context);
     }
 
-    /// Sends the acks that are owed and whose records are on disk.
+    /// Sends the ack that is due, if its records are durable.
     pub(super) fn acknowledge(&mut self, context: &mut Context<'_>) {
         self.resume_after_disk_wait(context);
         self.send_catchup_progress(context);
@@ -608,7 +612,7 @@ impl Raft {
         let Some(reply) = follower.reply.clone() else { return };
         let Some(term) = self.log.term(index) else { return };
         let term = if early { self.term } else { term };
-        // The rest of what matched is being written: its ack follows then.
+        // The remaining matched records are still being written; their ack follows later.
         follower.owes_ack = index < follower.matched;
         if index <= follower.acknowledged && follower.owes_ack {
             return;
@@ -621,10 +625,10 @@ impl Raft {
         self.deferred_sends.send_after(self.term_written, command, context.out);
     }
 
-    /// Tells a leader that feeds a catchup how much of it is on disk, so that it sends more.
+    /// Reports the durable index to the leader during a catchup, so that it sends more.
     ///
-    /// Told where acknowledgements come too, as servers before 2.15 want it, the message is a refusal
-    /// without an inbox in a term that is not newer: no leader counts it towards a quorum.
+    /// nats-server before 2.15 expects the report on its ack inbox. There the message is a
+    /// rejection with no inbox and no newer term, which no leader counts towards a quorum.
     fn send_catchup_progress(&mut self, context: &mut Context<'_>) {
         let receiving = self.receiving_snapshot();
         let State::Follower(follower) = &mut self.state else { return };
@@ -639,8 +643,8 @@ impl Raft {
         }
         catchup.seen = durable;
         let Some(term) = self.log.term(durable) else { return };
-        // Where nothing else is told, servers look for success; where acknowledgements are, it would
-        // count as one.
+        // On a dedicated progress inbox nats-server expects success. On the ack inbox, success
+        // would count as an ack.
         let success = subject::is_catchup_progress(&reply);
         let progress = AppendResponse { term, index: durable, peer: self.me, success };
         context.out.push(send_to(leader, reply, None, progress.to_bytes()));
@@ -674,7 +678,7 @@ impl Raft {
         }
     }
 
-    /// The disk is slow, which is no reason to ask anybody for anything.
+    /// Extends the catchup deadline: a slow local disk is no reason to repeat the request.
     fn wait_for_own_disk(&mut self, context: &mut Context<'_>) {
         if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
             active.until = context.now + context.timers.log_catchup_stall;
@@ -682,16 +686,16 @@ impl Raft {
     }
 }
 
-/// Whether a record may be handed to the disk: one that is here already may, and a new one while
-/// fewer bytes than [`Limits::follower_unwritten`] wait for it. However large they are, as many records
-/// may wait as a leader has on their way.
+/// Whether a record may be submitted to the disk. A record already in the log always may; a new one
+/// may while fewer than [`Limits::follower_unwritten`] bytes are unwritten. Regardless of size, as
+/// many records may be unwritten as a leader can have in flight.
 fn has_capacity(log: &Log, limits: &Limits, entry: &AppendEntry) -> bool {
     let new = !entry.entries.is_empty() && entry.previous_index == log.last().index;
     let records = log.last().index.since(log.durable());
     !new || log.unwritten() < max_unwritten(limits) || records < limits.log_catchup_records()
 }
 
-/// What a catchup has in flight finds room beside as much again.
+/// The limit on unwritten bytes: at least twice what a catchup can have in flight.
 fn max_unwritten(limits: &Limits) -> u64 {
     limits.follower_unwritten.get().max(limits.log_catchup_in_flight.get().saturating_mul(2)).max(1)
 }

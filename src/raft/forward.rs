@@ -1,8 +1,9 @@
-//! Proposals of members that do not lead: forwarded to the leader, who takes them as its own.
+//! Proposals that other members forward to the leader, which treats them as its own.
 //!
-//! Nothing is promised by it: the leader may change, the message be lost, or the leader have no
-//! room. Whoever must know watches what is committed. Upstream: `ForwardProposal` and
-//! `ProposeRemovePeer` in `server/raft.go`.
+//! Forwarding is best effort: the leader may change, the message may be lost, or the leader's queue
+//! may be full. A caller that needs the outcome watches the committed records.
+//!
+//! Upstream: `ForwardProposal` and `ProposeRemovePeer` in `server/raft.go`.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -16,15 +17,15 @@ use crate::subject::Subject;
 use crate::wire::{EntryKind, NamedPeer};
 
 impl Raft {
-    /// Whether a message to this subject is a proposal that another member forwards.
+    /// Whether a message on this subject is a forwarded proposal.
     pub fn is_forwarded(&self, subject: &Subject) -> bool {
         *subject == self.subjects.proposals
     }
 
-    /// Proposes what another member forwarded. A member that does not lead takes nothing.
+    /// Proposes an entry that another member forwarded. Only the leader accepts it.
     ///
     /// # Errors
-    /// Why it is dropped, in words.
+    /// A description of why the proposal was dropped.
     pub fn take_forwarded(
         &mut self,
         context: &Context<'_>,
@@ -37,20 +38,20 @@ impl Raft {
             .map_err(|error| format!("{error}"))
     }
 
-    /// Hands a proposal to the leader.
+    /// Forwards a proposal to the leader.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if none is known, or this member leads.
+    /// [`ProposeError::NotLeader`] if no leader is known, or this member is the leader.
     pub fn forward(&self, context: &mut Context<'_>, payload: Bytes) -> Result<(), ProposeError> {
         let leader = self.other_leader()?;
         context.out.push(send_to(leader, self.subjects.proposals.clone(), None, payload));
         Ok(())
     }
 
-    /// Hands the removal of a member to the leader.
+    /// Forwards a request to remove a member to the leader.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if none is known, or this member leads.
+    /// [`ProposeError::NotLeader`] if no leader is known, or this member is the leader.
     pub fn forward_removal(
         &self,
         context: &mut Context<'_>,
@@ -66,7 +67,7 @@ impl Raft {
         self.leader().filter(|leader| *leader != self.me).ok_or(ProposeError::NotLeader)
     }
 
-    /// Another member asks for the removal of one.
+    /// Handles a forwarded request to remove a member.
     pub(super) fn handle_removal(
         &mut self,
         context: &mut Context<'_>,
@@ -78,7 +79,8 @@ impl Raft {
         Ok(self.change_members(context, Change::Remove(peer))?)
     }
 
-    /// Nobody signs what is forwarded; but who is known to be no member has nothing to propose.
+    /// Forwarded messages do not name their sender. Rejects one that the transport attributes to a
+    /// non-member.
     fn check_forwarder(&self, from: Option<PeerId>) -> Result<(), DropReason> {
         match from {
             Some(from) if !self.members().contains(&from) => Err(DropReason::NotAMember(from)),
@@ -86,7 +88,7 @@ impl Raft {
         }
     }
 
-    /// A new leader listens to what others forward.
+    /// Subscribes a new leader to forwarded requests.
     pub(super) fn listen_for_proposals(&self, context: &mut Context<'_>) {
         debug_assert!(matches!(self.state, State::Leader(_)), "only leaders take proposals");
         for subject in [&self.subjects.proposals, &self.subjects.removals] {
@@ -94,7 +96,7 @@ impl Raft {
         }
     }
 
-    /// Leadership is over, if there was any.
+    /// Unsubscribes from forwarded requests, if this member is the leader.
     pub(super) fn stop_listening_for_proposals(&self, out: &mut Outbox) {
         if matches!(self.state, State::Leader(_)) {
             for subject in [&self.subjects.proposals, &self.subjects.removals] {

@@ -1,7 +1,8 @@
-//! Whether a member has what its group has, and if not, what keeps it from that.
+//! Whether a member is up to date with its group and, if not, why.
 //!
-//! Upstream: `Healthy` and `isCurrent` in `server/raft.go`, which sleep up to ten milliseconds to see
-//! whether the machine makes progress. Here it is told how much is left to apply, and may ask again.
+//! Upstream: `Healthy` and `isCurrent` in `server/raft.go`, which sleep for up to ten milliseconds
+//! to see whether the state machine makes progress. Here the caller learns how much is left to
+//! apply, and can ask again.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -14,72 +15,79 @@ use crate::context::Context;
 use crate::ids::{Index, PeerId};
 use crate::time::{Duration, Time};
 
-/// How a member stands.
+/// The health of a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Health {
-    /// It leads and hears a quorum, or follows a leader and has applied all that is committed.
+    /// The member is a leader in contact with a quorum, or a follower that has applied every
+    /// committed record.
     Healthy,
-    /// It reads its disk.
+    /// The member is reading its disk.
+    #[doc(alias = "Starting")]
     Opening,
-    /// It can be trusted with nothing, and why.
+    /// The member has halted, for the given reason.
+    #[doc(alias = "Halted")]
     Aside(String),
-    /// It may have forgotten what it promised, and what it waits for before it takes part.
+    /// The member may have lost votes or acknowledged records, and counts towards no quorum until
+    /// it has recovered. The text describes what it is waiting for.
+    #[doc(alias = "Recovering")]
     Impaired(String),
-    /// It is not a member yet, has nothing of the group, and what it waits for.
+    /// The node is not a member yet and has no data of the group. The text describes what it is
+    /// waiting for.
     New(String),
-    /// It was a member, or was to be one from the beginning, and the log names others alone: its server has another
-    /// name now, or it was removed. Nobody is known to lead.
+    /// The node was a member, or was configured as one, but the log names only other peers: its
+    /// server was renamed or removed. No leader is known.
     NotAMember,
-    /// Nobody is known to lead.
+    /// No leader is known.
     NoLeader {
-        /// Since then.
+        /// The time since a leader was last known.
         silent: Duration,
     },
-    /// Two heartbeats of the leader are missing.
+    /// The follower has missed two heartbeats.
     LeaderSilent {
-        /// Since it was heard.
+        /// The time since the last contact with the leader.
         silent: Duration,
     },
-    /// It leads, and no quorum answers.
+    /// The member is the leader, but no quorum responds.
     NoQuorum {
-        /// Since a quorum was heard.
+        /// The time since the last contact with a quorum.
         silent: Duration,
     },
-    /// Nothing was ever committed.
+    /// No record has ever been committed.
     NothingCommitted,
-    /// Its log or its stream lacks what the leader has.
+    /// The member's log or stream lags the leader's.
     CatchingUp {
-        /// What is lacking.
+        /// The kind of data that is missing.
         what: Lacking,
-        /// How much came since it began.
+        /// The amount received since the catchup started.
         done: u64,
-        /// How much was lacking when it began, as far as is known, and came up meanwhile.
+        /// The known total: the amount missing at the start, plus any added since.
         of: u64,
     },
-    /// Its machine takes nothing for now, and there is something to take.
+    /// The state machine is paused while committed records are waiting.
     Paused {
-        /// Committed records that the machine lacks.
+        /// The number of committed records that the state machine is missing.
         waiting: u64,
     },
-    /// Its machine has not applied all that is committed.
+    /// The state machine has not applied every committed record.
     Applying {
-        /// Records that are left.
+        /// The number of records left to apply.
         left: u64,
     },
 }
 
-/// What a member that catches up lacks.
+/// The kind of data that a member is catching up on.
+#[doc(alias = "Missing")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lacking {
-    /// Records of the log.
+    /// Log records.
     Records,
-    /// Messages of the stream.
+    /// Stream messages.
     Messages,
 }
 
 impl Health {
-    /// Whether nothing is wrong.
+    /// Whether the member is healthy.
     pub const fn is_healthy(&self) -> bool {
         matches!(self, Self::Healthy)
     }
@@ -114,7 +122,7 @@ impl fmt::Display for Health {
     }
 }
 
-/// A number in groups of three digits.
+/// Formats a number with thousands separators.
 struct Count(u64);
 
 impl fmt::Display for Count {
@@ -126,7 +134,7 @@ impl fmt::Display for Count {
     }
 }
 
-/// Whole seconds, or milliseconds below one.
+/// Formats a duration in whole seconds, or in milliseconds if it is shorter than a second.
 struct Span(Duration);
 
 impl fmt::Display for Span {
@@ -139,7 +147,8 @@ impl fmt::Display for Span {
 }
 
 impl Leader {
-    /// When a quorum, this member included, was last heard; none where it needs nobody else.
+    /// The time of the last contact with a quorum, including this member. `None` if this member
+    /// alone is a quorum.
     pub(super) fn quorum_heard(&self, members: &Members, me: PeerId) -> Option<Time> {
         let others_needed = members.quorum() - usize::from(members.contains(&me));
         let last_contact = |peer: PeerId| {
@@ -154,12 +163,12 @@ impl Leader {
 }
 
 impl Raft {
-    /// How this member stands at the time of the context.
+    /// The health of this member at the context's time.
     pub fn health(&self, context: &Context<'_>) -> Health {
         self.health_at(context.now, context.timers.heartbeat * 2)
     }
 
-    /// How this member stands, when a silence of this length is too long.
+    /// The health of this member at `now`, tolerating silence of up to `too_long`.
     pub fn health_at(&self, now: Time, too_long: Duration) -> Health {
         let leader = match &self.state {
             State::Startup(_) => return Health::Opening,
@@ -170,7 +179,8 @@ impl Raft {
                 if silent > too_long {
                     return Health::NoQuorum { silent };
                 }
-                // What a leader's machine lacks holds nobody up once it took office.
+                // Once a leader has applied its inherited records, a lagging state machine blocks
+                // no other member.
                 return if self.leads() { Health::Healthy } else { self.applying() };
             }
             State::Candidate(_) => None,
@@ -198,7 +208,7 @@ impl Raft {
         }
     }
 
-    /// How the machine stands to what is committed.
+    /// The health of the state machine relative to the commit index.
     fn applying(&self) -> Health {
         let left = self.commit.since(self.machine_applied());
         match left {

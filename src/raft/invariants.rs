@@ -1,8 +1,8 @@
-//! What holds between any two events, whatever came before: the second half of every assertion.
+//! Invariants that hold between any two events, complementing the assertions.
 //!
-//! The rule: a room keeps its own relation while it changes a field, and here the outcome is looked at
-//! as a whole. So a defect is met where it is made, many events before it would do harm. Nothing here
-//! is asked in a server at work: simulations do, again and again.
+//! Each module maintains its own invariants as it changes a field; this one checks the combined
+//! state. A bug is thus detected where it occurs, many events before it would do harm. Only
+//! simulations run these checks, never a production server.
 
 use alloc::string::String;
 
@@ -10,7 +10,7 @@ use super::{Raft, State};
 use crate::ids::Index;
 use crate::limits::Limits;
 
-/// Goes on if a relation holds; else it is said, with what it is about.
+/// Returns the formatted message as an error unless the condition holds.
 macro_rules! holds {
     ($relation:expr, $($what:tt)*) => {
         if !$relation {
@@ -21,8 +21,8 @@ macro_rules! holds {
 pub(crate) use holds;
 
 impl Raft {
-    /// Looks for a relation of the member's state that does not hold, and says which. `machine` is the
-    /// last record that the machine says it applied, if it says so.
+    /// Returns a description of the first violated invariant, if any. `machine` is the last record
+    /// that the state machine reports as applied, if it reports one.
     pub(crate) fn check_invariants(
         &self,
         limits: &Limits,
@@ -36,7 +36,8 @@ impl Raft {
         self.check_order()?;
         self.check_members()?;
         let (machine, last) = (machine.unwrap_or_default(), self.log.last().index);
-        // A store may have applied what a damaged log has lost, until the leader has brought it again.
+        // The store may have applied records that a damaged log has lost, until the leader sends
+        // them again.
         let ahead = machine > last && self.is_intact();
         holds!(!ahead, "the machine applied {machine}, and the log ends at {last}");
         match &self.state {
@@ -46,7 +47,7 @@ impl Raft {
         }
     }
 
-    /// What was compacted was applied, what was applied is committed, and what is committed is here.
+    /// Checks that `compacted <= applied <= committed <= last`, and the related orderings.
     fn check_order(&self) -> Result<(), String> {
         let (base, last) = (self.log.base(), self.log.last());
         let (applied, commit) = (self.dispatched, self.commit);
@@ -70,7 +71,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Whom it sends to are those whom it counts.
+    /// Checks that the peers that this member sends to are the members that it counts.
     fn check_members(&self) -> Result<(), String> {
         let others = self.members().iter().filter(|peer| *peer != self.me);
         holds!(others.eq(self.others.iter().copied()), "it does not send to whom it counts");

@@ -1,10 +1,9 @@
-//! A leader: gathers proposals into append entries, sends and writes them at the same time, and
-//! commits what a quorum has on disk.
+//! The leader role: batches proposals into append entries, sends and writes them in parallel, and
+//! commits the records that are durable on a quorum.
 //!
-//! Proposals are encoded straight into the append entry that will carry them. An append entry
-//! leaves when fewer than `Limits::append_entries_in_flight` are uncommitted, so under load they
-//! grow by themselves; only entries of the leader's own term count towards a commit (Raft paper,
-//! section 5.4.2).
+//! Proposals are encoded directly into the append entry that will carry them. An append entry is
+//! sent when fewer than `Limits::append_entries_in_flight` are uncommitted, so batches grow under
+//! load. Only entries of the leader's own term count towards a commit (Raft paper, section 5.4.2).
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
@@ -31,109 +30,111 @@ use crate::wire::{
     AppendEntryBuilder, AppendResponse, EntryKind, NamedPeer, SnapshotRequest, SnapshotTransfer,
 };
 
-/// A member that leads.
+/// The state of a leader.
 #[derive(Debug)]
 pub(super) struct Leader {
-    /// The first record of this leadership: what stands before it was inherited.
+    /// The first record of this leadership. Earlier records were inherited.
     pub(super) first_index: Index,
     pub(super) since: Time,
     pub(super) peers: BTreeMap<PeerId, Progress>,
-    /// Proposals, in append entries of at most the size that is allowed; the last one is open.
+    /// Unsent proposals, in append entries within the size limit. The last one is still open.
     waiting: VecDeque<Waiting>,
     waiting_bytes: u64,
-    /// Whether what was sent last goes on with the first that waits.
+    /// Whether the last append entry sent ends in a batch that the first waiting one continues.
     continues: bool,
-    /// Bytes of the entries that were sent last: under a steady load the next are as many.
+    /// Bytes of entries in the last append entry sent: the size estimate for the next one.
     last_bytes: u64,
     heartbeat_at: Time,
-    /// Where the log ended at the last heartbeat, and at the one before.
+    /// The last log index at the last heartbeat, and at the one before.
     beats: [Index; 2],
-    /// How far its own disk was when others committed more than that, and since when it is no further.
+    /// While the leader's disk lags the commit index: its durable index, and the time since which
+    /// that has not advanced.
     stuck: Option<(Index, Time)>,
     last_sent: Time,
-    /// The commit index that followers were last told.
+    /// The commit index last sent to the followers.
     announced: Index,
-    /// A peer that is to be added.
+    /// The peer that is being added.
     pub(super) joining: Option<Joining>,
-    /// Whether the last peer that was to be added answered, and was given up all the same: it may wait for a
-    /// member that says nothing.
+    /// Whether the last attempt to add a peer was abandoned although that peer had responded. The
+    /// peer may be waiting for an unresponsive member.
     pub(super) join_blocked: bool,
-    /// A member that was removed.
+    /// A removed member that is still being notified.
     pub(super) leaving: Option<Leaving>,
-    /// How far the copy of a server goes that is no member, and asks whether it is needed.
+    /// The newest log end reported by a non-member that asked whether its replica is still needed.
     pub(super) removed_replica_end: Position,
-    /// Who gets append entries: the other members, and these two.
+    /// The recipients of append entries: the other members, `joining` and `leaving`.
     recipients: Arc<[PeerId]>,
 }
 
-/// Bytes of an append entry around its only entry, at most.
+/// Maximum bytes that an append entry with a single entry adds to that entry's data.
 pub(crate) const AROUND_ENTRY: u64 = 128;
 
-/// An append entry that was not sent yet.
+/// An append entry that has not been sent yet.
 #[derive(Debug)]
 struct Waiting {
     builder: AppendEntryBuilder,
-    /// Whether its last entry belongs with the first of the next, as those of a batch do.
+    /// Whether its last entry belongs to the same batch as the first entry of the next one.
     continues: bool,
 }
 
-/// What a leader knows of one follower.
+/// The leader's view of one follower.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// The last record of the leader's own term that it has on disk.
+    /// The last record of the leader's term that is durable on the follower.
     matched: Index,
-    /// The record with which this leader began to add it, if it did. What it acknowledges counts only with
-    /// that record: before, it may let go of its copy any time.
+    /// The record with which this leader began to add the follower, if it did. Acks count only from
+    /// that record on: until it has the record, the follower may erase its replica at any time.
     pub(super) counts_from: Index,
-    /// The last snapshot that it was sent.
+    /// The index of the last snapshot sent to the follower.
     pub(super) snapshot: Index,
-    /// The last record of any term that it said it has.
+    /// The last record, of any term, that the follower reported.
     known: Index,
     pub(super) last_contact: Option<Time>,
     pub(super) session: Option<CatchupSession>,
-    /// The last record that it was fed, and how many bytes might be in flight then.
+    /// The last record sent in a catchup, and the size of the window in bytes at that time.
     pub(super) last_session: (Index, u64),
 }
 
-/// Why a proposal was not taken; nothing of it will happen.
+/// The reason why a proposal was rejected. A rejected proposal has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ProposeError {
-    /// Another member leads, or none, or this one does not know yet what it inherited.
+    /// This member is not the leader, or has not yet applied the records that it inherited.
     #[error("this node does not lead the group")]
     NotLeader,
     /// [`Limits::proposals_waiting`](crate::limits::Limits::proposals_waiting) is reached.
     #[error("too many bytes of proposals wait")]
     Busy,
-    /// No peer would take it: [`Limits::peer_message`](crate::limits::Limits::peer_message).
+    /// The entry exceeds [`Limits::peer_message`](crate::limits::Limits::peer_message), so no peer
+    /// would accept it.
     #[error("the entry is larger than a message to a peer")]
     TooLarge,
 }
 
 impl Progress {
-    /// The last record that it counts for.
+    /// The match index that counts towards a quorum.
     fn counted(&self) -> Index {
         if self.matched < self.counts_from { Index::ZERO } else { self.matched }
     }
 
-    /// Whether it has all but the newest records, which are on their way.
+    /// Whether the follower is missing at most the `near` newest records, which are in flight.
     pub(super) fn is_within(&self, near: u64, last: Index) -> bool {
         self.counted() > Index::ZERO && last.since(self.matched) <= near
     }
 
-    /// Whether it was silent for less than three heartbeats.
+    /// Whether the last contact was less than three heartbeats ago.
     fn is_reachable(&self, now: Time, heartbeat: Duration) -> bool {
         self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
     }
 
-    /// When it was last heard in this leadership.
+    /// The time of the last contact during this leadership.
     pub(super) const fn last_contact(&self) -> Option<Time> {
         self.last_contact
     }
 }
 
 impl Leader {
-    /// Whether a quorum, this member included, was heard within `interval`.
+    /// Whether a quorum, including this member, has been in contact within `interval`.
     pub(super) fn quorum_reachable(
         &self,
         members: &Members,
@@ -160,7 +161,7 @@ impl Leader {
         others.iter().map(status).collect()
     }
 
-    /// How many followers are being fed.
+    /// The number of followers that are catching up.
     pub(super) fn catchups_running(&self) -> usize {
         self.peers.values().filter(|progress| progress.session.is_some()).count()
     }
@@ -169,7 +170,7 @@ impl Leader {
         (!self.recipients.is_empty()).then_some((self.heartbeat_at, Wake::Heartbeat))
     }
 
-    /// Looks for a relation that does not hold, and says which.
+    /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(
         &self,
         log: &Log,
@@ -193,8 +194,8 @@ impl Leader {
         Ok(())
     }
 
-    /// The open append entry, or a new one if `bytes` more would not fit; the one before `goes_on` with it
-    /// then, or does not.
+    /// Returns the open append entry, or a new one if `bytes` more would not fit. In that case
+    /// `continues` records whether the new one continues a batch of the previous one.
     fn open(
         &mut self,
         bytes: usize,
@@ -220,7 +221,7 @@ impl Leader {
 }
 
 impl Raft {
-    /// Takes office: the first record is the peer state, as upstream's leaders do.
+    /// Becomes leader. As in nats-server, the first record of the term is the peer state.
     pub(super) fn become_leader(&mut self, context: &mut Context<'_>) {
         let first_index = self.log.last().index.next();
         self.state = State::Leader(Leader {
@@ -248,11 +249,10 @@ impl Raft {
         self.send_append(context, append_entry_of(&[(EntryKind::PeerState, &peer_state)]));
     }
 
-    /// Adds an entry to what will be sent by the next [`flush`](Self::flush): `length` bytes that
-    /// `encode` appends.
+    /// Queues an entry for the next [`flush`](Self::flush). `encode` must append `length` bytes.
     ///
     /// # Errors
-    /// [`ProposeError`]; then `encode` was not called.
+    /// [`ProposeError`]; `encode` is not called in that case.
     pub fn propose(
         &mut self,
         context: &Context<'_>,
@@ -267,12 +267,12 @@ impl Raft {
         self.propose_into_room(context, (kind, false), length, encode)
     }
 
-    /// Like [`propose`](Self::propose), for one of several entries that
-    /// [`check_room`](Self::check_room) found room for together. One that `goes_on` from the entry before
-    /// it stands right behind that in the log, if this leadership lasts.
+    /// Like [`propose`](Self::propose), for one of several entries whose total size has passed
+    /// [`check_room`](Self::check_room). An entry that `continues` the previous one directly
+    /// follows it in the log, provided this leadership lasts.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`]; then `encode` was not called.
+    /// [`ProposeError::NotLeader`]; `encode` is not called in that case.
     pub fn propose_into_room(
         &mut self,
         context: &Context<'_>,
@@ -289,11 +289,12 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether entries of so many bytes can be proposed now, one behind the other. There is room
-    /// for any while nothing waits: what is larger than the bound would else be refused for ever.
+    /// Checks that consecutive entries of `bytes` in total can be proposed now. Any size is
+    /// accepted while the queue is empty; otherwise a batch larger than the limit could never be
+    /// proposed.
     ///
     /// # Errors
-    /// [`ProposeError`], as [`propose`](Self::propose) would say it.
+    /// The [`ProposeError`] that [`propose`](Self::propose) would return.
     pub fn check_room(&self, context: &Context<'_>, bytes: u64) -> Result<(), ProposeError> {
         let State::Leader(leader) = &self.state else { return Err(ProposeError::NotLeader) };
         if !self.leads() {
@@ -316,8 +317,9 @@ impl Raft {
         }
     }
 
-    /// Sends what was proposed, as far as the pipeline has room, and tells followers of commits.
-    /// A node calls it when its events are handled, so that one append entry carries them all.
+    /// Sends queued proposals while the pipeline has capacity, and announces the commit index. The
+    /// node calls this after handling its events, so that one append entry carries all their
+    /// proposals.
     pub fn flush(&mut self, context: &mut Context<'_>) {
         let max = context.limits.append_entries_in_flight as u64;
         while self.log.last().index.since(self.commit) < max
@@ -332,12 +334,13 @@ impl Raft {
         }
     }
 
-    /// Whether its own disk can be handed more: others may commit without it, however slow it is.
+    /// Whether the leader's disk can accept more writes. The followers can commit without it,
+    /// however slow it is, so its backlog needs a limit.
     fn disk_has_capacity(&self, limits: &Limits) -> bool {
         self.log.durable() >= self.commit || self.log.unwritten() < limits.follower_unwritten.get()
     }
 
-    /// Sends the first append entry that waits, if there is one.
+    /// Sends the first queued append entry, if there is one.
     fn send_waiting(&mut self, context: &mut Context<'_>) -> bool {
         let State::Leader(leader) = &mut self.state else { return false };
         let Some(Waiting { builder, continues }) = leader.waiting.pop_front() else { return false };
@@ -351,8 +354,8 @@ impl Raft {
         true
     }
 
-    /// Sends a record of the group's own ahead of what waits, but for the rest of a batch that was begun:
-    /// a record in the middle of one ends it, and nothing of it would be stored.
+    /// Sends a control record ahead of the queued proposals, but after the rest of a partly sent
+    /// batch: a record in the middle of a batch aborts it, and none of it would be stored.
     pub(super) fn send_ahead(&mut self, context: &mut Context<'_>, builder: AppendEntryBuilder) {
         while matches!(&self.state, State::Leader(leader) if leader.continues)
             && self.send_waiting(context)
@@ -409,7 +412,7 @@ impl Raft {
             if let Some(to) = self.transfer_target(context, None) {
                 context.out.report(self.group, Report::HandedOver { to });
             }
-            // Only who does not lead could not.
+            // Cannot fail: this member is the leader.
             let _ = self.step_down(context, None);
             return;
         }
@@ -425,8 +428,8 @@ impl Raft {
         }
     }
 
-    /// Whether the others have committed what this member's own disk does not write for so long: it answers
-    /// nobody then, and must not keep another from it.
+    /// Whether the leader's disk has lagged the commit index without progress for `lost`. Such a
+    /// leader cannot respond to clients, and must make way for one that can.
     fn disk_is_stuck(&mut self, now: Time, lost: Duration) -> bool {
         let durable = self.log.durable();
         let behind = durable < self.commit;
@@ -436,8 +439,8 @@ impl Raft {
         leader.stuck.is_some_and(|(_, since)| now.since(since) >= lost)
     }
 
-    /// Whether a peer has all but what is on its way: the newest records, or those since the heartbeat before
-    /// the last, which under a steady load are more.
+    /// Whether a peer is missing only records in flight: the newest few, or those since the second
+    /// to last heartbeat, which are more under steady load.
     pub(super) fn is_near(&self, context: &Context<'_>, progress: &Progress) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
@@ -491,13 +494,14 @@ impl Raft {
             }
         }
         if !response.success && index == last && self.joining() == Some(peer) {
-            // All that it lacked is there; a live entry shows it to be ours, so that it can say so.
+            // The peer has caught up. It needs a live entry to confirm its log before it can
+            // acknowledge.
             self.send_heartbeat(context);
         }
         Ok(())
     }
 
-    /// A follower that is fed tells how far it is. It counts towards no quorum, whatever it says.
+    /// Handles a follower's catchup progress report, which never counts towards a quorum.
     pub(super) fn handle_catchup_progress(
         &mut self,
         context: &mut Context<'_>,
@@ -519,13 +523,14 @@ impl Raft {
         progress.known = progress.known.max(index);
         self.session_progressed(context, peer, Position { index, term: response.term });
         if index == last && self.joining() == Some(peer) {
-            // All that it lacked is there; a live entry shows it to be ours, so that it can say so.
+            // The peer has caught up. It needs a live entry to confirm its log before it can
+            // acknowledge.
             self.send_heartbeat(context);
         }
         Ok(())
     }
 
-    /// Commits what a quorum has, if it is of this term.
+    /// Commits the highest index that a quorum has reached, if its record is of the current term.
     pub(super) fn advance_commit(&mut self, context: &mut Context<'_>) {
         let State::Leader(leader) = &self.state else { return };
         let matched = |peer: PeerId| match leader.peers.get(&peer) {
@@ -540,15 +545,15 @@ impl Raft {
         }
     }
 
-    /// Gives up leadership: to `to` if that is a member which is heard and lacks nothing that is not
-    /// on its way, else to the one of those which has most. If there is none of those either, it
-    /// goes to whoever has most of those that are heard, who may have to try again; and if nobody
-    /// is heard, to nobody.
+    /// Steps down and transfers leadership to `to`, if that member is reachable and is missing only
+    /// records in flight; otherwise to the most up-to-date such member. If there is none, the
+    /// target is a reachable member that lags (`to`, or else the most up-to-date), which may need
+    /// more than one election. If no member is reachable, there is no transfer.
     ///
-    /// Proposals that wait are dropped; their clients hear of it.
+    /// Queued proposals are dropped, and their clients are notified.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`] if there is nothing to give up.
+    /// [`ProposeError::NotLeader`] if this member is not the leader.
     pub fn step_down(
         &mut self,
         context: &mut Context<'_>,
@@ -572,8 +577,8 @@ impl Raft {
 }
 
 impl Raft {
-    /// Whether a peer was heard lately and lacks nothing that is not on its way; of this member itself
-    /// that is so. Only a leader knows.
+    /// Whether a peer is reachable and is missing only records in flight. True for the leader
+    /// itself, and always false on other members.
     pub fn keeps_up(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let near = context.limits.append_entries_in_flight as u64;
@@ -584,7 +589,7 @@ impl Raft {
         peer == self.me || leader.peers.get(&peer).is_some_and(caught_up)
     }
 
-    /// Whether a peer was heard lately. Only a leader knows.
+    /// Whether a peer was in contact recently. Always false unless this member is the leader.
     pub(super) fn is_peer_reachable(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let reachable =
@@ -592,8 +597,8 @@ impl Raft {
         leader.peers.get(&peer).is_some_and(reachable)
     }
 
-    /// Whether a member keeps others from being added: it was silent for as long as a leader bears to hear no
-    /// majority, and somebody who was to come waits. Only a leader knows.
+    /// Whether a member blocks the addition of others: it has been silent for the lost-quorum
+    /// timeout, and a peer is waiting to join. Always false unless this member is the leader.
     pub fn keeps_others_out(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let last_contact =
@@ -602,21 +607,22 @@ impl Raft {
         leader.join_blocked && peer != self.me && silent
     }
 
-    /// Whether a peer has the record that made the members what they are, and so all that others acknowledged
-    /// before they were removed. Only a leader knows.
+    /// Whether a peer has the record of the last membership change, and therefore everything that
+    /// removed members acknowledged. Always false unless this member is the leader.
     pub fn has_last_change(&self, peer: PeerId) -> bool {
         let State::Leader(leader) = &self.state else { return false };
         let change = self.membership.last_change();
         peer == self.me || leader.peers.get(&peer).is_some_and(|peer| peer.matched >= change)
     }
 
-    /// The last snapshot that a peer was sent by this leader, who has sent it all records behind that.
+    /// The index of the last snapshot that this leader sent to a peer. It sent all later records.
     pub fn snapshot_sent(&self, peer: PeerId) -> Index {
         let State::Leader(leader) = &self.state else { return Index::ZERO };
         leader.peers.get(&peer).map_or(Index::ZERO, |progress| progress.snapshot)
     }
 
-    /// A peer, and the last record of which its log may lack what it brings.
+    /// Returns the peer and the last record that may have reached it only through a snapshot, so
+    /// that it may be missing that record's data.
     pub fn lacked_by(&self, peer: PeerId) -> (PeerId, Index) {
         (peer, self.log.first().previous().max(self.snapshot_sent(peer)))
     }
@@ -632,14 +638,14 @@ impl Raft {
             self.others.contains(peer)
                 && progress.is_reachable(context.now, context.timers.heartbeat)
         });
-        // Who is fit goes before who is not; then whom the caller wants, and who has most.
+        // Prefer a member that has caught up, then the requested one, then the most up-to-date.
         let rank = |peer: PeerId, progress: &Progress| {
             (progress.is_within(near, last), to == Some(peer), progress.matched)
         };
         reachable.max_by_key(|(peer, progress)| rank(**peer, progress)).map(|(peer, _)| *peer)
     }
 
-    /// Who gets append entries has changed.
+    /// Recomputes the recipients of append entries.
     pub(super) fn update_recipients(&mut self) {
         let State::Leader(leader) = &mut self.state else { return };
         let joining = leader.joining.map(|joining| joining.peer);
@@ -653,7 +659,7 @@ impl Raft {
         leader.leaving.is_some_and(|leaving| leaving.peer == peer)
     }
 
-    /// That an answer comes from a member, or from one who joins or leaves.
+    /// Checks that a response comes from a member, or from a peer that is joining or leaving.
     pub(super) fn check_follower(
         &self,
         from: Option<PeerId>,
@@ -668,7 +674,7 @@ impl Raft {
     }
 }
 
-/// An append entry of a few entries of the group's own.
+/// Builds an append entry from a few control entries.
 pub(super) fn append_entry_of(entries: &[(EntryKind, &[u8])]) -> AppendEntryBuilder {
     let mut builder = AppendEntryBuilder::new();
     for (kind, data) in entries {
@@ -678,8 +684,8 @@ pub(super) fn append_entry_of(entries: &[(EntryKind, &[u8])]) -> AppendEntryBuil
     builder
 }
 
-/// The next moment of a grid that all groups of a node share, so that their heartbeats leave in
-/// one frame.
+/// The next heartbeat time, on a grid shared by all groups of a node so that their heartbeats are
+/// sent in one frame.
 fn next_beat(context: &Context<'_>) -> Time {
     let beat = u64::try_from(context.timers.heartbeat.as_nanos()).unwrap_or(u64::MAX).max(1);
     Time::from_nanos((context.now.as_nanos() / beat).saturating_add(1).saturating_mul(beat))

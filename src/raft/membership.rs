@@ -1,10 +1,10 @@
-//! Who belongs to the group: what the log says, one change at a time.
+//! Group membership, derived from the log and changed one member at a time.
 //!
-//! The rule: the members are those of the snapshot, or of the configuration before there was any,
-//! and every change in the log behind it, committed or not. A change counts from the moment it is
-//! appended and is gone when its record is truncated, so a member never needs to remember it
-//! elsewhere (Raft thesis, section 4.1). Two changes are never under way at once, which keeps
-//! every majority before a change overlapping with every one after it.
+//! The members are those of the snapshot (or of the configuration, if there is none), modified by
+//! every later change in the log, committed or not. A change takes effect when it is appended and
+//! is reverted when its record is truncated, so it needs no separate storage (Raft thesis, section
+//! 4.1). Two changes are never in progress at once, so every majority before a change overlaps
+//! every majority after it.
 
 use alloc::collections::{BTreeSet, VecDeque};
 use alloc::vec::Vec;
@@ -23,60 +23,60 @@ use crate::limits::Limits;
 use crate::time::{Duration, Time};
 use crate::wire::{AppendEntry, EntryKind, Fault, NamedPeer, PeerState, WireError};
 
-/// How many heartbeats a removed member is still sent once its removal is committed, so that it
-/// learns of it.
+/// The number of heartbeats still sent to a removed member after its removal is committed, so that
+/// it learns of the removal.
 const REMOVAL_HEARTBEATS: u8 = 3;
 
-/// Every set of members that the log and what is before it name, the last of which counts.
+/// The member sets of the log's base and of each change in the log. The last one is in effect.
 #[derive(Debug)]
 pub struct Membership {
     /// The members before the first record.
     base: Members,
-    /// The members from each record on that changes them, ascending.
+    /// The index of each membership change and the resulting members, ascending.
     changes: VecDeque<(Index, Members)>,
 }
 
-/// What became of a change of the members.
+/// The outcome of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeState {
-    /// It may still be committed.
+    /// The change may still be committed.
     UnderWay,
-    /// The members are as it wanted them.
+    /// The committed membership reflects the change.
     Committed,
-    /// It was given up, or another member leads.
+    /// The change was abandoned, or another member is now the leader.
     Failed,
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// This peer becomes a member.
+    /// Adds this peer.
     Add(PeerId),
-    /// This peer is no member any more.
+    /// Removes this peer.
     Remove(PeerId),
 }
 
-/// Why a change of the members was not begun; nothing of it will happen.
+/// The reason why a membership change was rejected. A rejected change has no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum ChangeError {
-    /// Another member leads, or none, or this one does not know yet what it inherited.
+    /// This member is not the leader, or has not yet applied the records that it inherited.
     #[error("this node does not lead the group")]
     NotLeader,
-    /// Another change is not committed yet, or its peer not caught up.
+    /// Another change is not committed yet, or its peer has not caught up.
     #[error("another change of the members is under way")]
     UnderWay,
-    /// The peer is a member already.
+    /// The peer is already a member.
     #[error("{0} is a member already")]
     Member(PeerId),
-    /// The peer is no member.
+    /// The peer is not a member.
     #[error("{0} is not a member")]
     NotAMember(PeerId),
-    /// A group without members could never be heard of again.
+    /// The peer is the last member. A group without members could never be reached again.
     #[error("the last member cannot be removed")]
     Last,
-    /// Too few of those who would be left are heard: the group would be without a leader, also for the
-    /// change itself.
+    /// Too few of the remaining members are reachable. The group would lose its leader and could
+    /// not commit the change itself.
     #[error("no majority of the members that would be left is heard")]
     NoQuorum,
     /// [`Limits::members`](crate::limits::Limits::members) is reached.
@@ -84,18 +84,19 @@ pub enum ChangeError {
     TooMany(usize),
 }
 
-/// A peer that is to be added, and gets what it lacks first: until then it does not count.
+/// A peer that is being added. It catches up first, and does not count towards a quorum until then.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Joining {
     pub(super) peer: PeerId,
     pub(super) since: Time,
-    /// Since when it has the log and waits for [`admit`](Raft::admit).
+    /// The time since which the peer has had the log and has been waiting for
+    /// [`admit`](Raft::admit).
     held: Option<Time>,
-    /// The least that its machine was known to lack since then.
+    /// The smallest amount that its state machine is known to have been missing since then.
     min_missing: u64,
 }
 
-/// A member that was removed, and is told so for a while.
+/// A removed member that still receives heartbeats, so that it learns of its removal.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Leaving {
     pub(super) peer: PeerId,
@@ -105,29 +106,30 @@ pub(super) struct Leaving {
 }
 
 impl Membership {
-    /// These members, and a log without a change.
+    /// Creates the membership of a log without changes.
     pub(super) const fn new(base: Members) -> Self {
         Self { base, changes: VecDeque::new() }
     }
 
-    /// The members that count now: those of the last change, committed or not.
+    /// The members in effect: those of the last change, committed or not.
     pub fn current(&self) -> &Members {
         self.changes.back().map_or(&self.base, |(_, members)| members)
     }
 
-    /// The members as they were when a record was the last; of the base for one before it.
+    /// The members as of the record at `index`; the base members for an index before the first
+    /// change.
     pub fn at(&self, index: Index) -> &Members {
         let before = self.changes.iter().rev().find(|(change, _)| *change <= index);
         before.map_or(&self.base, |(_, members)| members)
     }
 
-    /// Every member that the log and what is before it name.
+    /// Every peer that is a member at the base or at any record of the log.
     pub(super) fn ever(&self) -> impl Iterator<Item = PeerId> + '_ {
         let changed = self.changes.iter().flat_map(|(_, members)| members.iter());
         self.base.iter().chain(changed).collect::<BTreeSet<_>>().into_iter()
     }
 
-    /// The last change that the log has; zero if it has none.
+    /// The index of the last change in the log, or zero if there is none.
     pub(super) fn last_change(&self) -> Index {
         self.changes.back().map_or(Index::ZERO, |(index, _)| *index)
     }
@@ -137,23 +139,24 @@ impl Membership {
         self.changes.back().map(|(index, _)| *index).filter(|index| *index > commit)
     }
 
-    /// The members before the last change, if that may be uncommitted; those of now if not.
+    /// The members before the last change if it may be uncommitted; otherwise the current members.
     ///
-    /// Not those at the commit: a member that just started knows of no commit behind its snapshot,
-    /// but as one change goes at a time, every change but the last is committed.
+    /// This differs from the members at the commit index. A member that just started knows of no
+    /// commit after its snapshot, but changes happen one at a time, so all but the last are
+    /// committed.
     fn before_pending(&self, commit: Index) -> &Members {
         let mut changes = self.changes.iter().rev().map(|(_, members)| members);
         let skipped = usize::from(self.pending(commit).is_some());
         changes.nth(skipped).unwrap_or(&self.base)
     }
 
-    /// The members after an append entry that comes next; none if it leaves them as they are.
+    /// The members after appending `entry`, or `None` if it does not change them.
     ///
-    /// A group that is made for more members than it knows keeps that size when one is added, and
-    /// shrinks by one when one is removed: a quorum never changes by more than one step.
+    /// A group whose size exceeds its known members keeps that size when a peer is added, and
+    /// shrinks by one when a peer is removed, so the quorum never changes by more than one step.
     ///
     /// # Errors
-    /// [`WireError`] for a peer or peer state that is not one, or too many members.
+    /// [`WireError`] for a malformed peer or peer state, for too many members, or for none.
     pub fn after(
         &self,
         entry: &AppendEntry,
@@ -188,12 +191,12 @@ impl Membership {
         Ok((members != *self.current()).then_some(members))
     }
 
-    /// A record was appended, and these are the members from now on.
+    /// Records the members in effect from the record at `index` on.
     fn append(&mut self, index: Index, members: Members) {
         self.changes.push_back((index, members));
     }
 
-    /// Every record behind `last` is gone; whether a change was among them.
+    /// Reverts the changes after `last`, and returns whether there were any.
     fn truncate(&mut self, last: Index) -> bool {
         let before = self.changes.len();
         while self.changes.back().is_some_and(|(index, _)| *index > last) {
@@ -202,7 +205,7 @@ impl Membership {
         self.changes.len() < before
     }
 
-    /// Every record up to `through` is covered by a snapshot.
+    /// Folds the changes up to `through`, which a snapshot covers, into the base.
     fn compact(&mut self, through: Index) {
         while self.changes.front().is_some_and(|(index, _)| *index <= through) {
             if let Some((_, members)) = self.changes.pop_front() {
@@ -217,13 +220,12 @@ fn error(field: &'static str, fault: Fault) -> WireError {
 }
 
 impl Raft {
-    /// Begins to add or to remove a member. The change is done when
-    /// [`state_of`](Self::state_of) says so.
+    /// Starts to add or remove a member. [`state_of`](Self::state_of) reports the outcome.
     ///
-    /// A peer that is added gets all that it lacks first, and becomes a member when it has it.
+    /// A peer that is being added catches up first, and only then becomes a member.
     ///
     /// # Errors
-    /// [`ChangeError`]; then nothing was begun.
+    /// [`ChangeError`]; no change is started in that case.
     pub fn change_members(
         &mut self,
         context: &mut Context<'_>,
@@ -275,7 +277,7 @@ impl Raft {
         Ok(())
     }
 
-    /// What became of a change that was begun.
+    /// The outcome of a change that was started.
     pub fn state_of(&self, change: Change) -> ChangeState {
         let committed = self.membership.at(self.commit);
         let done = match change {
@@ -294,12 +296,12 @@ impl Raft {
         }
     }
 
-    /// The members as the log says.
+    /// The membership according to the log.
     pub const fn membership(&self) -> &Membership {
         &self.membership
     }
 
-    /// The peer that is to be added once it has what it lacks.
+    /// The peer that will be added once it has caught up.
     pub fn joining(&self) -> Option<PeerId> {
         match &self.state {
             State::Leader(leader) => leader.joining.map(|joining| joining.peer),
@@ -307,15 +309,16 @@ impl Raft {
         }
     }
 
-    /// Whether this member may ask for votes: also one whose removal may be uncommitted, whose log
-    /// may be the one that is needed (Raft thesis, section 4.2.2).
+    /// Whether this member may campaign. That includes a member whose removal may be uncommitted,
+    /// because the group may need its log (Raft thesis, section 4.2.2).
     pub(super) fn may_be_elected(&self) -> bool {
         let before = || self.membership.before_pending(self.commit);
         self.members().contains(&self.me) || before().contains(&self.me)
     }
 
-    /// A peer is to get what it lacks, and this record behind that. No leader has said that copies which go so
-    /// far are not needed, so whoever has it keeps it; and only who has it is counted with.
+    /// Appends the record up to which a joining peer must catch up before its acks count. No leader
+    /// has declared replicas that reach this record unneeded, so a peer that has it keeps its
+    /// replica.
     fn begin_to_add(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let members = self.peer_state_at(self.log.last().index).to_bytes();
         self.send_ahead(context, append_entry_of(&[(EntryKind::PeerState, &members)]));
@@ -325,7 +328,7 @@ impl Raft {
         }
     }
 
-    /// Gives it up to add a peer that is not wanted any more.
+    /// Abandons the addition of a peer that is no longer wanted.
     pub fn stop_adding(&mut self) {
         if let State::Leader(leader) = &mut self.state
             && let Some(joining) = leader.joining.take()
@@ -335,7 +338,7 @@ impl Raft {
         }
     }
 
-    /// Appends a change, which counts from now on.
+    /// Appends a change, which takes effect immediately.
     fn append_change(&mut self, context: &mut Context<'_>, kind: EntryKind, peer: PeerId) {
         let members = match kind {
             EntryKind::AddPeer => self.members().with(peer),
@@ -359,7 +362,8 @@ impl Raft {
         self.members_changed();
     }
 
-    /// Appends a leader's record, and follows the change that it makes; whether it was taken.
+    /// Appends a leader's record and applies any membership change in it. Returns whether the
+    /// record was accepted.
     pub(super) fn append_received(
         &mut self,
         context: &mut Context<'_>,
@@ -376,7 +380,7 @@ impl Raft {
                 true
             }
             Err(error) => {
-                // It can neither be counted with nor be left out, so it is not taken.
+                // A malformed change can be neither applied nor skipped, so the record is rejected.
                 let why = alloc::format!("record {}: {error}", self.log.last().index.next());
                 context.out.report(self.group, Report::Refused { from: entry.leader, why });
                 false
@@ -384,7 +388,7 @@ impl Raft {
         }
     }
 
-    /// Follows the change that a record of the disk makes, which comes next behind the last.
+    /// Applies any membership change in the next record read from disk at startup.
     pub(super) fn replay_change(
         &mut self,
         index: Index,
@@ -402,8 +406,9 @@ impl Raft {
         Ok(())
     }
 
-    /// This is on the disk, and the group is assigned to these members. If the disk may lack something, all of them are
-    /// asked. It begins with them, unless it is known whom it was made with. Before [`open`](Self::open).
+    /// Sets the members currently assigned to the group, given the contents of the disk. If the
+    /// disk may have lost data, all of them are probed. They also become the initial members,
+    /// unless those are known. Call before [`open`](Self::open).
     pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
         let known = self.founding != Founding::Unknown;
         let intact = match disk.standing {
@@ -420,7 +425,7 @@ impl Raft {
         self.members_changed();
     }
 
-    /// Records behind `last` are gone, and the changes in them.
+    /// Reverts the changes in the truncated records after `last`.
     pub(super) fn revert_changes(&mut self, last: Index, limits: &Limits) {
         let stay = limits.planted(Canary::TruncatedChangeCounts).then(|| self.members().clone());
         if self.membership.truncate(last) {
@@ -431,24 +436,24 @@ impl Raft {
         }
     }
 
-    /// A snapshot covers what is before `through`.
+    /// Folds the changes up to `through`, which a snapshot covers, into the base.
     pub(super) fn settle_changes(&mut self, through: Index) {
         self.membership.compact(through);
     }
 
-    /// The log is replaced by a snapshot, whose members these are.
+    /// Adopts the members of a snapshot that replaces the log.
     pub(super) fn take_members(&mut self, state: &PeerState) {
         self.membership = Membership::new(Members::from_peer_state(state));
         self.members_changed();
     }
 
-    /// The peer state of a snapshot that covers a record.
+    /// The peer state for a snapshot at `index`.
     pub(super) fn peer_state_of_snapshot(&self, index: Index, limits: &Limits) -> PeerState {
         let uncommitted = limits.planted(Canary::UncommittedMembersInSnapshot);
         self.peer_state_at(if uncommitted { self.log.last().index } else { index })
     }
 
-    /// The peer state after a record: never one of a later or an uncommitted change.
+    /// The peer state as of the record at `index`, without any later change.
     pub(super) fn peer_state_at(&self, index: Index) -> PeerState {
         let members = self.membership.at(index);
         PeerState {
@@ -458,8 +463,9 @@ impl Raft {
         }
     }
 
-    /// A peer that is to be added becomes a member as soon as all that it lacks is on its way. The second member
-    /// is needed for every step from then on, so it waits until its machine has all, too.
+    /// Adds a joining peer as soon as it is missing only records in flight. A group's second member
+    /// is needed for every quorum from then on, so it also waits until its state machine is
+    /// complete.
     pub(super) fn add_if_caught_up(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if !self.may_be_added(context, peer) {
             return;
@@ -484,14 +490,14 @@ impl Raft {
             && leader.peers.get(&peer).is_some_and(|progress| self.is_near(context, progress))
     }
 
-    /// The peer that has the log and is not added before [`admit`](Self::admit), and since when.
+    /// The peer that has the log and is waiting for [`admit`](Self::admit), and since when.
     pub fn held_back(&self) -> Option<(PeerId, Time)> {
         let State::Leader(leader) = &self.state else { return None };
         leader.joining.and_then(|joining| Some((joining.peer, joining.held?)))
     }
 
-    /// The machine of the peer that is held back lacks so much, and is not waited for in vain as long as that gets
-    /// less.
+    /// Reports how much the state machine of the waiting peer is missing. The wait restarts
+    /// whenever that amount reaches a new minimum.
     pub fn hold_on(&mut self, now: Time, missing: u64) {
         if let State::Leader(Leader {
             joining: Some(Joining { held: Some(held), min_missing, .. }),
@@ -503,14 +509,14 @@ impl Raft {
         }
     }
 
-    /// The machine of a peer that is held back has all: it becomes a member, if it still has the log and answers.
+    /// Adds a waiting peer whose state machine is complete, if it is still caught up and reachable.
     pub fn admit(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if self.may_be_added(context, peer) && self.is_peer_reachable(context, peer) {
             self.append_change(context, EntryKind::AddPeer, peer);
         }
     }
 
-    /// Gives a silent peer up that was to be added, and stops telling a removed one.
+    /// Abandons a joining peer that is unresponsive, and eventually stops notifying a removed one.
     pub(super) fn expire_non_members(&mut self, now: Time, lost: Duration) {
         let commit = self.commit;
         let State::Leader(leader) = &mut self.state else { return };
@@ -539,23 +545,24 @@ impl Raft {
         }
     }
 
-    /// Tells of a change that was appended, committed or reverted; a leader that is removed hands
-    /// over once that is committed. A node calls it after each step; it costs nothing then.
+    /// Reports a change that was appended, committed or reverted. A leader that was removed steps
+    /// down once its removal is committed. The node calls this after each step; it is cheap when
+    /// nothing changed.
     pub fn settle(&mut self, context: &mut Context<'_>) {
         if matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
         let pending = self.membership.pending(self.commit).is_some();
         self.report_members(context, pending);
-        // It may have heard of that before it was elected.
+        // The leader may have learned of its removal before it was elected.
         if !pending && matches!(self.state, State::Leader(_)) && !self.members().contains(&self.me)
         {
-            // It leads, so there is something to give up.
+            // Cannot fail: this member is the leader.
             let _ = self.step_down(context, None);
         }
     }
 
-    /// Tells who the members are, if that is news.
+    /// Reports the members if they changed since the last report.
     fn report_members(&mut self, context: &mut Context<'_>, pending: bool) {
         let last = self.membership.changes.back().map(|(index, _)| *index);
         if self.reported_members == (last, pending) {

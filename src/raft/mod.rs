@@ -1,21 +1,17 @@
-//! One group's consensus, as NATS servers speak it (NRG), with durability as an event.
+//! Raft consensus for one group, in the wire format of nats-server (NRG), with durability as an
+//! event.
 //!
-//! A leader broadcasts append entries; a follower whose log they do not join answers with a
-//! catchup inbox, which the leader feeds from its log or starts with a snapshot. Votes, terms and
-//! messages are those of the Raft paper in NRG's formats; what differs from upstream is listed in
-//! `docs/decisions.md`.
+//! The leader broadcasts append entries. A follower whose log does not match responds with a
+//! catchup inbox, to which the leader sends the missing records, preceded by a snapshot if
+//! necessary. Votes, terms and messages are those of the Raft paper in NRG's formats; the design
+//! documents list the differences from nats-server. A *record* is one Raft log entry, stored as one
+//! NRG append entry.
 //!
-//! The rooms: `log` knows the terms, `quorum` counts, `held` keeps back what is not durable;
-//! `opening` starts from a disk, `election` decides who leads, `term` says which newer terms are
-//! believed, `follower` takes entries in, `gap` is what it lacks, `leader` hands them out, `catchup`
-//! feeds one follower that lags, `snapshot` replaces logs, `checkpoint` lets a machine make one
-//! while the group goes on, `filing` writes a large one in parts, `proving` reads it back, and
-//! `handing` gives it to the machine, `offering` and `receiving` bring it from a leader to a
-//! follower; `applies` knows how far the machine is, `keeping` what it must have before a log goes,
-//! `status` and `health` say how the member stands, `invariants` whether it is sound, `refusal` whose messages are
-//! dropped, `aside` ends it; `size` and `strays` count what the log has and who has more;
-//! `membership` tells who belongs to the group, `proposals` takes what others forward, and `trust`
-//! keeps a member that may have forgotten what it promised from promising more.
+//! * Roles: `election`, `term`, `leader`, `follower`, `forward`.
+//! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
+//! * Members: `membership`, `quorum`, `removed_replicas`.
+//! * Startup and failures: `startup`, `recovery`, `fail_stop`, `drop_reason`.
+//! * Inspection: `status`, `health`, `invariants`.
 
 mod apply_progress;
 mod catchup;
@@ -83,119 +79,120 @@ pub use recovery::Founding;
 pub use snapshot::Installed;
 pub use status::{PeerStatus, Status};
 
-/// Tells whether a snapshot's data could be installed, before anything is replaced by it.
+/// Checks that a snapshot's data can be installed, before it replaces anything.
 pub type SnapshotCheck = fn(&Bytes, &Limits) -> Result<(), WireError>;
 
-/// How the state of a group's machine comes and goes.
+/// The form in which a group's state machine saves and restores its state.
 #[derive(Clone, Copy, Debug)]
 pub enum StateForm {
-    /// In one piece, which can be checked: the machine is in the core.
+    /// In one piece, which the given function validates: the state machine is part of the core.
     Whole(SnapshotCheck),
-    /// In parts, if it is large.
+    /// In chunks, if it is large.
     InParts,
 }
 
-/// One member's part in one group.
+/// The Raft state of one member of one group.
 #[derive(Debug)]
 pub struct Raft {
     group: GroupId,
     name: GroupName,
     me: PeerId,
     membership: Membership,
-    /// What was last said of the members: the last change, and whether it was uncommitted.
+    /// The membership last reported: the index of the last change, and whether it was uncommitted.
     reported_members: (Option<Index>, bool),
-    /// All members but this one.
+    /// All members except this one.
     others: Arc<[PeerId]>,
-    /// The same of every record that the log has.
+    /// All peers except this one that are members at any record of the log.
     others_ever: Arc<[PeerId]>,
     subjects: Subjects,
     form: StateForm,
-    /// The term of the leader that is followed, or of this member's own candidacy or leadership.
+    /// The term of the current leader, or of this member's own candidacy or leadership.
     term: Term,
-    /// The newest term that this member has promised anything in, and the vote that it gave
-    /// there. Newer than `term` only by candidacies of its own that nobody else supported.
+    /// The persistent term and vote: the highest term in which this member has voted or
+    /// acknowledged anything. It exceeds `term` only after candidacies that no other member
+    /// supported.
     hard_state: TermAndVote,
-    /// The newest write of term and vote.
+    /// The latest write of the term and vote, or of the recovery state.
     term_written: WriteId,
     log: Log,
-    /// The newest durable snapshot, or the leader's that is being written.
+    /// The newest durable snapshot, or the leader's snapshot while it is being written.
     snapshot: Option<snapshot::Snapshot>,
     task: SnapshotTask,
     last_checkpoint: CheckpointId,
-    /// What the machine has to take on.
+    /// The snapshot that the state machine must restore next.
     to_restore: Option<snapshot::Snapshot>,
     restore: Option<Box<StateRestore>>,
-    /// The leader's, as far as it came.
+    /// The part of the leader's snapshot received so far.
     incoming: Option<Box<IncomingTransfer>>,
-    /// The catchup that was given up last, until something shows that nothing is missing.
+    /// The last cancelled catchup, until the log is shown to be complete.
     cancelled: Option<(Gap, Cancelled)>,
     commit: Index,
-    /// The last committed record that the machine was handed.
+    /// The last committed record dispatched to the state machine.
     dispatched: Index,
-    /// What the machine has said of what it was handed.
+    /// The progress that the state machine has reported on the dispatched records.
     apply_progress: ApplyProgress,
     barrier: InstallBarrier,
-    /// When it was last known who leads.
+    /// The last time at which a leader was known.
     leader_seen: Time,
-    /// A load for the machine that is under way.
+    /// The pending load of records for the state machine.
     applying: Option<LoadId>,
     loads: BTreeMap<LoadId, catchup::leader::Load>,
     deferred_sends: DeferredSends,
-    /// Whether the machine has all that a leader must have.
+    /// Whether the state machine is complete enough for this member to lead.
     may_lead: bool,
-    /// Whether it follows, acknowledges and votes, but never asks for votes itself.
+    /// Whether this member follows, acknowledges and votes, but never campaigns.
     observer: bool,
-    /// Whether it was a member at any time since it was made; one that joins is none before.
+    /// Whether this node has been a member at any time since construction. False while it joins.
     was_member: bool,
-    /// Whether it should lead first when the group is new.
+    /// Whether this member should be the first leader of a new group.
     preferred: bool,
-    /// What was known of how the group began when it was opened.
+    /// The group's bootstrap history, as known at startup.
     founding: Founding,
-    /// The members that it begins with if all who are asked say that it is new.
+    /// The members to start with if every probed peer reports that the group is new.
     initial_members: Option<Membership>,
-    /// Whether it may promise anything.
+    /// Whether this member may vote and acknowledge.
     recovery: RecoveryState,
-    /// Since when it may, without a break.
+    /// The point since which this member has been intact without interruption.
     intact_since: Option<IntactSince>,
-    /// What was found damaged at the start.
+    /// The damage found at startup.
     found: Vec<Damage>,
     state: State,
 }
 
-/// What a member is doing, with what it needs for that.
+/// The role of a member, with the state specific to that role.
 #[derive(Debug)]
 enum State {
-    /// Reads its disk.
+    /// Reading its disk.
     Startup(Startup),
-    /// Can be trusted with nothing: it neither votes, acknowledges nor leads.
+    /// Halted for the given reason: it does not vote, acknowledge or lead.
     Halted(String),
-    /// Follows a leader, or waits for one.
+    /// Following a leader, or waiting for one.
     Follower(Follower),
-    /// Asks for votes.
+    /// Requesting votes.
     Candidate(Candidate),
-    /// Leads.
+    /// Leading the group.
     Leader(Leader),
 }
 
-/// The subjects of one group, made once.
+/// The subjects of one group, built once.
 #[derive(Debug)]
 struct Subjects {
     append_entries: Subject,
-    /// Where a leader takes proposals of members that do not lead.
+    /// The subject on which the leader receives forwarded proposals.
     proposals: Subject,
-    /// Where a leader takes the removal of a member from others.
+    /// The subject on which the leader receives forwarded requests to remove a member.
     removals: Subject,
     votes: Subject,
     append_replies: Subject,
-    /// Where a leader hears how far those are whom it feeds.
+    /// The inbox on which the leader receives progress reports from followers that are catching up.
     catchup_progress: Subject,
     vote_replies: Subject,
 }
 
-/// A record that a quorum has on disk, for the machine to apply.
+/// A record that is durable on a quorum, ready for the state machine to apply.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Its place in the log.
+    /// Its log index.
     pub index: Index,
     /// Its decoded form.
     pub entry: AppendEntry,
@@ -204,8 +201,8 @@ pub struct Committed {
 }
 
 impl Raft {
-    /// A member that waits for its disk to be opened. The members are those that the group begins
-    /// with.
+    /// Creates a member that waits for its disk to be opened. `members` are the group's initial
+    /// members.
     pub fn new(
         group: GroupId,
         name: &GroupName,
@@ -260,7 +257,7 @@ impl Raft {
         raft
     }
 
-    /// A message reached one of the group's subjects.
+    /// Handles a message received on one of the group's subjects.
     pub fn handle_message(
         &mut self,
         context: &mut Context<'_>,
@@ -293,10 +290,10 @@ impl Raft {
         }
     }
 
-    /// Every log write up to this one is on disk.
+    /// Handles the completion of all log writes up to `through`, which are now durable.
     pub fn handle_written(&mut self, context: &mut Context<'_>, through: WriteId) {
         if matches!(self.state, State::Halted(_)) {
-            // A write that failed may be among them, of which nothing is to be relied on.
+            // The range may include a write that failed, so nothing may depend on it.
             return;
         }
         self.log.written(through);
@@ -311,7 +308,7 @@ impl Raft {
         }
     }
 
-    /// The moment of [`deadline`](Self::deadline) has come, or passed.
+    /// Handles the expiry of [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         match &self.state {
             State::Follower(_) => self.follower_deadline(context),
@@ -321,7 +318,7 @@ impl Raft {
         }
     }
 
-    /// When the group wants to be woken, and why.
+    /// The group's next deadline and its reason.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         match &self.state {
             State::Startup(_) | State::Halted(_) => None,
@@ -334,22 +331,22 @@ impl Raft {
         }
     }
 
-    /// This member should lead first: if the group turns out to be new it campaigns before the others
-    /// do. Before [`open`](Self::open).
+    /// Makes this member the preferred first leader: if the group turns out to be new, it campaigns
+    /// before the others. Call before [`open`](Self::open).
     pub const fn prefer(&mut self) {
         self.preferred = true;
     }
 
-    /// Tells the group whether its machine has all that a leader must have. A member whose
-    /// stream is being caught up votes, but does not campaign (upstream defect 7040).
+    /// Sets whether the state machine is complete enough for this member to lead. A member whose
+    /// stream is catching up votes, but does not campaign (nats-server defect 7040).
     pub fn set_may_lead(&mut self, may_lead: bool) {
         if !core::mem::replace(&mut self.may_lead, may_lead) {
             self.campaign_if_alone();
         }
     }
 
-    /// Whether this member leads and has applied all that earlier leaders committed: from then on
-    /// it may take proposals from clients.
+    /// Whether this member is the leader and has applied everything that earlier leaders committed.
+    /// Only then may it accept proposals from clients.
     pub fn leads(&self) -> bool {
         matches!(&self.state, State::Leader(leader) if self.dispatched >= leader.first_index)
     }
@@ -359,8 +356,9 @@ impl Raft {
         self.leads().then_some(self.term)
     }
 
-    /// Another member knows this record to be committed. Whoever has it has all before it (the Raft paper's
-    /// log matching), and needs no leader to go on up to there.
+    /// Advances the commit index to a record that another member knows to be committed. By the Log
+    /// Matching Property, a log that contains this record contains all earlier ones, so no leader
+    /// is needed to apply up to it.
     pub fn learn_committed(&mut self, position: Position) {
         let follows = matches!(self.state, State::Follower(_) | State::Candidate(_));
         if follows && self.log.term(position.index) == Some(position.term) {
@@ -368,9 +366,9 @@ impl Raft {
         }
     }
 
-    /// The next record that a quorum has and this disk has, once. `None` also while it is being
-    /// loaded from disk, and in a group that stands aside: its machine may have failed at the record before, and
-    /// nobody knows what it would miss.
+    /// Returns the next record that is committed and durable here, each record once. Also returns
+    /// `None` while the record is being loaded from disk, and after the member has halted: its
+    /// state machine may have failed on the previous record, leaving its state unknown.
     pub fn next_committed(&mut self, context: &mut Context<'_>) -> Option<Committed> {
         if self.stands_aside() {
             return None;
@@ -404,7 +402,7 @@ impl Raft {
         &self.name
     }
 
-    /// Who leads, as far as is known.
+    /// The current leader, if known.
     pub fn leader(&self) -> Option<PeerId> {
         match &self.state {
             State::Follower(follower) => follower.leader,
@@ -413,13 +411,13 @@ impl Raft {
         }
     }
 
-    /// The members of the group but this one.
+    /// The members of the group except this one.
     pub const fn others(&self) -> &Arc<[PeerId]> {
         &self.others
     }
 
-    /// The other members, and those that a record of the log made members or removed: what a new
-    /// member lacks may be with one of them alone.
+    /// The other members, and the peers that a record in the log added or removed. One of them may
+    /// hold the only copy of data that a new member is missing.
     pub const fn others_ever(&self) -> &Arc<[PeerId]> {
         &self.others_ever
     }
@@ -434,7 +432,7 @@ impl Raft {
         self.membership.current()
     }
 
-    /// The last record that the machine was handed, and its term.
+    /// The index and term of the last record dispatched to the state machine.
     pub fn handed(&self) -> Position {
         let term = self.log.term(self.dispatched).unwrap_or(self.log.base().term);
         Position { index: self.dispatched, term }
@@ -445,25 +443,26 @@ impl Raft {
         matches!(self.state, State::Startup(_))
     }
 
-    /// Whether the machine was handed all that this member has, with a leader who has no more.
+    /// Whether a leader is known, no catchup or snapshot is pending, and every record in the log
+    /// has been dispatched to the state machine.
     pub fn is_current(&self) -> bool {
         let gap = matches!(&self.state, State::Follower(follower) if follower.catching_up());
         let waits = self.restore_pending() || self.receiving_snapshot();
         self.leader().is_some() && !gap && !waits && self.dispatched >= self.log.last().index
     }
 
-    /// Whether a load is the group's own, not its machine's.
+    /// Whether a load was issued by the group, as opposed to its state machine.
     pub fn owns_load(&self, load: LoadId) -> bool {
         let startup = matches!(&self.state, State::Startup(startup) if startup.awaits(load));
         startup || self.loads.contains_key(&load)
     }
 
-    /// How much of the log a snapshot would free now.
+    /// The part of the log that a snapshot would free now.
     pub fn compactable(&self) -> LogSize {
         self.log.size_through(self.machine_applied())
     }
 
-    /// Bytes of all records that were not compacted: at least what a snapshot would free.
+    /// Bytes of all uncompacted records: an upper limit on what a snapshot would free.
     pub const fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
@@ -473,7 +472,7 @@ impl Raft {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
     }
 
-    /// Takes note of the time at which somebody leads.
+    /// Records `now` as the last time with a known leader, if there is one.
     pub fn note_leader(&mut self, now: Time) {
         if self.leader().is_some() {
             self.leader_seen = now;
@@ -493,7 +492,7 @@ impl Raft {
     }
 }
 
-/// A message to one peer.
+/// Builds a message to one peer.
 fn send_to(peer: PeerId, subject: Subject, reply: Option<Subject>, payload: Bytes) -> Command {
     Command::Send { to: Destination::Peers(Arc::from([peer])), subject, reply, payload }
 }

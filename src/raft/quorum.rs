@@ -1,4 +1,4 @@
-//! Majorities: who is a member, how many make a quorum, and what a quorum has.
+//! The set of members, the size of a quorum, and the index that a quorum has reached.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -6,13 +6,13 @@ use alloc::vec::Vec;
 use crate::ids::{Index, PeerId};
 use crate::wire::PeerState;
 
-/// So many members of a group are counted without taking memory.
+/// Groups of up to this many members are counted without allocating.
 const INLINE_MEMBERS: usize = 8;
 
-/// The members of a group and the size that its quorum is counted from.
+/// The members of a group, and the cluster size from which its quorum is computed.
 ///
-/// The size may be larger than the members that are known: a group that is being made waits for
-/// members whose names it has not heard (upstream keeps the two apart as well).
+/// The size may exceed the number of known members: a group that is bootstrapping waits for members
+/// whose names it does not know yet. nats-server also keeps the two separate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     peers: BTreeSet<PeerId>,
@@ -20,7 +20,7 @@ pub struct Members {
 }
 
 impl Members {
-    /// A group of exactly these.
+    /// Creates a group of exactly these peers.
     pub fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
         let peers: BTreeSet<_> = peers.into_iter().collect();
         let size = peers.len();
@@ -34,7 +34,7 @@ impl Members {
         Self { peers, size }
     }
 
-    /// With one more; a size that was larger than the members that are known stays.
+    /// Returns the group with `peer` added. A size larger than the known members is kept.
     #[must_use]
     pub fn with(&self, peer: PeerId) -> Self {
         let mut peers = self.peers.clone();
@@ -43,7 +43,7 @@ impl Members {
         Self { peers, size }
     }
 
-    /// With one less, if it was a member.
+    /// Returns the group with `peer` removed, if it was a member.
     #[must_use]
     pub fn without(&self, peer: PeerId) -> Self {
         let mut peers = self.peers.clone();
@@ -61,19 +61,19 @@ impl Members {
         self.peers.iter().copied()
     }
 
-    /// The size that the quorum is counted from.
+    /// The cluster size from which the quorum is computed.
     pub const fn size(&self) -> usize {
         self.size
     }
 
-    /// How many make a majority.
+    /// The number of members that form a majority.
     pub const fn quorum(&self) -> usize {
         self.size / 2 + 1
     }
 
-    /// The highest index that a quorum has, when `matched` tells what each member has.
+    /// The highest index that a quorum has reached, given each member's match index.
     ///
-    /// Costs a sort of the members, and no memory for those of a common group.
+    /// Sorts the members, and does not allocate for a group of ordinary size.
     pub fn agreed(&self, matched: impl Fn(PeerId) -> Index) -> Index {
         let mut few = [Index::ZERO; INLINE_MEMBERS];
         let mut many = Vec::new();

@@ -1,16 +1,17 @@
-//! What a member may promise: whether its disk still has all that it ever acknowledged or voted.
+//! Recovery of a member whose disk may have lost votes or acknowledged records.
 //!
-//! The rule: a member that may have forgotten a promise makes none. It neither votes, campaigns nor
-//! acknowledges, so it counts in no quorum, until it has again
+//! Such a member is *impaired*. It does not vote, campaign or acknowledge, and so counts towards no
+//! quorum, until it has recovered
 //!
-//! 1. its votes: every other member has told its term since this member started. In those terms it
-//!    votes for nobody, and from then on it listens to nobody in an older one;
-//! 2. its records: on its disk is a record of a leader's term that is newer than all in which it
-//!    promised something, or everything up to where the log of a leader of a term that is not older
-//!    ended after this member had started.
+//! 1. its votes: every other member has reported its term since this member started. The member
+//!    grants no vote in those terms, and from then on ignores leaders of older terms;
+//! 2. its records: its disk holds either a record from a term higher than any in which it voted or
+//!    acknowledged, or the entire log of a leader whose term is at least that high, as of a time
+//!    after this member started.
 //!
-//! `docs/decisions.md` says why that suffices. What is lost is on the disk before anything is
-//! discarded, and stays there until the member is whole: a crash in between begins anew.
+//! The design documents explain why this is sufficient. The loss is recorded on disk before
+//! anything is discarded, and stays recorded until the member is intact, so a crash restarts the
+//! recovery.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -27,30 +28,31 @@ use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{AppendEntry, VoteRequest, VoteResponse};
 
-/// How far a member can be trusted with promises.
+/// Whether a member's disk can be trusted to hold its votes and acknowledged records.
 #[derive(Debug, Default)]
 pub(super) enum RecoveryState {
-    /// It has all that it promised.
+    /// The disk holds every vote and every acknowledged record.
     #[default]
     Intact,
-    /// Its disk is empty: it asks the others whether theirs are, too. Then the group is new.
+    /// The disk is empty. The member probes the others: if theirs are empty too, the group is new.
     Blank(TermProbe),
-    /// It may have forgotten promises.
+    /// The disk may have lost votes or acknowledged records.
     Impaired(Impairment, Repair),
 }
 
-/// How far a member has got its promises back.
+/// The phase of an impaired member's recovery.
 #[derive(Debug)]
 pub(super) enum Repair {
-    /// It asks every other member for its term. Meanwhile it takes records, and believes none to
-    /// be all.
+    /// The member asks every other member for its term. Meanwhile it stores records, but does not
+    /// treat its log as complete.
     Probing(TermProbe),
-    /// It takes a leader's records. It promised nothing in a term behind `promised`.
+    /// The member fetches a leader's records. It has not voted or acknowledged in any term after
+    /// `promised`.
     Fetching { promised: Term, leader_end: Option<LeaderLogEnd> },
 }
 
-/// Where a leader's log ended after this member had started: the leader said so at an inbox that
-/// nobody knew before.
+/// The end of a leader's log at a time after this member started. It cannot be stale, because the
+/// leader sent it to a newly created inbox.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LeaderLogEnd {
     end: Position,
@@ -58,11 +60,11 @@ pub(super) struct LeaderLogEnd {
     term: Term,
 }
 
-/// Questions to every other member for its term, and whether its log is empty.
+/// A query to every other member for its term and for whether its log is empty.
 #[derive(Debug, Default)]
 pub(super) struct TermProbe {
     responses: BTreeMap<PeerId, Term>,
-    /// When those who were silent are asked again.
+    /// The time at which the members that have not responded are probed again.
     retry_at: Time,
 }
 
@@ -81,44 +83,46 @@ impl RecoveryState {
         }
     }
 
-    /// When those who did not answer are to be asked again.
+    /// The time of the next probe, if one is in progress.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.probe().map(|probe| probe.retry_at)
     }
 }
 
-/// What is known of how a group began, before this server's member is opened.
+/// A group's bootstrap history, as known before this server's member is opened.
+#[doc(alias = "bootstrap")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Founding {
-    /// Nothing: other members may have been wanted since.
+    /// Nothing: the assigned members may have changed since the group was created.
     #[default]
     Unknown,
-    /// It was made with these members, and this server was wanted later.
+    /// The group was created with the given members, and this server was assigned later.
     WithOthers,
-    /// It was made with these members, of whom this server is one.
+    /// The group was created with the given members, which include this server.
     WithThis,
-    /// The same, and nothing was ever promised here for the group: an empty disk lacks nothing.
+    /// Like `WithThis`, and this server has never voted or acknowledged in the group, so an empty
+    /// disk has lost nothing.
     New,
 }
 
 impl Founding {
-    /// Whether the member is one of those that the group was made with: if it has all that it promised, it lacks no
-    /// record, also where it has none.
+    /// Whether this is an initial member. An intact initial member has lost no record, even if its
+    /// log is empty.
     pub(super) const fn is_initial_member(self) -> bool {
         matches!(self, Self::WithThis | Self::New)
     }
 }
 
-/// Since when a member has all that it promised.
+/// The point since which a member has been intact.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum IntactSince {
-    /// Since it was opened, when this was the last record of the log. All of them were read.
+    /// Since startup, when this was the last record. The entire log was read then.
     Start(Index),
-    /// Since it was repaired, when this was the last one.
+    /// Since it recovered, when this was the last record.
     Repair(Index),
 }
 
-/// What a part of the disk that cannot be read makes a member forget.
+/// The state that a member loses with an unreadable part of its disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LostState {
     Votes,
@@ -132,7 +136,8 @@ impl Raft {
         matches!(self.recovery, RecoveryState::Intact)
     }
 
-    /// Whether it never was a member as far as it knows, and lacks nothing but what it never had.
+    /// Whether this node has never been a member, as far as it knows, and is missing only data that
+    /// it never had.
     pub fn is_new(&self) -> bool {
         let missing = match &self.recovery {
             RecoveryState::Intact => false,
@@ -142,7 +147,8 @@ impl Raft {
         missing && !self.was_member
     }
 
-    /// Takes on what the disk says of itself. `empty` is whether there is nothing else on it.
+    /// Initializes the recovery state from the persisted one. `empty` is whether the disk holds
+    /// nothing else.
     pub(super) fn init_recovery(&mut self, standing: Standing, empty: bool) {
         self.recovery = match standing {
             Standing::Unknown if empty => RecoveryState::Blank(TermProbe::default()),
@@ -157,14 +163,14 @@ impl Raft {
         };
     }
 
-    /// Something is lost: that is on the disk before anything else happens to it.
+    /// Marks this member as impaired. The loss is persisted before any other change to the disk.
     pub(super) fn impair(
         &mut self,
         context: &mut Context<'_>,
         lost_state: LostState,
         mut found: Vec<Damage>,
     ) {
-        // What was not repaired when the process stopped is still lost.
+        // A loss that was not repaired before the process stopped still applies.
         let (before, mut known) = match core::mem::take(&mut self.recovery) {
             RecoveryState::Impaired(Impairment { lost, found }, _) => (Some(lost), found),
             RecoveryState::Blank(_) => (Some(Loss::Everything), Vec::new()),
@@ -191,7 +197,7 @@ impl Raft {
         self.init_recovery(standing, false);
     }
 
-    /// Something is damaged on which no promise rests.
+    /// Reports damage to data on which no vote or ack depends.
     pub fn note_damage(&mut self, context: &mut Context<'_>, damaged: Damaged) {
         if self.found.len() < Impairment::DAMAGES {
             self.found.push(damaged.damage().clone());
@@ -199,19 +205,19 @@ impl Raft {
         context.out.report(self.group, Report::Damaged(damaged));
     }
 
-    /// The group began so. Before [`open`](Self::open).
+    /// Sets how the group was bootstrapped. Call before [`open`](Self::open).
     pub const fn set_founding(&mut self, founding: Founding) {
         self.founding = founding;
     }
 
-    /// The disk is read: asks for what only the others know.
+    /// Starts the recovery, if one is needed, once the disk has been read.
     pub(super) fn begin_recovery(&mut self, context: &mut Context<'_>) {
         self.probe_terms(context);
         self.try_finish_recovery(context);
     }
 
-    /// Asks those who have not told their term: a vote request in term 0, which any member answers
-    /// with its own term, and none grants.
+    /// Probes the members that have not reported their term. The probe is a vote request in term 0,
+    /// which every member rejects with its own term.
     pub(super) fn probe_terms(&mut self, context: &mut Context<'_>) {
         let Some(probe) = self.recovery.probe_mut() else { return };
         probe.retry_at = context.now + context.timers.heartbeat;
@@ -234,7 +240,7 @@ impl Raft {
         });
     }
 
-    /// Another member tells its term, and whether its log is empty.
+    /// Handles another member's report of its term and of whether its log is empty.
     pub(super) fn handle_probe_response(
         &mut self,
         context: &mut Context<'_>,
@@ -252,7 +258,7 @@ impl Raft {
         }
     }
 
-    /// A leader was heard: an empty disk in its group lost everything.
+    /// Handles contact from a leader: an empty disk in a group with a leader has lost everything.
     pub(super) fn group_is_not_new(&mut self, context: &mut Context<'_>, leader: PeerId) {
         if matches!(self.recovery, RecoveryState::Blank(_)) {
             self.not_new(context, format!("empty, but {leader} leads the group"));
@@ -263,22 +269,22 @@ impl Raft {
         let damage = Damage { file: Impairment::EMPTY_DISK.into(), offset: None, what };
         self.impair(context, LostState::Everything, alloc::vec![damage]);
         if self.is_new() {
-            // There was nothing to be found.
+            // A node that was never a member has no damage to report.
             self.found.clear();
         }
         self.probe_terms(context);
     }
 
-    /// Every other member has told its term.
+    /// Ends the probe once every other member has reported its term.
     fn finish_probe(&mut self, context: &mut Context<'_>) {
         let Some(probe) = self.recovery.probe() else { return };
         let highest = probe.responses.values().copied().max().unwrap_or_default();
-        // Those who are asked are the members as of the records that are here, and these may be old. This
-        // one has taken note of the term in which somebody leads, or of which it was told.
+        // The probed peers are the members according to the local records, which may be stale. So
+        // also include any term that this member has learned from a leader or another peer.
         let promised = highest.max(self.log.last().term).max(self.hard_state.term);
         if promised > Term::ZERO {
-            // It may have voted for anybody in any of these terms; a vote for itself, which
-            // nobody counts, keeps it from a second one.
+            // This member may have voted for any candidate in these terms. A vote for itself, which
+            // is never counted, prevents a second vote.
             self.hard_state = TermAndVote { term: promised, vote: Some(self.me) };
             self.write_term_and_vote(context.out);
             if self.term < promised {
@@ -291,7 +297,7 @@ impl Raft {
                 *repair = Repair::Fetching { promised, leader_end: None };
                 self.try_finish_recovery(context);
             }
-            // A new group, or one whose records are all here.
+            // The group is new, or no records were lost.
             _ => {
                 if let (RecoveryState::Blank(_), Some(initial_members)) =
                     (&self.recovery, self.initial_members.take())
@@ -305,18 +311,19 @@ impl Raft {
         self.campaign_early_if_preferred(context);
     }
 
-    /// The group is new: who should lead it first campaigns before the others do.
+    /// Makes the preferred leader of a new group campaign before the other members.
     pub(super) fn campaign_early_if_preferred(&mut self, context: &mut Context<'_>) {
         let awaited = self.preferred && !self.others.is_empty();
         if let (true, State::Follower(follower)) = (awaited, &mut self.state) {
-            // By then the others have heard of the group, and know that it is new: they ask again after one
-            // heartbeat, and one who hears of a candidate before gives no vote in its term.
+            // By then the others know of the group, and that it is new. They repeat their probe
+            // after one heartbeat, and a member that sees a candidate before it finishes cannot
+            // vote in that term.
             let soon = (context.timers.heartbeat * 2).min(context.timers.election_min);
             (follower.last_contact, follower.timeout) = (context.now, soon);
         }
     }
 
-    /// Tells a term and whether the log is empty, and gives no vote.
+    /// Rejects a vote request, reporting the current term and whether the log is empty.
     pub(super) fn refuse_vote(
         &mut self,
         context: &mut Context<'_>,
@@ -329,7 +336,8 @@ impl Raft {
             RecoveryState::Impaired(..) => false,
         };
         let response = {
-            // Of a whole member's log, or of a disk on which nothing ever was.
+            // `empty` is set only for an intact member's empty log, or for a disk that never held
+            // anything.
             let term = self.hard_state.term;
             VoteResponse { term, peer: self.me, granted: false, empty }
         };
@@ -339,7 +347,7 @@ impl Raft {
         }
     }
 
-    /// Whether it still has to learn where a leader's log ends.
+    /// Whether this member still has to learn where a leader's log ends.
     pub(super) fn awaits_leader_end(&self) -> bool {
         let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
         else {
@@ -349,12 +357,13 @@ impl Raft {
             .is_some_and(|leader_end| leader_end.term >= *promised && self.matches(leader_end.end))
     }
 
-    /// Whether the log has this record, or a snapshot in its place.
+    /// Whether the log contains this record, or a snapshot covers it.
     fn matches(&self, end: Position) -> bool {
         end.index < self.log.base().index || self.log.term(end.index) == Some(end.term)
     }
 
-    /// An empty append entry on a catchup's inbox: the leader's log ended there when it was sent.
+    /// Records a catchup's end marker: an empty append entry that gives the end of the leader's log
+    /// at the time it was sent.
     pub(super) fn note_leader_end(&mut self, entry: &AppendEntry) {
         if let RecoveryState::Impaired(_, Repair::Fetching { leader_end, .. }) = &mut self.recovery
             && entry.entries.is_empty()
@@ -364,7 +373,7 @@ impl Raft {
         }
     }
 
-    /// Becomes whole if it has what it may have acknowledged.
+    /// Finishes the recovery if every record that this member may have acknowledged is durable.
     pub(super) fn try_finish_recovery(&mut self, context: &mut Context<'_>) {
         let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
         else {
@@ -391,8 +400,9 @@ impl Raft {
         self.campaign_if_alone();
     }
 
-    /// The last record of which this disk may have forgotten what was done for it here; none while that is not known,
-    /// or while the machine lacks some of those up to there. What was done for later ones is on the disk.
+    /// The last record whose local effects this disk may have lost; the effects of later records
+    /// are on disk. `None` while that is unknown, or while the state machine is still missing
+    /// records up to it.
     pub fn may_have_forgotten(&self) -> Option<Index> {
         match self.intact_since? {
             IntactSince::Start(last) => Some(last),
@@ -400,13 +410,13 @@ impl Raft {
         }
     }
 
-    /// Has the disk say that all is on it that was promised. Acknowledgements and votes wait for that: who
-    /// crashes before promised nothing.
+    /// Persists that the disk holds every vote and acknowledged record. Acks and votes wait for
+    /// this write, so a member that crashes earlier has sent none.
     pub(super) fn mark_intact(&mut self, out: &mut Outbox) {
         self.term_written = out.write(self.group, LogChange::Standing(Standing::Whole));
     }
 
-    /// How the member stands, as its disk says it.
+    /// The recovery state in its persisted form.
     pub(super) fn standing(&self) -> Standing {
         match &self.recovery {
             RecoveryState::Intact => Standing::Whole,
@@ -415,7 +425,7 @@ impl Raft {
         }
     }
 
-    /// What a member without promises waits for, in words.
+    /// Describes what a recovering member is waiting for.
     pub(super) fn repair(&self) -> Option<String> {
         if let Some(probe) = self.recovery.probe() {
             let (responded, others) = (probe.responses.len(), self.others.len());

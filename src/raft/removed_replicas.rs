@@ -1,8 +1,9 @@
-//! Copies of servers that are no members any more: who may erase one.
+//! Decides when a server that is no longer a member may erase its replica.
 //!
-//! The rule: a leader says how far its log goes, and that copies of strangers which end there or before are not
-//! needed. From then on it sends them nothing, unless it adds one; and that begins with a new record. So a copy
-//! that goes further may be counted with, and is kept until a leader has looked again. Its server asks for that.
+//! The leader announces the end of its log: replicas of non-members that end there or earlier are
+//! not needed. From then on it sends nothing to a non-member unless it adds that peer, which starts
+//! with a new record. A replica that extends further may therefore be counted on. Its server keeps
+//! it, and asks the leader to decide again.
 
 use alloc::sync::Arc;
 
@@ -18,8 +19,8 @@ impl From<&LetGo> for Position {
 }
 
 impl Raft {
-    /// Whether this log goes on behind a place up to which nobody needs it; also while the disk is read, or could
-    /// not be, and nobody knows.
+    /// Whether this log extends past `not_needed`, the position up to which no member needs it.
+    /// Also true while the log is unknown, because the disk is being read or could not be read.
     pub fn may_be_needed(&self, not_needed: Position) -> bool {
         !self.knows_its_log() || self.log.last().is_after(not_needed)
     }
@@ -28,8 +29,8 @@ impl Raft {
         !matches!(self.state, State::Startup(_) | State::Halted(_))
     }
 
-    /// Asks these servers, of which one may lead, whether this copy is needed: by a vote request in term 0, as
-    /// who lost its votes asks for terms. Nobody has to answer.
+    /// Asks these servers, one of which may be the leader, whether this replica is still needed.
+    /// Like a term probe, the message is a vote request in term 0. No response is required.
     pub fn ask_whether_needed(&self, context: &mut Context<'_>, servers: &[PeerId]) {
         if !self.knows_its_log() {
             return;
@@ -51,8 +52,9 @@ impl Raft {
         });
     }
 
-    /// Somebody asks in term 0: if it is no member, and is not to be one, it has a copy that nobody needs. One that
-    /// goes further than this log is for a later leader to judge, or made up.
+    /// Handles a vote request in term 0. If the sender is neither a member nor joining, it holds a
+    /// replica that is not needed. A replica that extends past this log is left to a later leader,
+    /// or the claim is false.
     pub(super) fn note_removed_replica(&mut self, peer: PeerId, request: &VoteRequest) {
         let end = Position { index: request.last_index, term: request.last_term };
         let counts = self.members().contains(&peer) || self.joining() == Some(peer);
@@ -66,13 +68,14 @@ impl Raft {
         }
     }
 
-    /// Whether a server that is no member has a copy that goes further than this.
+    /// Whether a non-member has reported a replica that extends past `not_needed`.
     pub fn has_stray_after(&self, not_needed: Position) -> bool {
         matches!(&self.state, State::Leader(leader) if leader.removed_replica_end.is_after(not_needed))
     }
 
-    /// Sends nothing to strangers any more: none of their copies goes further than this log. Who was removed
-    /// last hears once more that this is committed.
+    /// Stops sending to removed members, so that none of their replicas extends past this log. The
+    /// member removed last gets one more heartbeat, from which it learns that its removal is
+    /// committed.
     pub fn take_leave(&mut self, context: &mut Context<'_>) {
         if !matches!(&self.state, State::Leader(leader) if leader.leaving.is_some()) {
             return;

@@ -1,9 +1,10 @@
-//! A start from disk: the snapshot is verified, the log is read once from end to end so that its
-//! terms are known, and only then does the member take part.
+//! Startup from disk: the member verifies the snapshot, reads the entire log once to learn its
+//! terms, and only then takes part in the group.
 //!
-//! What was applied was committed, if only in part, so the commit index starts there and not at zero. What
-//! cannot be read, or does not join, may have been acknowledged: the member is impaired then (see `trust`),
-//! and goes on with what it can rely on.
+//! A record that was applied, even partly, was committed, so the commit index starts there and not
+//! at zero. Records that are unreadable or do not connect to the snapshot may have been
+//! acknowledged. The member is then impaired (see `recovery`) and continues with the data it can
+//! rely on.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -24,30 +25,30 @@ use crate::event::{Damage, Damaged, Opened, SnapshotFound, Standing, StoreMark, 
 use crate::ids::{ByteCount, Index, LoadId};
 use crate::wire::{AppendEntry, PeerState, SnapshotReader, WireError};
 
-/// How far the reading of the disk has got.
+/// The progress of reading the disk.
 #[derive(Debug, Default)]
 pub(super) struct Startup {
     load: Option<LoadId>,
-    /// The last record that the disk has.
+    /// The last record on the disk.
     last: Index,
-    /// How far the machine's own store had got.
+    /// The progress of the state machine's own store.
     machine: StoreMark,
-    /// Whether the driver said that records cannot be read.
+    /// Whether the driver reported unreadable records.
     damaged: bool,
-    /// The snapshot that is read in parts, before the log.
+    /// The snapshot that is being read in chunks, before the log.
     snapshot: Option<Box<ReadingSnapshot>>,
 }
 
-/// A snapshot that is verified, and what is to be done behind that.
+/// A snapshot that is being verified, and the data needed to continue afterwards.
 #[derive(Debug)]
 struct ReadingSnapshot {
     reader: SnapshotReader,
-    /// Its data, if the machine is in the core.
+    /// The snapshot's data, if the state machine is part of the core.
     data: Option<BytesMut>,
     contents: DiskContents,
 }
 
-/// What was found beside the snapshot.
+/// The contents of the disk other than the snapshot.
 #[derive(Debug, Default)]
 struct DiskContents {
     votes: Vec<Damage>,
@@ -56,41 +57,43 @@ struct DiskContents {
     machine: StoreMark,
 }
 
-/// Why a snapshot was not taken on.
+/// The reason why a snapshot was not loaded.
 #[derive(Debug)]
 enum Unreadable {
-    /// It is not what was written. The others have it.
+    /// It differs from what was written. The other members have its data.
     Damaged(Damage),
-    /// It is, and more than this start may read. Nothing is lost, and nothing may be given up for it.
+    /// It is intact, but exceeds what this process may read. No data is lost, so none may be
+    /// discarded because of it.
     Unsupported(String),
 }
 
 impl Unreadable {
-    /// What was found before the hash was checked, or by that. Whatever it says to be too much may have rotted.
+    /// An error found before or by the hash check. Even a size above a limit may be corruption at
+    /// that stage.
     fn corrupt(error: &WireError) -> Self {
         Self::Damaged(found("snapshot", format!("the snapshot file is damaged: {error}")))
     }
 
-    /// A file of this length.
+    /// The error for a file longer than `limit`.
     fn too_long(length: u64, limit: u64) -> Self {
         Self::Unsupported(format!("it has {length} bytes, more than the {limit} allowed"))
     }
 }
 
 impl Startup {
-    /// Whether it reads the snapshot, and not the log.
+    /// Whether the snapshot is being read, as opposed to the log.
     pub(super) const fn reads_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
 
-    /// Whether this load is the one that is under way.
+    /// Whether this is the pending load.
     pub(super) fn awaits(&self, load: LoadId) -> bool {
         self.load == Some(load)
     }
 }
 
 impl Raft {
-    /// The disk was opened. `machine` is how far the machine's own store had got.
+    /// Starts from an opened disk. `machine` is the progress of the state machine's own store.
     pub fn open(&mut self, context: &mut Context<'_>, disk: Opened, machine: Option<StoreMark>) {
         let machine = machine.unwrap_or_default();
         let empty = disk.is_blank() && !context.limits.planted(Canary::WipedDiskVotes);
@@ -105,7 +108,8 @@ impl Raft {
                 Damaged::Vote(damage) => votes.push(damage),
                 Damaged::Log(damage) => records.push(damage),
                 Damaged::Snapshot(damage) => snapshot = Some(damage),
-                // What a store lost was committed: the others have it, and no promise rests on it.
+                // Data lost from a store was committed: the other members have it, and no vote or
+                // ack depends on it.
                 Damaged::Store(_) => self.note_damage(context, damaged),
             }
         }
@@ -114,8 +118,9 @@ impl Raft {
             votes.push(found("term and vote", "missing, but there are records".into()));
         }
         if first || unmarked && votes.is_empty() && records.is_empty() {
-            // A new member that does not know that the group is new votes when it has heard all others. It stopped
-            // between that and this, or another server wrote the disk.
+            // A new member that does not know that the group is new writes a vote once all others
+            // have responded. An unmarked disk means that it stopped between that write and this
+            // one, or that another server wrote the disk.
             self.mark_intact(context.out);
         }
         let contents = DiskContents { votes, records, log: disk.log, machine };
@@ -129,12 +134,12 @@ impl Raft {
         self.open_after_snapshot(context, snapshot, contents);
     }
 
-    /// Whether a disk can never have had anything of the group.
+    /// Whether this disk can never have held any data of the group.
     pub(super) fn is_new_to(&self, disk: &Opened) -> bool {
         disk.is_blank() && disk.standing == Standing::Unknown && self.founding == Founding::New
     }
 
-    /// The snapshot was looked at.
+    /// Continues the startup once the snapshot has been checked.
     fn open_after_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -160,7 +165,7 @@ impl Raft {
         self.open_log(context, log, damage, startup);
     }
 
-    /// Reads a snapshot that was not handed in whole, part by part, and verifies it.
+    /// Reads and verifies, chunk by chunk, a snapshot that the driver did not pass in one piece.
     fn open_large_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -199,7 +204,7 @@ impl Raft {
         *load = Some(context.out.load_snapshot(self.group, file, offset, bytes));
     }
 
-    /// A part of the snapshot that is being verified.
+    /// Handles a chunk of the snapshot that is being verified.
     pub(super) fn handle_startup_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -245,7 +250,7 @@ impl Raft {
         self.take_opened(context, Snapshot { position, peer_state: head.peer_state, body })
     }
 
-    /// The snapshot cannot be read: the log may reach back far enough without it.
+    /// Continues without an unreadable snapshot: the log may reach back far enough.
     pub(super) fn end_snapshot_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
         self.end_snapshot(context, Unreadable::Damaged(damage));
     }
@@ -271,13 +276,13 @@ impl Raft {
             (self.form, &snapshot.body, seal)
             && data.len() as u64 > context.limits.snapshot_part.get()
         {
-            // It is read again when somebody asks for it.
+            // The data is read again on demand.
             snapshot.body = Body::OnDisk(StoredFile { length, seal });
         }
         self.take_opened(context, snapshot)
     }
 
-    /// Takes the snapshot on, whose hash fits, if what is in it can be read.
+    /// Adopts a snapshot with a valid hash, if its contents can be decoded.
     fn take_opened(&mut self, context: &Context<'_>, snapshot: Snapshot) -> Result<(), Unreadable> {
         let unsupported = |error: WireError| Unreadable::Unsupported(error.to_string());
         if let Body::InMemory(data) = &snapshot.body {
@@ -289,7 +294,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Joins what is known of the log with the snapshot, of which `unreadable` is what is wrong.
+    /// Connects the log's range to the snapshot. `unreadable` is the snapshot's damage, if any.
     fn open_log(
         &mut self,
         context: &mut Context<'_>,
@@ -300,7 +305,7 @@ impl Raft {
         let covered = self.snapshot.as_ref().map_or(Position::default(), |s| s.position);
         let cache = context.limits.log_cache.get();
         let (first, last) = log.unwrap_or((covered.index.next(), covered.index));
-        // Records that the snapshot covers are read as well: the one at its end must agree with it.
+        // Records that the snapshot covers are read too: the last of them must match the snapshot.
         let base = Position { index: first.previous(), term: covered.term };
         let joins = first <= covered.index.next();
         let known = if !joins || base.index == covered.index { covered } else { base };
@@ -314,10 +319,10 @@ impl Raft {
             );
             let damage = unreadable.unwrap_or_else(|| found("log", what));
             self.impair(context, LostState::Records, vec![damage]);
-            // What stands behind the gap joins nothing; the leader has it.
+            // The records after the gap are unusable; the leader has them.
             self.log.reset(covered, context.out);
         } else if let Some(damage) = unreadable {
-            // The log reaches back to its beginning: the snapshot is not needed.
+            // The log is complete from its first record, so the snapshot is not needed.
             self.note_damage(context, Damaged::Snapshot(damage));
         }
         let begun = startup.machine.begun();
@@ -332,7 +337,8 @@ impl Raft {
             self.state = State::Startup(startup);
         } else {
             if !missing && covered != Position::default() {
-                // Where an empty log goes on is not told: a crash may have come before its reset.
+                // The driver does not report where an empty log continues, and a crash may have
+                // preceded its reset.
                 self.log.reset(covered, context.out);
             }
             self.state = State::Startup(startup);
@@ -340,7 +346,7 @@ impl Raft {
         }
     }
 
-    /// Records of the first reading.
+    /// Handles records loaded during startup.
     pub(super) fn handle_startup_records(
         &mut self,
         context: &mut Context<'_>,
@@ -352,7 +358,7 @@ impl Raft {
             return;
         }
         let last = startup.last;
-        // The snapshot tells the members after the records that it covers.
+        // The snapshot already gives the members as of the records that it covers.
         let covered = self.snapshot.as_ref().map_or(Index::ZERO, |s| s.position.index);
         for record in records {
             let index = self.log.last().index.next();
@@ -387,7 +393,7 @@ impl Raft {
         }
     }
 
-    /// The first reading came to a record that is not what was written: the log ends before it.
+    /// Ends the log before a corrupt record found during startup.
     pub(super) fn end_log_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
         if !matches!(&self.state, State::Startup(startup) if startup.damaged) {
             self.impair(context, LostState::Records, vec![damage]);
@@ -396,10 +402,10 @@ impl Raft {
         self.opened(context);
     }
 
-    /// All is read: join the snapshot and the log, and begin to follow.
+    /// Completes the startup: reconciles the log with the snapshot, and becomes a follower.
     fn opened(&mut self, context: &mut Context<'_>) {
         let State::Startup(startup) = &self.state else { return };
-        // A store may have applied what its log has lost: the leader brings it again.
+        // The store may have applied records that the log has lost; the leader sends them again.
         let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
         if let Some(covered) = self.snapshot.as_ref().map(|snapshot| snapshot.position) {
@@ -407,7 +413,7 @@ impl Raft {
                 self.log.compact(covered.index, context.out);
                 self.settle_changes(covered.index);
             } else if !context.limits.planted(Canary::LogWithGapAccepted) {
-                // The log was about to be replaced by this snapshot when the node stopped.
+                // The node stopped just before this snapshot replaced the log.
                 self.revert_changes(covered.index, context.limits);
                 self.log.reset(covered, context.out);
             }
@@ -418,7 +424,7 @@ impl Raft {
         }
         self.commit = self.commit.max(applied);
         self.dispatched = self.commit;
-        // Its own records say what is committed: who is alone can go on up to there.
+        // The records carry commit indexes, so a member can apply up to there without a leader.
         self.commit =
             self.commit.max(begun).max(self.barrier.logged_commit().min(self.log.last().index));
         if self.log.last().term > self.term {
@@ -441,7 +447,7 @@ impl Raft {
     }
 }
 
-/// Something that the core found wrong, in a part of the disk whose file the driver knows.
+/// Describes damage that the core found in a part of the disk. Only the driver knows the file name.
 fn found(file: &str, what: String) -> Damage {
     Damage { file: file.into(), offset: None, what }
 }

@@ -1,4 +1,4 @@
-//! How a group stands, as people and tests are told.
+//! The status of a group, for operators and tests.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,25 +9,28 @@ use crate::event::{Damage, Standing};
 use crate::ids::{ByteCount, Index, LogSize, PeerId, Term};
 use crate::time::Time;
 
-/// How a group stands, for people and tests.
+/// The status of a group, for operators and tests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// The role; none while the disk is being read or the group stands aside.
+    /// The role; `None` while the disk is being read and after the member has halted.
     pub role: Option<Role>,
-    /// Why the group stands aside, if it does.
+    /// The reason why the member halted, if it did.
+    #[doc(alias = "halted")]
     pub aside: Option<String>,
-    /// Whether the member has all that it ever promised; it takes part in no quorum before.
+    /// The recovery state. The member counts towards a quorum only while it holds all its votes and
+    /// acknowledged records.
+    #[doc(alias = "recovery")]
     pub standing: Standing,
-    /// What a member that does not have it waits for.
+    /// A description of what a recovering member is waiting for.
     pub repair: Option<String>,
-    /// What was found damaged when this process started, whether it is repaired by now or not.
+    /// The damage found when this process started, whether or not it has been repaired.
     pub found: Vec<Damage>,
-    /// The newest term.
+    /// The current term.
     pub term: Term,
-    /// Who leads, as far as is known.
+    /// The current leader, if known.
     pub leader: Option<PeerId>,
-    /// Since when this member leads, if it does.
+    /// The time at which this member became leader, if it is the leader.
     pub leader_since: Option<Time>,
     /// The last record of the log.
     pub last: Position,
@@ -35,64 +38,67 @@ pub struct Status {
     pub durable: Index,
     /// The first record that was not compacted.
     pub first: Index,
-    /// The last record that a quorum has.
+    /// The commit index.
     pub commit: Index,
-    /// The last record that the machine was handed.
+    /// The last record dispatched to the state machine.
     pub applied: Index,
-    /// The last record that the machine has taken in, with all before it. Upstream: `processed`.
+    /// The last record that the state machine has processed, with all earlier ones. Upstream:
+    /// `processed`.
     pub processed: Index,
-    /// The last record that the machine's state contains, with all before it: a snapshot covers no
-    /// more. Upstream: `applied`.
+    /// The last record that the state machine's state contains, with all earlier ones. A snapshot
+    /// covers no more than this. Upstream: `applied`.
     pub machine_applied: Index,
-    /// Whether the machine takes nothing for now.
+    /// Whether dispatching to the state machine is paused.
     pub paused: bool,
-    /// All records that were not compacted. Upstream: `Size`.
+    /// The size of all uncompacted records. Upstream: `Size`.
     pub size: LogSize,
-    /// Those that a snapshot of what the machine has applied would free. Upstream: what `Applied`
-    /// returns.
+    /// The size that a snapshot of the applied state would free. Upstream: the result of `Applied`.
     pub compactable: LogSize,
-    /// Bytes of records that are in memory: the newest, up to
-    /// [`Limits::log_cache`](crate::limits::Limits::log_cache), and those that the machine needs next,
-    /// up to [`Limits::load`](crate::limits::Limits::load). Either may be one record more.
+    /// Bytes of records in memory: the newest, up to
+    /// [`Limits::log_cache`](crate::limits::Limits::log_cache), and those that the state machine
+    /// needs next, up to [`Limits::load`](crate::limits::Limits::load). Each limit may be exceeded
+    /// by one record.
     pub cached: ByteCount,
-    /// Bytes of live records that wait in memory for the end of a catchup, up to
+    /// Bytes of live records buffered until a catchup ends, up to
     /// [`Limits::follower_held`](crate::limits::Limits::follower_held).
     pub held: ByteCount,
-    /// What the newest durable snapshot covers, if there is one.
+    /// The last record that the newest durable snapshot covers, if there is one.
     pub snapshot: Option<Position>,
-    /// When a leader last heard a quorum, itself included; none of other members.
+    /// The time of the leader's last contact with a quorum, including itself. `None` on other
+    /// members.
     pub quorum_heard: Option<Time>,
-    /// Whether a catchup of the log is under way here.
+    /// Whether this member's log is catching up.
     pub catching_up: bool,
-    /// What is done about what the log lacks.
+    /// The status of the log catchup.
     pub catchup: Catchup,
     /// The other members, as a leader sees them.
     pub peers: Vec<PeerStatus>,
-    /// The members, as the log says.
+    /// The members according to the log.
     pub members: Vec<PeerId>,
-    /// How many members the quorum is counted from.
+    /// The cluster size from which the quorum is computed.
     pub cluster_size: usize,
-    /// The record of a change of the members that is not committed yet.
+    /// The index of an uncommitted membership change.
     pub change: Option<Index>,
-    /// The peer that gets what it lacks, to be added then.
+    /// The peer that is catching up in order to be added.
     pub joining: Option<PeerId>,
-    /// Whether this member never asks for votes.
+    /// Whether this member is an observer, which never campaigns.
     pub observer: bool,
 }
 
 /// Another member, as a leader sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerStatus {
-    /// Who.
+    /// The member's id.
     pub peer: PeerId,
     /// The last record that it is known to have on disk.
     pub last: Index,
-    /// When it was last heard; none if never in this leadership.
+    /// The time of the last contact; `None` if there was none during this leadership.
+    #[doc(alias = "last_contact")]
     pub heard: Option<Time>,
 }
 
 impl Raft {
-    /// How the group stands.
+    /// Returns the status of the group.
     pub fn status(&self) -> Status {
         let role = match &self.state {
             State::Startup(_) | State::Halted(_) => None,

@@ -1,8 +1,9 @@
-//! The term that a member is in, and how it comes to a newer one.
+//! A member's current term, and how it advances.
 //!
-//! The rule: any message may say that a newer term began, but none is believed that a group cannot have come to. A
-//! member that is told of one goes part of the way by itself, with nothing of the message in what it promises: so
-//! members find together again, however far a bad message put them apart.
+//! Any message may announce a higher term, but a term that the group cannot plausibly have reached
+//! is rejected. The member then advances part of the way on its own, by a fixed step that takes
+//! nothing from the message. Members therefore converge again, however far a corrupt message has
+//! separated their terms.
 
 use super::election::CampaignReason;
 use super::recovery::RecoveryState;
@@ -12,16 +13,17 @@ use crate::event::TermAndVote;
 use crate::ids::{Term, WriteId};
 use crate::outbox::Outbox;
 
-/// Terms that a peer may be ahead of this member: as many as a group comes to that elects thirty times a
-/// second for four years. Who says more sends bytes that rotted or were made up, or believed such bytes. A member that
-/// took any term on would soon be left without one to elect in, for ever.
+/// Maximum number of terms by which a peer may be ahead: thirty elections a second for four years.
+/// A larger lead comes from corrupt or forged bytes, or from a peer that accepted such bytes. A
+/// member that accepted any term could permanently run out of terms for elections.
 const MAX_TERM_LEAD: u64 = 1 << 32;
-/// Terms that some bad messages can have put members apart, each by as much as was believed. Nothing follows from more:
-/// who is further ahead could only be reached by more elections than a group has time for.
+/// Maximum distance that a few bad messages, each with the largest accepted lead, can put between
+/// members. A term further ahead has no effect: reaching it would take more elections than a group
+/// has time for.
 const MAX_TERM_SPREAD: u64 = 16 * MAX_TERM_LEAD;
 
 impl Raft {
-    /// That the group may have come to a term since it was heard last.
+    /// Checks that the group can have reached `term` since this member's last contact with it.
     pub(super) fn check_plausible_term(&self, term: Term) -> Result<(), DropReason> {
         let current = self.hard_state.term;
         match term.since(current) <= MAX_TERM_LEAD {
@@ -30,8 +32,8 @@ impl Raft {
         }
     }
 
-    /// The same. If the group cannot, this member goes half as far as would be believed: others are there after some
-    /// messages, if they are there at all.
+    /// Like `check_plausible_term`, but on failure advances by half the accepted lead. If other
+    /// members really are in that term, this member reaches them after a few messages.
     pub(super) fn check_term(
         &mut self,
         context: &mut Context<'_>,
@@ -44,16 +46,17 @@ impl Raft {
         }
         let nearer = current.plus(MAX_TERM_LEAD / 2);
         match self.recovery {
-            // Not written: a term on a disk with nothing else would make it look whole after a restart.
+            // Not persisted: a term on an otherwise empty disk would make it look intact after a
+            // restart.
             RecoveryState::Blank(_) => self.hard_state.term = nearer,
             _ => self.handle_higher_term(context, nearer),
         }
         refused
     }
 
-    /// Others are in a newer term than this member: perhaps one of them was cut off and campaigned in vain.
-    /// A leader that hears a quorum all the same asks for its votes at once, so that the one who
-    /// returned costs no election timeout.
+    /// Handles a peer in a higher term, for example one that campaigned while partitioned. A leader
+    /// that can still reach a quorum campaigns immediately, so the returning peer does not cost the
+    /// group an election timeout.
     pub(super) fn handle_higher_term(&mut self, context: &mut Context<'_>, term: Term) {
         let lease = context.timers.election_min;
         let has_quorum = matches!(&self.state, State::Leader(leader)
@@ -65,14 +68,14 @@ impl Raft {
         }
     }
 
-    /// Takes a newer term on, without a vote in it.
+    /// Moves to a higher term, without a vote, and persists it.
     pub(super) fn adopt_term(&mut self, context: &mut Context<'_>, term: Term) {
         if self.enter_term(term) {
             self.write_term_and_vote(context.out);
         }
     }
 
-    /// The same, for who writes it; whether there is anything to write.
+    /// Like `adopt_term`, but leaves the write to the caller. Returns whether a write is needed.
     pub(super) fn enter_term(&mut self, term: Term) -> bool {
         assert!(term > self.term, "a term never goes back: {term} after {}", self.term);
         self.term = term;

@@ -1,7 +1,7 @@
-//! A gap in a follower's log, and what the follower does about it.
+//! The follower's side of a catchup: the gap in its log, and the state of its request.
 //!
-//! The rule: a catchup has an inbox of its own, which dies with it. So nothing that a leader sends to an
-//! earlier one is ever taken for an answer to the present one.
+//! Each catchup has its own inbox, which is dropped when the catchup ends. A message sent for an
+//! earlier catchup is therefore never mistaken for a response to the current one.
 
 use alloc::collections::VecDeque;
 use core::fmt;
@@ -13,85 +13,88 @@ use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::AppendEntry;
 
-/// What a follower lacks.
+/// The records that a follower is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap {
-    /// Who is asked for it.
+    /// The leader from which they are requested.
     pub leader: PeerId,
-    /// When it was found.
+    /// The time at which the gap was detected.
     pub since: Time,
-    /// The last record that was here when it was found.
+    /// The follower's last record when the gap was detected.
     pub from: Index,
-    /// The last record that is here now.
+    /// The follower's last record now.
     pub have: Index,
     /// The last record that the leader is known to have.
     pub want: Index,
 }
 
-/// How a follower closes a gap in its log.
+/// The status of a follower's log catchup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Catchup {
     /// Nothing is known to be missing.
     #[default]
     None,
-    /// The leader was asked, and nothing came yet.
+    /// The request was sent, and nothing has arrived yet.
     Waiting(Gap),
-    /// This member's own disk is behind by more than
-    /// [`Limits::follower_unwritten`](crate::limits::Limits::follower_unwritten): it takes nothing,
-    /// and asks for nothing, before half of that is written.
+    /// This member's disk lags by more than
+    /// [`Limits::follower_unwritten`](crate::limits::Limits::follower_unwritten). It accepts and
+    /// requests no records until half of that is written.
     OwnDisk(Gap),
-    /// Records come from the leader's log.
+    /// Records are arriving from the leader's log.
     Log(Gap),
-    /// A snapshot came in place of records that the leader's log no longer has.
+    /// A snapshot has arrived in place of records that the leader has compacted.
     Snapshot {
-        /// What is missing still.
+        /// The remaining gap.
         gap: Gap,
         /// The last record that the snapshot covers.
         covers: Index,
     },
-    /// A large snapshot comes in parts, in place of records that the leader's log no longer has.
+    /// A large snapshot is arriving in chunks, in place of records that the leader has compacted.
+    #[doc(alias = "Chunks")]
     Parts {
-        /// What is missing still.
+        /// The remaining gap.
         gap: Gap,
         /// The last record that the snapshot covers.
         covers: Index,
-        /// Bytes of it that came.
+        /// Bytes received so far.
         bytes: u64,
-        /// Bytes that it has.
+        /// Total bytes of the snapshot.
         of: u64,
     },
-    /// Nothing came for [`Timers::log_catchup_stall`](crate::limits::Timers::log_catchup_stall): the
-    /// leader was asked again.
+    /// Nothing arrived for [`Timers::log_catchup_stall`](crate::limits::Timers::log_catchup_stall),
+    /// so the request was repeated.
     Stalled {
-        /// What is missing still.
+        /// The remaining gap.
         gap: Gap,
-        /// How often in a row.
+        /// The number of consecutive stalls.
         times: u32,
     },
-    /// It was given up before the gap was closed, and nothing has shown since that it is.
+    /// The catchup was cancelled before the gap closed, and the log has not been shown to be
+    /// complete since.
     Cancelled {
-        /// What was missing then.
+        /// The gap at the time of the cancellation.
         gap: Gap,
-        /// Why.
+        /// The reason for the cancellation.
         why: Cancelled,
     },
 }
 
-/// Why a catchup was given up.
+/// The reason why a catchup was cancelled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Cancelled {
-    /// A newer term began: what its old leader sends counts no longer.
+    /// A newer term began, so messages from the old leader no longer count.
     NewTerm(Term),
-    /// The leader is gone, and this member asks for votes.
+    /// The leader is gone, and this member is campaigning.
     Campaign,
-    /// The member can be trusted with nothing.
+    /// The member has halted.
+    #[doc(alias = "Halted")]
     Aside,
 }
 
 impl Catchup {
-    /// Whether a gap is being closed.
+    /// Whether a catchup is in progress.
     pub const fn is_under_way(&self) -> bool {
         !matches!(self, Self::None | Self::Cancelled { .. })
     }
@@ -135,47 +138,48 @@ impl fmt::Display for Cancelled {
     }
 }
 
-/// A catchup that is under way.
+/// A catchup in progress.
 #[derive(Debug)]
 pub(in crate::raft) struct ActiveCatchup {
-    /// Where the leader sends what is missing.
+    /// The inbox to which the leader sends the missing records.
     pub(in crate::raft) inbox: Subject,
     pub(in crate::raft) leader: PeerId,
     pub(in crate::raft) since: Time,
-    /// Where the log ended when the gap was found.
+    /// The last log index when the gap was detected.
     pub(in crate::raft) from: Index,
-    /// The last record that the leader was told is on disk.
+    /// The durable index last reported to the leader.
     pub(in crate::raft) seen: Index,
-    /// The last record that a live entry showed the leader to have: the catchup is not over before
-    /// it is here.
+    /// The leader's last record according to its live entries. The catchup does not end before the
+    /// log reaches it.
     pub(in crate::raft) beyond: Index,
-    /// When it counts as stalled.
+    /// The time at which the catchup counts as stalled.
     pub(in crate::raft) until: Time,
-    /// Where the leader awaits word of progress, if it does.
+    /// The leader's inbox for progress reports, if it expects any.
     pub(in crate::raft) reply: Option<Subject>,
     pub(in crate::raft) phase: Phase,
-    /// Live entries from beyond the gap, in order and without a gap of their own.
+    /// Buffered live entries from after the gap, in order and contiguous.
     pub(in crate::raft) held: VecDeque<(AppendEntry, Bytes)>,
     pub(in crate::raft) held_bytes: u64,
 }
 
-/// What an answer to a catchup consists of, so far.
+/// The phase of a catchup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::raft) enum Phase {
-    /// Nothing: the leader was not asked, since this member's disk is behind.
+    /// No request has been sent, because this member's disk lags.
     OwnDisk,
-    /// Nothing, after so many stalls.
+    /// Nothing has arrived yet, after this many stalls.
     Requested { stalls: u32 },
-    /// Records.
+    /// Records are arriving.
     Log,
-    /// A snapshot of what is covered up to here.
+    /// A snapshot at this index has arrived.
     Snapshot(Index),
-    /// Parts of such a snapshot.
+    /// Chunks of a snapshot at this index are arriving.
     Chunks(Index),
 }
 
 impl ActiveCatchup {
-    /// Keeps a live entry for the end of the catchup, if it continues what is held and fits.
+    /// Buffers a live entry until the catchup ends, if it continues the buffer and fits in `max`
+    /// bytes.
     pub(in crate::raft) fn hold(&mut self, entry: AppendEntry, record: Bytes, max: u64) {
         let known = entry.previous_index.plus(u64::from(!entry.entries.is_empty()));
         self.beyond = self.beyond.max(known);
@@ -196,7 +200,7 @@ impl ActiveCatchup {
         Gap { leader, since, from, have: have.max(from), want: beyond.max(have).max(from) }
     }
 
-    /// How it goes, when the log ends at `have`.
+    /// The status, when the log ends at `have`.
     pub(in crate::raft) fn status(&self, have: Index) -> Catchup {
         let gap = self.gap(have);
         match self.phase {

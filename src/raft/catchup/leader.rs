@@ -1,11 +1,11 @@
-//! A leader feeds one follower that lags: records from its log, after its snapshot if the log
-//! does not reach back far enough.
+//! The leader's side of a catchup: sends a lagging follower records from the log, preceded by the
+//! snapshot if the log does not reach back far enough.
 //!
-//! Each feed has a window of its own and never holds up the others. It begins small and doubles with
-//! each word of progress, up to `Limits::log_catchup_in_flight`: a follower that has to ask again and
-//! again was sent little in vain. NATS servers say no such word, but ask anew for what follows all that
-//! they were sent; so a window outlives its feed. What is sent carries the leader's term, so that a
-//! deposed leader's feed is ignored.
+//! Each session has its own window and never blocks the others. The window starts small and doubles
+//! with each progress report, up to `Limits::log_catchup_in_flight`, so little is wasted on a
+//! follower that keeps restarting its catchup. nats-server sends no progress reports, but requests
+//! a new catchup after the last record it received, so the window outlives its session. Every entry
+//! carries the leader's term, so that followers ignore a deposed leader's session.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -26,78 +26,80 @@ use crate::wire::{
     AppendEntry, AppendEntryBuilder, EntryKind, RaftSnapshot, SnapshotId, SnapshotRequest,
 };
 
-/// What a load of log records or of a snapshot is for.
+/// The purpose of a load of log records or snapshot data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::raft) enum Load {
-    /// The machine applies them.
+    /// Records for the state machine to apply.
     Machine(Index),
-    /// A follower lacks them.
+    /// Records that a follower is missing.
     Catchup(PeerId),
-    /// A checkpoint is made from them.
+    /// Records from which a checkpoint is built.
     Checkpoint {
-        /// Which.
+        /// The checkpoint.
         id: CheckpointId,
-        /// The first of them.
+        /// The first record.
         first: Index,
     },
-    /// A snapshot that was written in parts is read back.
+    /// The readback of a snapshot that was written in chunks.
     Readback,
-    /// The machine takes a snapshot on.
+    /// A snapshot chunk for the state machine to restore.
     Restore,
-    /// A checkpoint is made from the snapshot before it.
+    /// The previous snapshot, from which a checkpoint is built.
     LastSnapshot(CheckpointId),
-    /// A follower lacks what the snapshot covers.
+    /// The entire snapshot, for a follower.
     CatchupSnapshot(PeerId),
-    /// A follower asked for a part of it.
+    /// A snapshot chunk that a follower requested.
     CatchupChunk {
-        /// Who.
+        /// The follower.
         peer: PeerId,
-        /// Which file it is.
+        /// The snapshot file.
         snapshot: SnapshotId,
-        /// Where the part begins.
+        /// The offset of the chunk in the file.
         offset: u64,
     },
 }
 
-/// Bytes in flight of a feed of a follower that has told no progress yet.
+/// The window, in bytes, for a follower that has not reported progress yet.
 const FIRST_WINDOW: u64 = 32 << 10;
 
-/// A follower that is being fed.
+/// The catchup of one follower.
 #[derive(Debug)]
 pub(in crate::raft) struct CatchupSession {
     pub(in crate::raft) inbox: Subject,
     next: Index,
-    /// Where the log ended when the follower asked.
+    /// The last log index at the time of the follower's request.
     end: Index,
-    /// The snapshot that it asks for, part by part, before it gets records.
+    /// The snapshot that the follower fetches in chunks before it receives records.
     pub(in crate::raft) transfer: Option<OutgoingTransfer>,
-    /// Sent and not yet on the follower's disk, ascending, with sizes.
+    /// The index and size of each record sent but not yet durable on the follower, ascending.
     sent: VecDeque<(Index, u64)>,
     in_flight: u64,
-    /// How many bytes may be in flight; at its largest, a few records may be, however large.
+    /// Maximum bytes in flight. Once the window is at its maximum, a few records may be in flight
+    /// regardless of their size.
     window: u64,
     loading: Option<LoadId>,
-    /// Whether the follower was told where the log ends.
+    /// Whether the end marker has been sent.
     end_sent: bool,
-    /// When it counts as dead, unless the leader's own disk keeps it waiting.
+    /// The time at which the session expires, unless it is waiting for the leader's disk.
     until: Time,
 }
 
 impl CatchupSession {
-    /// The follower was heard, or the leader's disk has read for it.
+    /// Extends the session after contact with the follower, or after a read for it has completed.
     pub(in crate::raft) fn extend_deadline(&mut self, context: &Context<'_>) {
         self.until = session_deadline(context);
     }
 
-    /// Whether the follower has said nothing for too long. It cannot while the leader's disk reads for it.
+    /// Whether the follower has been silent for too long. Never true while the leader's disk is
+    /// reading for it.
     pub(in crate::raft) fn is_expired(&self, now: Time) -> bool {
         let reads =
             self.loading.is_some() || self.transfer.is_some_and(|transfer| transfer.is_reading());
         now >= self.until && !reads
     }
 
-    /// Whether one more record may be sent. Who is behind must not be slower than who is not, whom live
-    /// entries reach several at a time.
+    /// Whether one more record may be sent. A lagging follower must not receive records more slowly
+    /// than an up-to-date one, which has several live entries in flight.
     fn has_capacity(&self, limits: &Limits) -> bool {
         let grown = self.window >= limits.log_catchup_in_flight.get();
         let records = self.sent.len() as u64;
@@ -106,7 +108,7 @@ impl CatchupSession {
 }
 
 impl Raft {
-    /// A follower whose log ends at `index` asks for what follows, at its inbox.
+    /// Starts a session for a follower whose log ends at `index`, sending to `inbox`.
     pub(in crate::raft) fn start_session(
         &mut self,
         context: &mut Context<'_>,
@@ -120,7 +122,7 @@ impl Raft {
         let mut next = index.next();
         let (mut loading, mut transfer) = (None, None);
         if next < self.log.first() {
-            // One that is being written is what the disk would read.
+            // If a snapshot is being written, that is the one that a load would read.
             let Some(snapshot) = self.newest_snapshot() else { return };
             next = snapshot.position.index.next();
             match &snapshot.body {
@@ -165,7 +167,8 @@ impl Raft {
         self.send_catchup(context, peer);
     }
 
-    /// Whether the disk reads for a follower already what it asks for again. That goes to where it waits now.
+    /// If the data that a follower requests again is already being loaded, redirects the session to
+    /// the new inbox and returns true.
     fn reuse_pending_load(
         &mut self,
         context: &Context<'_>,
@@ -189,7 +192,7 @@ impl Raft {
         reads
     }
 
-    /// Sends a snapshot in one message, as NATS servers do.
+    /// Sends a snapshot in one message, as nats-server does.
     fn send_snapshot(
         &self,
         context: &mut Context<'_>,
@@ -208,10 +211,11 @@ impl Raft {
         builder.finish(self.me, self.term, self.commit, at.term, at.index, Term::ZERO)
     }
 
-    /// A follower whose machine takes nothing for now wants a newer snapshot, to shorten its log.
-    /// It gets the newest if that covers more; no catchup begins, and nothing is owed.
+    /// Handles a request for a newer snapshot from a follower whose state machine is paused and
+    /// that wants to compact its log. Sends the newest snapshot if it covers more. No catchup
+    /// starts, and a response is optional.
     ///
-    /// Only NATS servers ask, and only in groups whose snapshots are small.
+    /// Only nats-server sends this request, and only in groups with small snapshots.
     pub(in crate::raft) fn handle_snapshot_request(
         &mut self,
         context: &mut Context<'_>,
@@ -235,7 +239,7 @@ impl Raft {
         Ok(())
     }
 
-    /// The snapshot that a follower lacks was read.
+    /// Sends a snapshot that was loaded for a follower.
     fn send_loaded_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -265,7 +269,7 @@ impl Raft {
         }
     }
 
-    /// A part of a snapshot file that was asked for.
+    /// Handles loaded data of a snapshot file.
     pub fn handle_snapshot_loaded(&mut self, context: &mut Context<'_>, load: LoadId, part: Bytes) {
         if matches!(self.state, State::Startup(_)) {
             return self.handle_startup_snapshot(context, load, &part);
@@ -294,7 +298,7 @@ impl Raft {
                 return;
             }
             if session.next < first {
-                // The log was compacted meanwhile: what comes next is in the snapshot alone.
+                // The log was compacted in the meantime: the next record is only in the snapshot.
                 let (inbox, index) = (session.inbox.clone(), session.next.previous());
                 return self.start_session(context, peer, index, inbox);
             }
@@ -325,8 +329,9 @@ impl Raft {
         }
     }
 
-    /// Behind the last record comes an empty one, once: the log ended there when the follower had
-    /// asked. One that lost what it acknowledged has it all again then.
+    /// Sends the end marker once: an empty append entry after the last record, which gives the end
+    /// of the log at a time after the follower's request. A follower that lost acknowledged records
+    /// has recovered them all when it reaches that point.
     fn send_end_marker(&mut self, context: &mut Context<'_>, peer: PeerId) {
         let last = self.log.last();
         let State::Leader(leader) = &mut self.state else { return };
@@ -366,8 +371,9 @@ impl Raft {
         true
     }
 
-    /// A follower has acknowledged a live entry. If that is behind where the log ended when it asked, and behind
-    /// all that it was sent, it has joined those, and nobody listens at its inbox any more.
+    /// Handles a follower's ack of a live entry. If the ack reaches the end of the log at the time
+    /// of the request, and is after every record sent, the follower has caught up and no longer
+    /// listens on its inbox.
     pub(in crate::raft) fn end_session_if_caught_up(&mut self, peer: PeerId, index: Index) {
         let State::Leader(leader) = &mut self.state else { return };
         if let Some(progress) = leader.peers.get_mut(&peer) {
@@ -378,7 +384,7 @@ impl Raft {
         }
     }
 
-    /// A follower that is fed said that it has records up to `last` on disk.
+    /// Handles a follower's report that its records are durable up to `last`.
     pub(in crate::raft) fn session_progressed(
         &mut self,
         context: &mut Context<'_>,
@@ -390,7 +396,7 @@ impl Raft {
         let Some(session) = session_of(leader, peer) else { return };
         session.extend_deadline(context);
         if matches_log && session.loading.is_none() && session.transfer.is_none() {
-            // Live entries that it had kept joined what it was sent.
+            // The follower's buffered live entries may have extended its log past the records sent.
             session.next = session.next.max(index.next());
         }
         session.transfer = session.transfer.filter(|transfer| !transfer.is_done(index));
@@ -415,7 +421,7 @@ impl Raft {
         self.applying = Some(load);
     }
 
-    /// Log records that were asked for.
+    /// Handles loaded log records.
     pub fn handle_loaded(&mut self, context: &mut Context<'_>, load: LoadId, records: &[Bytes]) {
         if matches!(self.state, State::Startup(_)) {
             return self.handle_startup_records(context, load, records);
@@ -449,9 +455,8 @@ impl Raft {
         }
     }
 
-    /// Log records could not be read: what the group promised may be gone. While the disk is read
-    /// for the first time, a damaged record ends the log; later the group stands aside, and is
-    /// repaired when its server starts again.
+    /// Handles a failed load, which may mean that acknowledged records are lost. During startup, a
+    /// damaged record ends the log. Later, the member halts and recovers when its server restarts.
     pub fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,
@@ -474,13 +479,15 @@ impl Raft {
     }
 }
 
-/// The window of a new feed behind `index`: twice the last one if all arrived that was sent then, else half of it.
+/// The window of a new session that starts after `index`: twice the previous window if every record
+/// sent then has arrived, otherwise half.
 fn window_after(index: Index, (last, window): (Index, u64), limits: &Limits) -> u64 {
     let window = if index >= last { window.saturating_mul(2) } else { window / 2 };
     window.max(FIRST_WINDOW).min(limits.log_catchup_in_flight.get())
 }
 
-/// When a follower that says nothing from now on counts as dead: not before it would have asked again.
+/// The time at which a silent follower's session expires: no earlier than the follower would repeat
+/// its request.
 fn session_deadline(context: &Context<'_>) -> Time {
     context.now + context.timers.log_catchup_patience(u32::MAX)
 }

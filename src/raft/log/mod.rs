@@ -1,8 +1,8 @@
-//! What the core knows of a group's log: where each term begins, how far it is durable, and its
-//! recent records. The records themselves lie with the driver.
+//! The core's view of a group's log: where each term starts, the durable index, and a cache of
+//! recent records. The driver stores the records themselves.
 //!
-//! The rule: a record is one append entry, and its place is one index. Nothing at or below the
-//! commit index is ever removed from the tail; callers ask first, and this room asserts it.
+//! A record is one append entry and occupies one index. Truncation never removes a record at or
+//! below the commit index: callers check first, and this module asserts it.
 
 mod size;
 
@@ -18,17 +18,17 @@ use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
 use size::{Sizes, size};
 
-/// A place in the log and the term of what stands there.
+/// A log index and the term of the record at that index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
-    /// The place.
+    /// The log index.
     pub index: Index,
-    /// Its term.
+    /// The term of the record.
     pub term: Term,
 }
 
 impl Position {
-    /// Whether a log that ends here is newer than one that ends there.
+    /// Whether a log that ends at `self` is more up-to-date than one that ends at `other`.
     pub fn is_after(self, other: Self) -> bool {
         (self.term, self.index) > (other.term, other.index)
     }
@@ -38,22 +38,22 @@ impl Position {
 #[derive(Debug)]
 pub(crate) struct Log {
     group: GroupId,
-    /// The record before the first: what a snapshot covers, or zero.
+    /// The record before the first: the last one that a snapshot covers, or zero.
     base: Position,
     last: Index,
-    /// Where each term begins, ascending: so `term` needs no disk.
+    /// The first record of each term, ascending, so that `term` needs no disk read.
     terms: VecDeque<Position>,
     /// Appended and not yet reported durable, ascending.
     writing: VecDeque<(WriteId, Index)>,
     durable: Index,
     cache: Cache,
-    /// Older records that were read back for the machine.
+    /// Older records that were read back for the state machine.
     loaded: Cache,
     sizes: Sizes,
 }
 
 impl Log {
-    /// An empty log behind `base`, whose cache keeps at most `cache_bytes`.
+    /// Creates an empty log after `base`, with a cache of up to `cache_bytes`.
     pub(crate) const fn new(group: GroupId, base: Position, cache_bytes: u64) -> Self {
         Self {
             group,
@@ -73,7 +73,7 @@ impl Log {
         self.base
     }
 
-    /// The first record, or where it will be.
+    /// The index of the first record, or of the next one if the log is empty.
     pub(crate) const fn first(&self) -> Index {
         self.base.index.next()
     }
@@ -91,17 +91,17 @@ impl Log {
         self.durable
     }
 
-    /// All records that were not compacted.
+    /// The size of all uncompacted records.
     pub(crate) fn size(&self) -> LogSize {
         self.size_through(self.last)
     }
 
-    /// Bytes of all records that were not compacted, in constant time.
+    /// Bytes of all uncompacted records, in constant time.
     pub(crate) const fn bytes(&self) -> u64 {
         self.sizes.bytes()
     }
 
-    /// About how many bytes of records are not on disk yet.
+    /// Approximate bytes of the records that are not durable yet.
     pub(crate) fn unwritten(&self) -> u64 {
         self.size().bytes.saturating_sub(self.size_through(self.durable).bytes)
     }
@@ -111,13 +111,13 @@ impl Log {
         ByteCount::new(self.cache.bytes + self.loaded.bytes)
     }
 
-    /// What a compaction through this record would free.
+    /// The size that a compaction through this record would free.
     pub(crate) fn size_through(&self, index: Index) -> LogSize {
         size(&self.sizes, self.base.index, index.min(self.last))
     }
 
-    /// The term of a record or of the base; none outside of these. Costs the logarithm of the
-    /// number of terms.
+    /// The term of a record or of the base; `None` for any other index. Logarithmic in the number
+    /// of terms.
     pub(crate) fn term(&self, index: Index) -> Option<Term> {
         if index == self.base.index {
             return Some(self.base.term);
@@ -129,7 +129,7 @@ impl Log {
         runs.checked_sub(1).and_then(|run| self.terms.get(run)).map(|run| run.term)
     }
 
-    /// Adds a record behind the last and asks for it to be written.
+    /// Appends a record and requests its write.
     pub(crate) fn append(&mut self, term: Term, record: Bytes, out: &mut Outbox) -> WriteId {
         let index = self.last.next();
         self.note(term, &record);
@@ -138,7 +138,7 @@ impl Log {
         id
     }
 
-    /// Learns of a record that is on disk since before the start.
+    /// Registers a record that was already on disk at startup.
     pub(crate) fn replay(&mut self, term: Term, record: &Bytes) {
         self.note(term, record);
         self.durable = self.last;
@@ -154,7 +154,7 @@ impl Log {
         self.last = index;
     }
 
-    /// Removes every record behind `last`.
+    /// Removes every record after `last`.
     pub(crate) fn truncate(&mut self, last: Index, commit: Index, out: &mut Outbox) {
         let allowed = last >= commit || out.planted(Canary::TruncationTakesCommitted);
         assert!(allowed, "a committed record is never removed: {last} < {commit}");
@@ -178,7 +178,7 @@ impl Log {
         self.durable = self.durable.min(last);
     }
 
-    /// Removes what may stand behind the last record and could not be read.
+    /// Removes any unreadable records after the last one from the disk.
     pub(crate) fn end_here(&self, out: &mut Outbox) {
         out.write(self.group, LogChange::Truncate { last: self.last });
     }
@@ -201,14 +201,14 @@ impl Log {
         self.cache.compact(through);
     }
 
-    /// Removes every record; the log goes on behind `base`.
+    /// Removes every record. The log continues after `base`.
     pub(crate) fn reset(&mut self, base: Position, out: &mut Outbox) -> WriteId {
         let id = out.write(self.group, LogChange::Reset { last: base.index });
         *self = Self::new(self.group, base, self.cache.max_bytes);
         id
     }
 
-    /// Learns that every write up to `through` is on disk.
+    /// Marks every write up to `through` as durable.
     pub(crate) fn written(&mut self, through: WriteId) {
         while let Some((id, index)) = self.writing.front().copied() {
             if id > through {
@@ -219,12 +219,12 @@ impl Log {
         }
     }
 
-    /// A recent record; none if it must be loaded from disk.
+    /// Returns a cached record, or `None` if it must be loaded from disk.
     pub(crate) fn record(&self, index: Index) -> Option<&Bytes> {
         self.cache.get(index).or_else(|| self.loaded.get(index))
     }
 
-    /// Looks for a relation that does not hold, and says which.
+    /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(&self) -> Result<(), String> {
         let (base, durable, last) = (self.base.index, self.durable, self.last);
         holds!(base <= durable, "{base} is compacted, and {durable} on disk");
@@ -240,8 +240,8 @@ impl Log {
         Ok(())
     }
 
-    /// Keeps records that the machine needs next, in place of those it needed before. They are
-    /// bounded by the size of one load.
+    /// Caches the records that the state machine needs next, replacing the previous ones. Their
+    /// size is limited to that of one load.
     pub(crate) fn keep_loaded(&mut self, first: Index, records: &[Bytes]) {
         self.loaded = Cache::new(u64::MAX);
         for (index, record) in (first.get()..).map(Index::new).zip(records) {
@@ -252,7 +252,7 @@ impl Log {
     }
 }
 
-/// The newest records, by bytes.
+/// A cache of the newest records, limited in bytes.
 #[derive(Debug)]
 struct Cache {
     first: Index,
@@ -289,7 +289,7 @@ impl Cache {
         self.records.get(usize::try_from(place).ok()?)
     }
 
-    /// Whether its newest record is this one, if it has any.
+    /// Whether the cache is empty or its newest record is `last`.
     fn ends_at(&self, last: Index) -> bool {
         self.records.is_empty() || self.first.plus(self.records.len() as u64 - 1) == last
     }

@@ -1,21 +1,21 @@
-//! How many records and bytes a log has, and how many of them a snapshot would free.
+//! The size of a log in records and bytes, and the part that a snapshot would free.
 //!
-//! Sizes are kept in runs of records, not one by one: memory grows by one run for each 64 KiB of
-//! log. Within a run every record counts as much as every other; the size of the whole log is exact
-//! until a compaction ends within a run.
+//! Sizes are tracked per run of records, not per record, so memory grows by one run for each 64 KiB
+//! of log. All records of a run are assumed to have the same size. The size of the entire log is
+//! exact until a compaction ends inside a run.
 
 use alloc::collections::VecDeque;
 
 use crate::ids::{Index, LogSize};
 
-/// The bytes of one run at most, unless a single record is larger.
+/// Maximum bytes of one run, unless a single record is larger.
 const RUN: u64 = 64 * 1024;
 
 /// The sizes of a log's records, in the order of the records.
 #[derive(Debug, Default)]
 pub(super) struct Sizes {
     runs: VecDeque<Run>,
-    /// Bytes of all records that there ever were up to the last, and up to the base.
+    /// Cumulative bytes of all records ever appended, up to the last record and up to the base.
     end: u64,
     base: u64,
 }
@@ -25,7 +25,7 @@ pub(super) struct Sizes {
 struct Run {
     first: Index,
     records: u64,
-    /// Bytes of all records before them.
+    /// Cumulative bytes of all records before this run.
     before: u64,
     bytes: u64,
 }
@@ -42,7 +42,7 @@ impl Sizes {
         Self { runs: VecDeque::new(), end: 0, base: 0 }
     }
 
-    /// A record was added behind the last.
+    /// Accounts for an appended record.
     pub(super) fn push(&mut self, index: Index, bytes: u64) {
         match self.runs.back_mut().filter(|run| run.bytes + bytes <= RUN) {
             Some(run) => {
@@ -57,7 +57,7 @@ impl Sizes {
         self.end += bytes;
     }
 
-    /// Every record behind `last` went.
+    /// Accounts for the removal of every record after `last`.
     pub(super) fn truncate(&mut self, last: Index) {
         while self.runs.back().is_some_and(|run| run.first > last) {
             self.runs.pop_back();
@@ -72,7 +72,7 @@ impl Sizes {
         }
     }
 
-    /// Every record up to `through` went.
+    /// Accounts for the removal of every record up to `through`.
     pub(super) fn compact(&mut self, through: Index) {
         self.base = self.bytes_through(through);
         while self.runs.front().is_some_and(|run| run.first.plus(run.records - 1) <= through) {
@@ -80,18 +80,18 @@ impl Sizes {
         }
     }
 
-    /// Bytes of all records behind the base.
+    /// Bytes of all records after the base.
     pub(super) const fn bytes(&self) -> u64 {
         self.end.saturating_sub(self.base)
     }
 
-    /// Bytes of the records behind the base, up to this one. Costs the logarithm of the log's size.
+    /// Bytes of the records after the base, up to `index`. Logarithmic in the size of the log.
     pub(super) fn through(&self, index: Index) -> u64 {
         self.bytes_through(index).saturating_sub(self.base)
     }
 
     fn bytes_through(&self, index: Index) -> u64 {
-        // Most who ask mean the end.
+        // Fast path: callers usually ask about the end of the log.
         let place = match self.runs.back() {
             Some(last) if last.first <= index => self.runs.len(),
             _ => self.runs.partition_point(|run| run.first <= index),
@@ -103,7 +103,7 @@ impl Sizes {
     }
 }
 
-/// The size of the records from behind `base` to `index`.
+/// The size of the records after `base`, up to `index`.
 pub(super) fn size(sizes: &Sizes, base: Index, index: Index) -> LogSize {
     LogSize { records: index.since(base), bytes: sizes.through(index) }
 }

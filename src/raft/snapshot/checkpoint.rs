@@ -1,9 +1,11 @@
-//! A snapshot that the machine makes step by step, while its group goes on.
+//! Checkpoints: snapshots that the state machine builds incrementally while the group keeps
+//! running.
 //!
-//! One is under way at a time. It covers what the machine had applied when it began; what it may be
-//! made from, the snapshot before it and the records between, stays until it ends. A leader's
-//! snapshot ends it, and every step of one that is over is answered by that. What is large is never
-//! in memory: it goes to the disk as it comes (see `filing`), and is read back (see `proving`).
+//! Only one checkpoint is in progress at a time. It covers the state applied when it began. Its
+//! inputs, the previous snapshot and the records since, are retained until it ends. A leader's
+//! snapshot cancels it, and any step of a checkpoint that has ended gets a response saying so.
+//! Large data is never entirely in memory: it is written as it arrives (see `writer`) and then read
+//! back (see `verify`).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -21,15 +23,15 @@ use crate::raft::catchup::leader::Load;
 use crate::raft::{Context, Position, Raft};
 use crate::wire::{AppendEntry, EntryKind, SnapshotReader};
 
-/// What the machine is making.
+/// The checkpoint that the state machine is building.
 #[derive(Debug)]
 pub(in crate::raft) struct Checkpoint {
     id: CheckpointId,
     position: Position,
-    /// The last record that the snapshot before it covers.
+    /// The last record that the previous snapshot covers.
     before: Index,
     pub(in crate::raft) writer: ChunkedWriter,
-    /// The snapshot before it, if it is large and the machine reads it.
+    /// The reader of the previous snapshot, if that is large and the state machine is reading it.
     reading: Option<SnapshotReader>,
 }
 
@@ -40,8 +42,8 @@ impl Checkpoint {
 }
 
 impl Raft {
-    /// A step of the machine's; answered by [`Command::Checkpoint`], but for parts and an end that
-    /// went well: a finished one is answered when it is durable.
+    /// Performs a checkpoint step for the state machine, and responds with [`Command::Checkpoint`].
+    /// A successful write or finish gets its response only when the data is durable.
     pub fn checkpoint(&mut self, context: &mut Context<'_>, step: CheckpointStep) {
         match step {
             CheckpointStep::Begin { force } => self.begin_checkpoint(context, force),
@@ -60,7 +62,7 @@ impl Raft {
 
     fn begin_checkpoint(&mut self, context: &mut Context<'_>, force: bool) {
         let position = match self.may_snapshot(force) {
-            // One file in parts is written at a time.
+            // Only one chunked file can be written at a time.
             Ok(_) if self.is_receiving_chunks() => {
                 let why = SnapshotRefusal::UnderWay;
                 return self.send_checkpoint_update(context.out, CheckpointNews::Refused(why));
@@ -85,7 +87,8 @@ impl Raft {
         );
     }
 
-    /// The checkpoint of this number; whoever asks for another one is told that it is over.
+    /// Returns the checkpoint with this id. For any other id, reports that the checkpoint has
+    /// ended.
     fn checkpoint_of(&mut self, out: &mut Outbox, id: CheckpointId) -> Option<&mut Checkpoint> {
         if !matches!(&self.task, SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id) {
             let why = SnapshotRefusal::Over;
@@ -123,7 +126,7 @@ impl Raft {
         }
     }
 
-    /// The machine reads on; one part at a time, and none behind the last.
+    /// Loads the next chunk of the previous snapshot: one at a time, and none after the last.
     fn load_next_chunk(&mut self, context: &mut Context<'_>, id: CheckpointId) {
         let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
         let loading = self.loads.values().any(|load| matches!(load, Load::LastSnapshot(_)));
@@ -134,7 +137,7 @@ impl Raft {
         self.loads.insert(load, Load::LastSnapshot(id));
     }
 
-    /// A part of the snapshot before, which a checkpoint asked for.
+    /// Handles a loaded chunk of the previous snapshot.
     pub(in crate::raft) fn last_snapshot_loaded(
         &mut self,
         context: &mut Context<'_>,
@@ -152,7 +155,7 @@ impl Raft {
         };
         let last = reader.is_whole();
         if part.is_empty() && !last {
-            // The head of the file, and nothing else.
+            // The chunk held only the file header.
             return self.load_next_chunk(context, id);
         }
         if last {
@@ -172,7 +175,7 @@ impl Raft {
         self.loads.insert(load, Load::Checkpoint { id, first });
     }
 
-    /// Records that a checkpoint asked for.
+    /// Handles records loaded for a checkpoint.
     pub(in crate::raft) fn checkpoint_loaded(
         &mut self,
         context: &mut Context<'_>,
@@ -234,8 +237,8 @@ impl Raft {
         }
     }
 
-    /// Ends what is made or written, if it is a checkpoint, and tells the machine why. What the
-    /// disk was asked to write is written all the same; nothing follows from it.
+    /// Cancels the checkpoint being built or written, if any, and reports the reason to the state
+    /// machine. Writes already submitted still complete, but have no further effect.
     pub(in crate::raft) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
         let (id, parts) = match &self.task {
             SnapshotTask::Checkpoint(checkpoint) => {

@@ -1,12 +1,15 @@
-//! What a log has and no snapshot does, and what is done about it before a leader's snapshot takes its place.
+//! Delays the installation of a leader's snapshot until data that only the log holds is safe. There
+//! are two kinds of such data.
 //!
-//! *Messages* that the machine keeps in a store of its own. The store takes them without a sync, since the log
-//! has them, too. So all of the log that is known to be committed is in the store first, and on disk: this member
-//! acknowledged it, and may be the last one that has it. Meanwhile the leader is asked for nothing;
-//! afterwards it is asked again, and sends the snapshot once more.
+//! *Messages* that the state machine keeps in a separate store. The store writes them without
+//! fsync, because the log has them too. Every record known to be committed must therefore be
+//! durable in the store first: this member acknowledged it, and may hold the last copy. The
+//! follower requests nothing in the meantime. It then repeats its request, and the leader sends the
+//! snapshot again.
 //!
-//! *Names* of what the machine has to remove, as it was removed elsewhere. So the machine takes the snapshot on
-//! first, and removes what that does not name any more.
+//! *Names* of items that were removed elsewhere and that the state machine must remove too. The
+//! state machine therefore applies the snapshot first, and removes every item that it no longer
+//! names.
 
 use bytes::Bytes;
 
@@ -15,22 +18,22 @@ use crate::ids::Index;
 use crate::raft::{Context, Position, Raft, State};
 use crate::wire::PeerState;
 
-/// How far the machine's store is with what the log says.
+/// The progress of the state machine's store relative to the log.
 #[derive(Debug, Default)]
 pub(in crate::raft) struct InstallBarrier {
-    /// Whether it has one.
+    /// Whether the state machine has a separate store.
     separate_store: bool,
-    /// Up to which record all is on disk there.
+    /// The last record that is durable in the store, with all earlier ones.
     synced: Index,
-    /// Up to which record the log's own records say that a quorum has them.
+    /// The highest commit index carried by the log's own records.
     logged_commit: Index,
-    /// Whether the log waits for the store.
+    /// Whether the log is waiting for the store to be synced.
     awaiting_sync: bool,
-    /// Whether the machine takes a leader's snapshot on before the log goes.
+    /// Whether the state machine applies a leader's snapshot before the log is replaced.
     applies_first: bool,
 }
 
-/// A leader's snapshot that was verified, and is not on its way to the disk yet.
+/// A leader's snapshot that is verified but not yet submitted to the disk.
 #[derive(Debug)]
 pub(in crate::raft) struct Received {
     pub(in crate::raft) position: Position,
@@ -40,46 +43,47 @@ pub(in crate::raft) struct Received {
 }
 
 impl InstallBarrier {
-    /// A record of the log says what was committed when it was made. That holds even if the record itself
-    /// never is: it joins what its leader had.
+    /// Notes the commit index that a record carries. It is valid even if the record itself is never
+    /// committed, because the log before it matches that of the record's leader.
     pub(in crate::raft) fn note_commit(&mut self, commit: Index) {
         self.logged_commit = self.logged_commit.max(commit);
     }
 
-    /// Up to which record the log says that a quorum has it.
+    /// The highest commit index carried by the log's own records.
     pub(in crate::raft) const fn logged_commit(&self) -> Index {
         self.logged_commit
     }
 
-    /// A snapshot takes the place of the log, of which nothing is left to be kept.
+    /// Notes that a snapshot replaced the log, which leaves nothing to sync.
     pub(in crate::raft) fn replaced(&mut self, index: Index) {
         self.synced = index;
     }
 
-    /// Whether the machine has a store of its own.
+    /// Whether the state machine has a separate store.
     pub(in crate::raft) const fn has_separate_store(&self) -> bool {
         self.separate_store
     }
 
-    /// Whether the log waits for the store.
+    /// Whether the log is waiting for the store to be synced.
     pub(in crate::raft) const fn awaiting_sync(&self) -> bool {
         self.awaiting_sync
     }
 
-    /// Whether the log names what the machine may have to remove.
+    /// Whether the state machine applies a leader's snapshot before the log is replaced.
     pub(in crate::raft) const fn applies_first(&self) -> bool {
         self.applies_first
     }
 }
 
 impl Raft {
-    /// The machine has a store of its own for messages that its snapshots only count. Before
-    /// [`open`](Self::open).
+    /// Declares that the state machine keeps messages in a separate store, and that its snapshots
+    /// only count them. Call before [`open`](Self::open).
     pub const fn keeps_messages_apart(&mut self) {
         self.barrier.separate_store = true;
     }
 
-    /// Whether the log has messages that must be on disk elsewhere before a snapshot takes its place.
+    /// Whether the log has messages that must be durable in the store before `snapshot` replaces
+    /// it.
     pub(in crate::raft) fn must_sync_store_first(&mut self, snapshot: Position) -> bool {
         if self.barrier.separate_store {
             self.commit = self.commit.max(self.committed_before(snapshot));
@@ -88,33 +92,34 @@ impl Raft {
         self.barrier.awaiting_sync
     }
 
-    /// How much of the log is committed because a record behind its end is. Leaders only append, so what
-    /// is of that record's term is what its leader had before it.
+    /// The last record known to be committed, given that `later`, after the end of the log, is.
+    /// Leaders only append, so local records of the same term precede `later` in that leader's log.
     fn committed_before(&self, later: Position) -> Index {
         let last = self.log.last();
         let known = if last.term == later.term { last.index } else { self.barrier.logged_commit };
         known.min(last.index).min(later.index.previous())
     }
 
-    /// The record up to which the machine's store must have all on disk, if the log waits for that.
+    /// The record up to which the store must be synced, if the log is waiting for that.
     pub fn awaits_store(&self) -> Option<Index> {
         self.barrier.awaiting_sync.then_some(self.commit)
     }
 
-    /// The machine's store has all up to this record on disk.
+    /// Notes that the state machine's store is durable up to `through`.
     pub fn store_keeps(&mut self, context: &mut Context<'_>, through: Index) {
         self.barrier.synced = self.barrier.synced.max(through);
         self.barrier.awaiting_sync = false;
         self.resume_after_disk_wait(context);
     }
 
-    /// The log names what the machine may have to remove, and nothing else does. Before [`open`](Self::open).
+    /// Declares that only the log names the items that the state machine may have to remove. Call
+    /// before [`open`](Self::open).
     pub const fn names_what_may_go(&mut self) {
         self.barrier.applies_first = true;
     }
 
-    /// The leader's snapshot that the machine takes on before the log goes: the last record that it covers, and
-    /// its data.
+    /// The index and data of a leader's snapshot that the state machine must apply before the log
+    /// is replaced.
     pub const fn received(&self) -> Option<(Index, &Bytes)> {
         match &self.task {
             SnapshotTask::Received(received) => Some((received.position.index, &received.data)),
@@ -122,7 +127,8 @@ impl Raft {
         }
     }
 
-    /// The machine removed what the leader's snapshot does not name: the log may go.
+    /// Replaces the log, once the state machine has removed the items that the leader's snapshot
+    /// does not name.
     pub fn let_log_go(&mut self, context: &mut Context<'_>) {
         match core::mem::take(&mut self.task) {
             SnapshotTask::Received(received) if matches!(self.state, State::Follower(_)) => {
@@ -134,7 +140,7 @@ impl Raft {
         }
     }
 
-    /// A leader's snapshot takes the place of the log.
+    /// Replaces the log with a leader's snapshot.
     pub(in crate::raft) fn replace_log(&mut self, context: &mut Context<'_>, received: Received) {
         let Received { position, peers, peer_state, data } = received;
         self.take_members(&peers);

@@ -1,10 +1,15 @@
-//! Snapshots: taken from the machine to shorten the log, or received from a leader in place of it.
-//! Small ones are kept in memory; of a large one of a plain group, that it lies on the disk.
+//! Snapshots: taken from the state machine to compact the log, or received from the leader to
+//! replace it. Small snapshots are kept in memory. A large snapshot of a plain group stays on disk
+//! and is handled in chunks, which the public API calls parts.
 //!
-//! The order on disk: the snapshot is durable before any record that it covers goes, and it is
-//! verified (length, hash, and that the machine can read it) before it replaces anything. None is
-//! ever replaced by an older one: what is made here covers more than the log's base, what a leader
-//! sends covers more than is committed here and ends what is being made.
+//! A snapshot is durable before any record that it covers is removed, and is verified (length,
+//! hash, and that the state machine can decode it) before it replaces anything. An older snapshot
+//! never replaces a newer one: a local snapshot covers more than the log's base, and a leader's
+//! snapshot covers more than the commit index and cancels any local one in progress.
+//!
+//! * Creating: `checkpoint`, `writer`, `verify`.
+//! * Transferring: `send`, `receive`.
+//! * Installing: `install_barrier`, `restore`.
 
 pub(super) mod checkpoint;
 pub(super) mod install_barrier;
@@ -29,8 +34,8 @@ use install_barrier::Received;
 use verify::ReadbackCheck;
 use writer::StoredFile;
 
-/// Bytes of an append entry that carries a snapshot, but for what its two entries hold: more than
-/// they are.
+/// An upper limit on the bytes that an append entry with a snapshot adds to the data of its two
+/// entries.
 const MESSAGE_HEAD: u64 = 128;
 
 /// A verified snapshot.
@@ -41,17 +46,17 @@ pub(super) struct Snapshot {
     pub(super) body: Body,
 }
 
-/// Where the data of a snapshot is.
+/// The location of a snapshot's data.
 #[derive(Clone, Debug)]
 pub(super) enum Body {
-    /// Here.
+    /// In memory.
     InMemory(Bytes),
-    /// On the disk alone.
+    /// Only on disk.
     OnDisk(StoredFile),
 }
 
 impl Body {
-    /// How much there is.
+    /// The size of the data in memory, or of the file on disk.
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Self::InMemory(data) => data.len() as u64,
@@ -65,7 +70,7 @@ impl Snapshot {
         Self { position, peer_state, body: Body::InMemory(data) }
     }
 
-    /// Verifies a file: its size, its hash, its parts.
+    /// Decodes a snapshot file, verifying its size, hash and structure.
     pub(super) fn decode(
         file: Bytes,
         group: &GroupName,
@@ -82,7 +87,7 @@ impl Snapshot {
     }
 }
 
-/// The file of a snapshot whose data is here.
+/// Encodes the file of an in-memory snapshot.
 fn encode(position: Position, peer_state: &Bytes, data: &Bytes, group: &GroupName) -> Bytes {
     RaftSnapshot {
         last_term: position.term,
@@ -93,18 +98,18 @@ fn encode(position: Position, peer_state: &Bytes, data: &Bytes, group: &GroupNam
     .to_bytes(group)
 }
 
-/// What a group does about its next snapshot.
+/// The work in progress on a group's next snapshot.
 #[derive(Debug, Default)]
 pub(super) enum SnapshotTask {
     #[default]
     Idle,
-    /// The machine makes it.
+    /// The state machine is building it.
     Checkpoint(Checkpoint),
-    /// It was written in parts, and is read back.
+    /// It was written in chunks and is being read back.
     Verifying(ReadbackCheck),
-    /// It came from the leader, and the machine takes it on before the log goes.
+    /// It came from the leader, and the state machine must apply it before the log is replaced.
     Received(Received),
-    /// The disk writes it.
+    /// It is being written to disk.
     Writing(Writing),
 }
 
@@ -113,7 +118,7 @@ pub(super) enum SnapshotTask {
 pub(super) struct Writing {
     write: WriteId,
     snapshot: Snapshot,
-    /// What is kept of it when it is durable, if it is large.
+    /// For a large snapshot, the file reference that replaces the data once it is durable.
     stored: Option<StoredFile>,
     origin: Origin,
 }
@@ -123,25 +128,25 @@ impl Writing {
         &self.snapshot
     }
 
-    /// The checkpoint that it came from, if it did.
+    /// The checkpoint that produced the snapshot, if any.
     pub(super) const fn checkpoint(&self) -> Option<CheckpointId> {
         self.origin.checkpoint()
     }
 }
 
-/// Whose a snapshot is.
+/// The source of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The machine offered it in one piece.
+    /// The state machine provided it in one piece.
     Machine,
-    /// The machine made it step by step.
+    /// The state machine built it incrementally.
     Checkpoint(CheckpointId),
-    /// It came from the leader, and the machine has to take it on.
+    /// The leader sent it, and the state machine must restore it.
     Leader,
 }
 
 impl Origin {
-    /// The checkpoint that it came from, if it did.
+    /// The checkpoint that produced the snapshot, if any.
     pub(super) const fn checkpoint(self) -> Option<CheckpointId> {
         match self {
             Self::Checkpoint(id) => Some(id),
@@ -150,30 +155,30 @@ impl Origin {
     }
 }
 
-/// A durable snapshot from the leader, for the machine to take on: all of it, or a part.
+/// A durable snapshot, or one chunk of it, for the state machine to restore.
 #[derive(Clone, Debug)]
 pub struct Installed {
-    /// What it covers.
+    /// The last record that the snapshot covers.
     pub position: Position,
-    /// Bytes of its data that were handed out before.
+    /// The offset of `data` within the snapshot's data.
     pub offset: u64,
-    /// What the leader's machine gave.
+    /// The serialized state, or one chunk of it.
     pub data: Bytes,
-    /// Whether nothing follows.
+    /// Whether this is the last chunk.
     pub last: bool,
 }
 
 impl Raft {
-    /// Whether a snapshot is made or written; another one waits for its end.
+    /// Whether a snapshot is being built or written. Another one has to wait until it is done.
     pub const fn snapshotting(&self) -> bool {
         !matches!(self.task, SnapshotTask::Idle)
     }
 
-    /// Whether a snapshot of what the machine has applied could be taken now. Unless it is forced,
-    /// none is taken while followers are fed from the log: they would have to begin again.
+    /// Checks that a snapshot of the applied state can be taken now. Unless forced, none is taken
+    /// while followers are catching up from the log, because they would have to start over.
     ///
     /// # Errors
-    /// [`SnapshotRefusal`] says why not.
+    /// [`SnapshotRefusal`] gives the reason.
     pub fn may_snapshot(&self, force: bool) -> Result<Position, SnapshotRefusal> {
         self.may_snapshot_at(self.machine_applied(), force)
     }
@@ -201,12 +206,12 @@ impl Raft {
         Ok(Position { index, term })
     }
 
-    /// Keeps `data` as the state after record `index`, and compacts the log once it is durable.
+    /// Saves `data` as the state after record `index`, and compacts the log once it is durable.
     ///
-    /// The caller has made the machine's own store durable up to there.
+    /// The caller must have made the state machine's own store durable up to `index`.
     ///
     /// # Errors
-    /// [`SnapshotRefusal`]; nothing is changed then.
+    /// [`SnapshotRefusal`]; the snapshot and the log are unchanged in that case.
     pub fn take_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -226,7 +231,7 @@ impl Raft {
         self.save_snapshot(context, (position, peer_state, data), Origin::Machine)
     }
 
-    /// Writes a snapshot of this member's own, if it could be read again.
+    /// Writes a local snapshot, after checking that it could be read back.
     pub(super) fn save_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -243,7 +248,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Whether the machine could take this on.
+    /// Checks that the state machine could restore this data.
     pub(super) fn check_state(&self, data: &Bytes, limits: &Limits) -> Result<(), WireError> {
         match self.form {
             StateForm::Whole(check) => check(data, limits),
@@ -251,14 +256,14 @@ impl Raft {
         }
     }
 
-    /// Bytes of a state that are kept in memory at most, and written or read in one part.
+    /// Maximum bytes of state that are kept in memory, and written or read as one chunk.
     pub(super) fn chunk_size(&self, limits: &Limits) -> usize {
         let part = limits.snapshot_part.get().min(self.max_inline_data(limits)).max(1);
         usize::try_from(part).unwrap_or(usize::MAX)
     }
 
-    /// Bytes of data that one snapshot may have: it must be read again as one file, and it goes to a
-    /// follower as one message.
+    /// Maximum bytes of data in an unchunked snapshot, which must be read back as one file and sent
+    /// to a follower as one message.
     pub(super) fn max_inline_data(&self, limits: &Limits) -> u64 {
         let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
         let file = limits.snapshot.get().saturating_sub(RaftSnapshot::LEN_MIN as u64);
@@ -266,13 +271,13 @@ impl Raft {
         file.min(message).saturating_sub(peers)
     }
 
-    /// Bytes of data that a snapshot may have that is never in memory whole.
+    /// Maximum bytes of data in a chunked snapshot, which is never entirely in memory.
     pub(super) fn max_file_data(&self, limits: &Limits) -> u64 {
         let peers = self.peer_state_at(self.dispatched).encoded_len() as u64;
         limits.snapshot_file.get().saturating_sub(RaftSnapshot::LEN_MIN as u64 + peers)
     }
 
-    /// Whether a leader's snapshot is on its way to disk: until then nothing is acknowledged.
+    /// Whether a leader's snapshot is waiting to become durable. No ack is sent until it is.
     pub const fn receiving_snapshot(&self) -> bool {
         matches!(
             &self.task,
@@ -281,7 +286,7 @@ impl Raft {
         )
     }
 
-    /// The newest snapshot that there is, on disk or on its way there.
+    /// The newest snapshot, whether durable or still being written.
     pub(super) const fn newest_snapshot(&self) -> Option<&Snapshot> {
         match &self.task {
             SnapshotTask::Writing(writing) => Some(writing.snapshot()),
@@ -310,7 +315,7 @@ impl Raft {
         );
     }
 
-    /// Asks for a snapshot to be put in its place, and for what follows from that.
+    /// Submits the write that makes a snapshot current. A leader's snapshot also resets the log.
     pub(super) fn put_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -325,20 +330,22 @@ impl Raft {
         }
         let mut write = context.out.write(self.group, change);
         if origin == Origin::Leader {
-            // Behind the snapshot in the queue: a crash between the two leaves both.
+            // Queued after the snapshot: a crash between the two writes leaves both snapshot and
+            // log.
             write = self.log.reset(position, context.out);
             self.commit = position.index;
             self.dispatched = position.index;
             self.apply_progress.expect_report(position.index);
             self.barrier.replaced(position.index);
             self.snapshot = Some(snapshot.clone());
-            // What the machine was to be handed is no longer there to be read.
+            // The snapshot that was to be restored can no longer be read.
             self.cancel_restore();
         }
         self.task = SnapshotTask::Writing(Writing { write, snapshot, stored, origin });
     }
 
-    /// Writes are on disk: perhaps a snapshot's, whose log can go now.
+    /// Handles completed writes. If they include a snapshot, the log that it covers can be
+    /// compacted.
     pub(super) fn snapshot_written(&mut self, context: &mut Context<'_>, through: WriteId) {
         match core::mem::take(&mut self.task) {
             SnapshotTask::Writing(writing) if writing.write <= through => {
@@ -378,7 +385,7 @@ impl Raft {
         (self.snapshot, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
     }
 
-    /// Replaces log and state by the snapshot that a leader sent in place of records.
+    /// Replaces the log and state with a snapshot that the leader sent in place of records.
     pub(super) fn receive_snapshot(
         &mut self,
         context: &mut Context<'_>,
@@ -392,7 +399,7 @@ impl Raft {
             return Err(DropReason::OldSnapshot { index });
         }
         if self.log.term(index) == Some(entry.previous_term) {
-            // All that it covers is here, and records behind it may be acknowledged already.
+            // The log has every record that it covers, and later ones may already be acknowledged.
             return Ok(());
         }
         let mut parts = entry.entries.iter();

@@ -1,9 +1,9 @@
-//! A large snapshot on its way from the leader. The follower asks for its parts, as many at a time as
-//! its disk keeps up with, and writes each as it comes.
+//! Receives a large snapshot from the leader. The follower requests as many chunks at a time as its
+//! disk keeps up with, and writes each as it arrives.
 //!
-//! The rule: nothing of the group changes before all of it is on disk, was read back from there and
-//! has its hash. A load that is interrupted goes on where it was if the same file is offered again,
-//! by the same leader or another one: its hash tells it from any other. Else it begins anew.
+//! The group's state does not change until the entire file is durable, has been read back, and
+//! matches its hash. An interrupted transfer resumes if any leader offers the same file again, as
+//! identified by its hash. Otherwise it starts over.
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -31,23 +31,23 @@ use crate::wire::{Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer
 #[derive(Debug)]
 pub(in crate::raft) struct IncomingTransfer {
     id: SnapshotId,
-    /// What was written of it.
+    /// Tracks and hashes the bytes written so far.
     reader: SnapshotReader,
-    /// Bytes of one part at most.
+    /// Maximum bytes of one chunk.
     part: u64,
-    /// The end of what was asked for.
+    /// The offset up to which chunks have been requested.
     requested: u64,
-    /// Where the parts begin that were asked for and did not come.
+    /// The offsets of requested chunks that have not arrived.
     awaited: BTreeSet<u64>,
-    /// Parts that overtook others.
+    /// Chunks that arrived out of order.
     early: BTreeMap<u64, Bytes>,
-    /// Parts that are not on disk, and where they end.
+    /// The chunk writes that are not durable yet, each with its end offset.
     writing: VecDeque<(WriteId, u64)>,
     durable: u64,
 }
 
 impl IncomingTransfer {
-    /// What comes is asked for again.
+    /// Forgets the outstanding requests, so that the remaining chunks are requested again.
     fn resume(&mut self, part: u64) {
         self.part = part;
         self.requested = self.reader.read();
@@ -57,7 +57,7 @@ impl IncomingTransfer {
 }
 
 impl Raft {
-    /// A message about a snapshot in parts, at the inbox of the catchup that is under way.
+    /// Handles a snapshot transfer message on the inbox of the current catchup.
     pub(in crate::raft) fn handle_transfer(
         &mut self,
         context: &mut Context<'_>,
@@ -82,7 +82,7 @@ impl Raft {
         }
     }
 
-    /// The leader has a snapshot in place of the records that are lacking.
+    /// Handles the leader's offer of a snapshot in place of the missing records.
     fn take_offer(
         &mut self,
         context: &mut Context<'_>,
@@ -129,7 +129,7 @@ impl Raft {
         Ok(())
     }
 
-    /// What a machine makes, or what was received of another leader's, has to go.
+    /// Cancels a local checkpoint, or the verification of another received snapshot.
     fn cancel_superseded(&mut self, context: &mut Context<'_>, index: Index) {
         match &self.task {
             SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader => {
@@ -138,7 +138,8 @@ impl Raft {
             SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_) => {
                 self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
             }
-            // It needs the disk's queue alone, and is done before what is asked from now on.
+            // These need only the disk's queue, and complete before any write submitted from now
+            // on.
             SnapshotTask::Writing(_) | SnapshotTask::Received(_) | SnapshotTask::Idle => {}
         }
     }
@@ -173,7 +174,7 @@ impl Raft {
         Ok(())
     }
 
-    /// Asks for as much as may be on its way to the disk.
+    /// Requests as many chunks as the window allows.
     fn request_chunks(&mut self, context: &mut Context<'_>) {
         let window = context.limits.snapshot_parts_in_flight.get();
         loop {
@@ -199,7 +200,7 @@ impl Raft {
         context.out.push(send_to(active.leader, reply, None, message.to_bytes()));
     }
 
-    /// Its own disk is at work, so nothing is asked for: the leader shall not take it for dead.
+    /// Keeps the leader's session alive while the local disk is busy and no chunk is requested.
     fn send_keepalive(&mut self, context: &mut Context<'_>) {
         let id = match (&self.incoming, &self.task) {
             (Some(incoming), _) => incoming.id,
@@ -212,7 +213,7 @@ impl Raft {
         }
     }
 
-    /// Nothing came for too long. Whether that is because of this member's own disk.
+    /// Returns whether a stall is caused by this member's own disk, and sends a keepalive if so.
     pub(in crate::raft) fn waits_for_chunk_io(&mut self, context: &mut Context<'_>) -> bool {
         let writes = self.incoming.as_ref().is_some_and(|incoming| !incoming.writing.is_empty());
         let verifies = matches!(&self.task, SnapshotTask::Verifying(readback)
@@ -254,13 +255,13 @@ impl Raft {
         Ok(())
     }
 
-    /// It is not what it should be: it is asked for again when the catchup has stalled.
+    /// Discards an invalid snapshot. It is requested again once the catchup has stalled.
     fn discard_incoming(&mut self, context: &mut Context<'_>) {
         self.incoming = None;
         context.out.write(self.group, LogChange::DropSnapshotParts);
     }
 
-    /// Writes up to this one are on disk: perhaps parts that were received.
+    /// Handles completed writes, which may include received chunks.
     pub(in crate::raft) fn incoming_written(
         &mut self,
         context: &mut Context<'_>,
@@ -280,7 +281,7 @@ impl Raft {
         self.verify_incoming(context);
     }
 
-    /// Reads all of it back, once it is there.
+    /// Starts the readback once the entire file is durable.
     fn verify_incoming(&mut self, context: &mut Context<'_>) {
         let complete = |incoming: &IncomingTransfer| incoming.durable == incoming.id.length;
         let free = matches!(self.task, SnapshotTask::Idle);
@@ -307,7 +308,7 @@ impl Raft {
         }
     }
 
-    /// What was received cannot be read back: it is fetched again.
+    /// Discards a received snapshot that failed the readback, so that it is fetched again.
     pub(in crate::raft) fn incoming_verification_failed(
         &mut self,
         context: &mut Context<'_>,
@@ -319,8 +320,8 @@ impl Raft {
         self.note_damage(context, Damaged::Snapshot(damage));
     }
 
-    /// Whether what was received may still take the place of the log. It may not where records came
-    /// meanwhile by another way.
+    /// Whether the received snapshot may still replace the log, and adopts its members if so. It
+    /// may not if the records have arrived by another route in the meantime.
     pub(in crate::raft) fn may_install(
         &mut self,
         context: &mut Context<'_>,
@@ -339,7 +340,7 @@ impl Raft {
         true
     }
 
-    /// Whether parts are asked for and come.
+    /// Whether chunks are being requested and received.
     pub(in crate::raft) fn is_receiving_chunks(&self) -> bool {
         let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else {
             return false;
@@ -347,7 +348,8 @@ impl Raft {
         self.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
     }
 
-    /// The catchup is over, or given up: what came of a snapshot stays for the next one.
+    /// Suspends the transfer when a catchup ends or is cancelled. The chunks received so far are
+    /// kept for the next catchup.
     pub(in crate::raft) fn stop_receiving(&mut self) {
         self.stop_verifying_incoming();
         let commit = self.commit;
@@ -366,7 +368,7 @@ impl Raft {
         }
     }
 
-    /// How far a snapshot in parts is.
+    /// The progress of a chunked transfer.
     pub(in crate::raft) fn transfer_status(&self, gap: Gap, covers: Index) -> Catchup {
         let (bytes, of) = match (&self.incoming, &self.task) {
             (Some(incoming), _) => (incoming.reader.read(), incoming.id.length),
@@ -379,7 +381,7 @@ impl Raft {
     }
 }
 
-/// The peer state of a file that came whole, if it is the one that was offered.
+/// Returns the peer state of a fully received file, if it is the file that was offered.
 fn verified_peer_state(
     reader: SnapshotReader,
     id: &SnapshotId,

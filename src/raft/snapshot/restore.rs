@@ -1,5 +1,5 @@
-//! A snapshot for the machine: a small one is handed out whole, a large one in parts, each read from
-//! the disk when the machine has taken the one before.
+//! Passes a snapshot to the state machine: a small one in one piece, a large one in chunks. Each
+//! chunk is read from disk once the state machine has consumed the previous one.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -13,28 +13,28 @@ use crate::raft::catchup::leader::Load;
 use crate::raft::{Context, Position, Raft, State};
 use crate::wire::SnapshotReader;
 
-/// A large snapshot that is being handed out.
+/// A large snapshot that is being passed to the state machine.
 #[derive(Debug)]
 pub(in crate::raft) struct StateRestore {
     position: Position,
     reader: SnapshotReader,
-    /// Bytes of data that were handed out.
+    /// Bytes of data delivered so far.
     delivered: u64,
     next: Next,
 }
 
 #[derive(Debug)]
 enum Next {
-    /// It is being read.
+    /// The next chunk is being read.
     Loading,
-    /// It is here.
+    /// The next chunk is ready.
     Ready(Bytes),
-    /// The machine has not taken the one before.
+    /// The state machine has not consumed the previous chunk.
     Awaited,
 }
 
 impl Raft {
-    /// The machine has to take the newest snapshot on before it applies more.
+    /// Requires the state machine to restore the newest snapshot before it applies more records.
     pub(in crate::raft) fn schedule_restore(&mut self) {
         self.cancel_restore();
         self.to_restore = self.newest_snapshot().cloned();
@@ -43,19 +43,19 @@ impl Raft {
         }
     }
 
-    /// What it was to be handed of a snapshot it is not.
+    /// Cancels any pending or partial restore.
     pub(in crate::raft) fn cancel_restore(&mut self) {
         (self.to_restore, self.restore) = (None, None);
         self.loads.retain(|_, load| !matches!(load, Load::Restore));
     }
 
-    /// Whether the machine was not handed all of a snapshot.
+    /// Whether a snapshot, or part of one, has yet to be passed to the state machine.
     pub(in crate::raft) const fn restore_pending(&self) -> bool {
         self.to_restore.is_some() || self.restore.is_some()
     }
 
-    /// The leader's snapshot that the machine has to take on before it applies more, once; or the
-    /// next part of it.
+    /// Returns the snapshot that the state machine must restore before it applies more records, or
+    /// its next chunk. Each is returned once.
     pub fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
         let aside = matches!(self.state, State::Halted(_));
         if self.to_restore.is_some() && !aside && self.apply_progress.admits_snapshot() {
@@ -106,7 +106,7 @@ impl Raft {
         self.loads.insert(load, Load::Restore);
     }
 
-    /// A part that was read for the machine.
+    /// Handles a chunk that was read for the state machine.
     pub(in crate::raft) fn restore_chunk_loaded(
         &mut self,
         context: &mut Context<'_>,
@@ -120,15 +120,16 @@ impl Raft {
                 return self.halt_on_corrupt_snapshot(context, index, &format!("{error}"));
             }
         };
-        // With the last part the hash is checked: the machine gets the end of what is good alone.
+        // The hash is checked with the last chunk, so the state machine receives the end only of a
+        // valid snapshot.
         match data.is_empty() && !restore.reader.is_whole() {
-            // The head of the file, and nothing else.
+            // The chunk held only the file header.
             true => self.load_restore_chunk(context),
             false => restore.next = Next::Ready(data),
         }
     }
 
-    /// The machine has taken a part in.
+    /// Notes that the state machine has consumed the data of snapshot `index` up to byte `through`.
     pub fn machine_took_part(&mut self, context: &mut Context<'_>, index: Index, through: u64) {
         if let Some(restore) = &self.restore
             && (restore.position.index, restore.delivered) == (index, through)
@@ -138,7 +139,8 @@ impl Raft {
         }
     }
 
-    /// What was verified at the start is something else now: what the group promised may be gone.
+    /// Halts because a snapshot that was verified earlier is now corrupt, so acknowledged data may
+    /// be lost.
     pub(in crate::raft) fn halt_on_corrupt_snapshot(
         &mut self,
         context: &mut Context<'_>,

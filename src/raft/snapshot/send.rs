@@ -1,8 +1,9 @@
-//! A leader's large snapshot for a follower of this kind: offered, and handed out part by part as the
-//! follower asks. A follower's asking is its flow control; records follow when it has the snapshot.
+//! Sends a large snapshot to a jetwake follower. The leader offers the snapshot, and the follower
+//! requests it chunk by chunk, which provides flow control. Records follow once the follower has
+//! it.
 //!
-//! Servers of another kind take a snapshot in one message alone. Who takes parts says so by the
-//! inbox at which it waits.
+//! nats-server accepts a snapshot only as a single message. A follower signals support for chunks
+//! through the name of its inbox.
 
 use alloc::format;
 
@@ -16,16 +17,16 @@ use crate::raft::{Context, DropReason, Raft, State, send_to};
 use crate::subject::Subject;
 use crate::wire::{SnapshotId, SnapshotTransfer, TransferSays};
 
-/// Parts that are read for one follower at the same time; it asks for no more.
+/// Maximum concurrent chunk reads for one follower, and so the maximum that a follower requests.
 pub(in crate::raft) const MAX_CHUNK_READS: usize = 16;
 
-/// A snapshot that a follower was offered, and does not have yet.
+/// A snapshot that was offered to a follower and has not been fully transferred.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::raft) struct OutgoingTransfer {
     snapshot: SnapshotId,
-    /// Where its log ends.
+    /// The follower's last record.
     from: Index,
-    /// How many parts are being read.
+    /// The number of chunks being read.
     reading: usize,
 }
 
@@ -34,19 +35,19 @@ impl OutgoingTransfer {
         Self { snapshot, from, reading: 0 }
     }
 
-    /// Whether who has this record has the snapshot.
+    /// Whether a follower that has reached `index` has the snapshot.
     pub(in crate::raft) fn is_done(&self, index: Index) -> bool {
         index >= self.snapshot.index
     }
 
-    /// Whether the disk reads a part of it.
+    /// Whether a chunk is being read from disk.
     pub(in crate::raft) const fn is_reading(&self) -> bool {
         self.reading > 0
     }
 }
 
 impl Raft {
-    /// The newest snapshot, if it lies on the disk alone: what a load would read.
+    /// The newest snapshot, if it is only on disk. This is the file that a load would read.
     pub(in crate::raft) fn newest_on_disk(&self) -> Option<SnapshotId> {
         let newest = self.newest_snapshot()?;
         let Body::OnDisk(stored) = &newest.body else { return None };
@@ -78,7 +79,7 @@ impl Raft {
         context.out.push(send_to(peer, inbox.clone(), reply, message.to_bytes()));
     }
 
-    /// A follower asks for a part of the snapshot that it was offered.
+    /// Handles a follower's request for a chunk of the offered snapshot.
     pub(in crate::raft) fn handle_chunk_request(
         &mut self,
         context: &mut Context<'_>,
@@ -112,7 +113,7 @@ impl Raft {
         Ok(())
     }
 
-    /// It asks for one that is gone.
+    /// Handles a request for a snapshot that has been replaced.
     fn offer_newer(
         &mut self,
         context: &mut Context<'_>,
@@ -127,13 +128,13 @@ impl Raft {
         };
         match newest {
             Some(newest) if id == newest => self.offer(context, peer, &inbox, newest),
-            // The new one may be small.
+            // The new snapshot may be small enough for a single message.
             _ => self.start_session(context, peer, from, inbox),
         }
         Ok(())
     }
 
-    /// A part that was read for a follower.
+    /// Sends a chunk that was read for a follower.
     pub(in crate::raft) fn send_chunk(
         &mut self,
         context: &mut Context<'_>,
@@ -147,7 +148,8 @@ impl Raft {
         let inbox = session.inbox.clone();
         let Some(transfer) = &mut session.transfer else { return };
         transfer.reading = transfer.reading.saturating_sub(1);
-        // What was read may be bytes of a newer one, which is offered when this one is asked for again.
+        // The bytes may belong to a newer snapshot, which is offered when the follower repeats its
+        // request.
         if Some(snapshot) != newest || transfer.snapshot != snapshot {
             return;
         }
@@ -160,7 +162,7 @@ impl Raft {
         }
     }
 
-    /// A server of another kind lacks what only a large snapshot covers.
+    /// Reports that a follower without chunk support needs a snapshot too large for one message.
     pub(in crate::raft) fn report_snapshot_too_large(
         &self,
         context: &mut Context<'_>,

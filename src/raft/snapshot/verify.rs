@@ -1,7 +1,8 @@
-//! A snapshot that was written in parts is read back before it takes the place of another: what lies
-//! on the disk must be what was handed to it.
+//! Reads back a snapshot that was written in chunks before it replaces the previous one, to verify
+//! that the disk holds what was submitted.
 //!
-//! No promise rests on it before that, so one that fails is given up, and the one before stays.
+//! No vote or ack depends on it until then, so a snapshot that fails is discarded and the previous
+//! one is kept.
 
 use alloc::format;
 use alloc::string::String;
@@ -17,16 +18,16 @@ use crate::raft::catchup::leader::Load;
 use crate::raft::{Context, Position, Raft};
 use crate::wire::{SnapshotId, SnapshotReader, WireError};
 
-/// A file in parts that is to become the snapshot.
+/// A chunked file that becomes the current snapshot once it is verified.
 #[derive(Debug)]
 pub(in crate::raft) struct ReadbackCheck {
     position: Position,
     peer_state: Bytes,
     stored: StoredFile,
     pub(in crate::raft) origin: Origin,
-    /// The write that its end rests on.
+    /// The write of the file's last chunk.
     last: WriteId,
-    /// How far it was read, once it is on disk.
+    /// The readback's progress, once the file is durable.
     reading: Option<SnapshotReader>,
 }
 
@@ -55,7 +56,7 @@ impl ReadbackCheck {
 }
 
 impl Raft {
-    /// Writes up to this one are on disk: perhaps parts of a snapshot.
+    /// Handles completed writes, which may include snapshot chunks.
     pub(in crate::raft) fn chunks_written(&mut self, context: &mut Context<'_>, through: WriteId) {
         match &mut self.task {
             SnapshotTask::Checkpoint(checkpoint) => {
@@ -74,7 +75,7 @@ impl Raft {
         self.incoming_written(context, through);
     }
 
-    /// All of it is on disk.
+    /// Starts the readback once the entire file is durable.
     pub(in crate::raft) fn begin_reading_back(&mut self, context: &mut Context<'_>) {
         let SnapshotTask::Verifying(readback) = &mut self.task else { return };
         match SnapshotReader::new(&self.name, readback.stored.length, context.limits) {
@@ -95,7 +96,7 @@ impl Raft {
         self.loads.insert(load, Load::Readback);
     }
 
-    /// A part of what was written.
+    /// Handles a chunk that was read back.
     pub(in crate::raft) fn readback_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
         let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) = &mut self.task
         else {
@@ -130,7 +131,7 @@ impl Raft {
         self.put_snapshot(context, change, snapshot, None, origin);
     }
 
-    /// What was written cannot be read, or is something else.
+    /// Discards a file that is unreadable or differs from what was written.
     pub(in crate::raft) fn verification_failed(&mut self, context: &mut Context<'_>, what: String) {
         if matches!(&self.task, SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader)
         {

@@ -1,5 +1,5 @@
-//! A snapshot file in the making: its data is gathered while it is small, and goes to the disk in
-//! parts, with a running hash, once it is not.
+//! Writes a snapshot file. The data is buffered while it is small; once it is large, it is written
+//! in chunks with a running hash.
 
 use alloc::collections::VecDeque;
 
@@ -11,27 +11,27 @@ use crate::outbox::Outbox;
 use crate::raft::Position;
 use crate::wire::{SnapshotHash, SnapshotHead, SnapshotSeal};
 
-/// A snapshot file that the disk has, and the core has not.
+/// A snapshot file that is on disk and not in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::raft) struct StoredFile {
-    /// How many bytes it has.
+    /// The length of the file in bytes.
     pub(in crate::raft) length: u64,
-    /// What it ends with.
+    /// The hash at the end of the file.
     pub(in crate::raft) seal: SnapshotSeal,
 }
 
-/// A file that is being made.
+/// A snapshot file that is being written.
 #[derive(Debug)]
 pub(in crate::raft) struct ChunkedWriter {
     head: SnapshotHead,
     hash: SnapshotHash,
-    /// What is to be the next part; all of the data while nothing was handed to the disk.
+    /// The next chunk, or all the data as long as nothing has been submitted to the disk.
     buffer: BytesMut,
-    /// Bytes of data that were taken.
+    /// Bytes of data accepted so far.
     data: u64,
-    /// Bytes of the file that were handed to the disk.
+    /// Bytes of the file submitted to the disk.
     submitted: u64,
-    /// Parts that are not on disk, and the bytes of data up to the end of each.
+    /// The chunk writes that are not durable yet, each with the bytes of data up to its end.
     writing: VecDeque<(WriteId, u64)>,
     /// Bytes of data on disk.
     durable: u64,
@@ -56,18 +56,17 @@ impl ChunkedWriter {
         self.data
     }
 
-    /// Bytes that were handed to the disk and are not on it.
+    /// Bytes submitted to the disk that are not durable yet.
     pub(in crate::raft) fn in_flight(&self) -> u64 {
         self.writing.back().map_or(0, |(_, data)| data - self.durable)
     }
 
-    /// Whether any of it lies on the disk.
+    /// Whether any of the file has been submitted to the disk.
     pub(in crate::raft) const fn on_disk(&self) -> bool {
         self.submitted > 0
     }
 
-    /// Takes the next bytes of the data. What is more than `part` bytes in all goes to the disk, in
-    /// parts of so many.
+    /// Appends data. Once the total exceeds `part` bytes, it is written in chunks of that size.
     pub(in crate::raft) fn take(
         &mut self,
         group: GroupId,
@@ -101,7 +100,7 @@ impl ChunkedWriter {
         self.buffer.extend_from_slice(&left);
     }
 
-    /// Hands bytes of the file to the disk; with them, so many bytes of the data are there.
+    /// Submits a chunk of the file. `data` is the total bytes of data up to the end of that chunk.
     fn write(&mut self, group: GroupId, part: Bytes, data: u64, out: &mut Outbox) {
         self.hash.append(&part);
         let (offset, bytes) = (self.submitted, part.len() as u64);
@@ -110,7 +109,7 @@ impl ChunkedWriter {
         self.writing.push_back((id, data));
     }
 
-    /// Writes up to this one are on disk; how many bytes of data that makes, if it makes more.
+    /// Handles completed writes. Returns the durable bytes of data, if they increased.
     pub(in crate::raft) fn written(&mut self, through: WriteId) -> Option<u64> {
         let before = self.durable;
         while let Some((id, data)) = self.writing.front().copied()
@@ -122,7 +121,8 @@ impl ChunkedWriter {
         (self.durable > before).then_some(self.durable)
     }
 
-    /// All data was taken: what is left goes to the disk with the hash, if anything is there.
+    /// Finishes the snapshot. If it is being written in chunks, submits the remaining data and the
+    /// hash.
     pub(in crate::raft) fn finish(mut self, group: GroupId, out: &mut Outbox) -> WriteOutcome {
         let rest = core::mem::take(&mut self.buffer).freeze();
         let Self { head: SnapshotHead { last_term, last_index, .. }, data, .. } = self;
@@ -146,11 +146,11 @@ impl ChunkedWriter {
     }
 }
 
-/// What came of it.
+/// The result of a finished [`ChunkedWriter`].
 #[derive(Debug)]
 pub(in crate::raft) enum WriteOutcome {
-    /// It is small.
+    /// The snapshot is small, and nothing was written.
     InMemory { position: Position, peer_state: Bytes, data: Bytes },
-    /// It lies on the disk when this last write does.
+    /// The snapshot is durable once the write `last` is.
     OnDisk { position: Position, peer_state: Bytes, stored: StoredFile, last: WriteId },
 }
