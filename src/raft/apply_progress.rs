@@ -133,7 +133,7 @@ impl Raft {
         };
         self.pause_applies(context);
         self.apply_progress.intake = Intake::Replay;
-        if matches!(self.task, SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_)) {
+        if matches!(self.snapshots.task, SnapshotTask::Checkpoint(_) | SnapshotTask::Verifying(_)) {
             self.end_checkpoint(context.out, &SnapshotRefusal::Over);
         }
         if let Some(load) = self.applying.take() {

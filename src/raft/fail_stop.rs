@@ -40,7 +40,7 @@ impl Raft {
         self.end_checkpoint(context.out, &SnapshotRefusal::Aside(why.clone()));
         self.deferred_sends.clear();
         self.loads.clear();
-        self.restore = None;
+        self.snapshots.restore = None;
         context.out.report(self.group, Report::StoodAside(why.clone()));
         self.state = State::Halted(why);
     }

@@ -490,7 +490,7 @@ impl Raft {
     /// Whether the unwritten records fill at least half their limit, or the store must be synced
     /// before a snapshot can replace the log.
     fn disk_is_behind(&self, limits: &Limits) -> bool {
-        self.barrier.awaiting_sync() || self.log.unwritten() * 2 >= max_unwritten(limits)
+        self.snapshots.barrier.awaiting_sync() || self.log.unwritten() * 2 >= max_unwritten(limits)
     }
 
     /// Resumes a catchup that was waiting for this member's disk, once the disk has caught up.

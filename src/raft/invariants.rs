@@ -61,7 +61,7 @@ impl Raft {
         holds!(state <= processed, "the machine's state has {state}, of {processed} taken in");
         holds!(processed <= applied, "the machine took in {processed}, of {applied} handed out");
         let covered =
-            self.snapshot.as_ref().map_or(Index::ZERO, |snapshot| snapshot.position.index);
+            self.snapshots.current.as_ref().map_or(Index::ZERO, |snapshot| snapshot.position.index);
         holds!(
             base.index <= covered,
             "{} is compacted, and a snapshot covers {covered}",

@@ -473,7 +473,7 @@ impl Raft {
         let alone = self.members().iter().count() == 1;
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
             && alone
-            && self.barrier.has_separate_store()
+            && self.snapshots.barrier.has_separate_store()
         {
             joining.held.get_or_insert(context.now);
             return;

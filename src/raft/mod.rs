@@ -34,7 +34,6 @@ mod startup;
 mod status;
 mod term;
 
-use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -45,7 +44,7 @@ use bytes::Bytes;
 use crate::command::{Command, Destination, Report, Role};
 use crate::context::Context;
 use crate::event::{Damage, TermAndVote};
-use crate::ids::{CheckpointId, GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, WriteId};
+use crate::ids::{GroupId, GroupName, Index, LoadId, LogSize, PeerId, Term, WriteId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::random::Random;
@@ -62,10 +61,7 @@ use follower::Follower;
 use leader::Leader;
 use log::Log;
 use recovery::{IntactSince, RecoveryState};
-use snapshot::SnapshotTask;
-use snapshot::install_barrier::InstallBarrier;
-use snapshot::receive::IncomingTransfer;
-use snapshot::restore::StateRestore;
+use snapshot::SnapshotState;
 use startup::Startup;
 
 pub use catchup::follower::{Cancelled, Catchup, Gap};
@@ -115,15 +111,7 @@ pub struct Raft {
     /// The latest write of the term and vote, or of the recovery state.
     term_written: WriteId,
     log: Log,
-    /// The newest durable snapshot, or the leader's snapshot while it is being written.
-    snapshot: Option<snapshot::Snapshot>,
-    task: SnapshotTask,
-    last_checkpoint: CheckpointId,
-    /// The snapshot that the state machine must restore next.
-    to_restore: Option<snapshot::Snapshot>,
-    restore: Option<Box<StateRestore>>,
-    /// The part of the leader's snapshot received so far.
-    incoming: Option<Box<IncomingTransfer>>,
+    snapshots: SnapshotState,
     /// The last cancelled catchup, until the log is shown to be complete.
     cancelled: Option<(Gap, Cancelled)>,
     commit: Index,
@@ -131,7 +119,6 @@ pub struct Raft {
     dispatched: Index,
     /// The progress that the state machine has reported on the dispatched records.
     apply_progress: ApplyProgress,
-    barrier: InstallBarrier,
     /// The last time at which a leader was known.
     leader_seen: Time,
     /// The pending load of records for the state machine.
@@ -228,17 +215,11 @@ impl Raft {
             hard_state: TermAndVote::default(),
             term_written: WriteId::ZERO,
             log: Log::new(group, Position::default(), context.limits.log_cache.get()),
-            snapshot: None,
-            task: SnapshotTask::Idle,
-            last_checkpoint: CheckpointId::ZERO,
-            to_restore: None,
-            restore: None,
-            incoming: None,
+            snapshots: SnapshotState::default(),
             cancelled: None,
             commit: Index::ZERO,
             dispatched: Index::ZERO,
             apply_progress: ApplyProgress::default(),
-            barrier: InstallBarrier::default(),
             leader_seen: Time::ZERO,
             applying: None,
             loads: BTreeMap::new(),
@@ -469,7 +450,7 @@ impl Raft {
 
     /// Bytes of the last snapshot's data; zero if there is none.
     pub fn snapshot_bytes(&self) -> u64 {
-        self.snapshot.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
+        self.snapshots.current.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
     }
 
     /// Records `now` as the last time with a known leader, if there is one.

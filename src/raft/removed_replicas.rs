@@ -70,7 +70,8 @@ impl Raft {
 
     /// Whether a non-member has reported a replica that extends past `not_needed`.
     pub fn has_stray_after(&self, not_needed: Position) -> bool {
-        matches!(&self.state, State::Leader(leader) if leader.removed_replica_end.is_after(not_needed))
+        let State::Leader(leader) = &self.state else { return false };
+        leader.removed_replica_end.is_after(not_needed)
     }
 
     /// Stops sending to removed members, so that none of their replicas extends past this log. The

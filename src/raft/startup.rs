@@ -290,7 +290,7 @@ impl Raft {
         }
         let peers = PeerState::decode(&snapshot.peer_state, context.limits).map_err(unsupported)?;
         self.take_members(&peers);
-        self.snapshot = Some(snapshot);
+        self.snapshots.current = Some(snapshot);
         Ok(())
     }
 
@@ -302,7 +302,7 @@ impl Raft {
         unreadable: Option<Damage>,
         mut startup: Startup,
     ) {
-        let covered = self.snapshot.as_ref().map_or(Position::default(), |s| s.position);
+        let covered = self.snapshots.current.as_ref().map_or(Position::default(), |s| s.position);
         let cache = context.limits.log_cache.get();
         let (first, last) = log.unwrap_or((covered.index.next(), covered.index));
         // Records that the snapshot covers are read too: the last of them must match the snapshot.
@@ -359,7 +359,7 @@ impl Raft {
         }
         let last = startup.last;
         // The snapshot already gives the members as of the records that it covers.
-        let covered = self.snapshot.as_ref().map_or(Index::ZERO, |s| s.position.index);
+        let covered = self.snapshots.current.as_ref().map_or(Index::ZERO, |s| s.position.index);
         for record in records {
             let index = self.log.last().index.next();
             match AppendEntry::decode(record) {
@@ -369,7 +369,7 @@ impl Raft {
                     {
                         return self.halt(context, format!("log record {index}: {error}"));
                     }
-                    self.barrier.note_commit(entry.commit);
+                    self.snapshots.barrier.note_commit(entry.commit);
                     self.log.replay(entry.term, record);
                 }
                 Ok(entry) => {
@@ -408,7 +408,7 @@ impl Raft {
         // The store may have applied records that the log has lost; the leader sends them again.
         let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
-        if let Some(covered) = self.snapshot.as_ref().map(|snapshot| snapshot.position) {
+        if let Some(covered) = self.snapshots.current.as_ref().map(|snapshot| snapshot.position) {
             if self.log.term(covered.index) == Some(covered.term) {
                 self.log.compact(covered.index, context.out);
                 self.settle_changes(covered.index);
@@ -425,13 +425,15 @@ impl Raft {
         self.commit = self.commit.max(applied);
         self.dispatched = self.commit;
         // The records carry commit indexes, so a member can apply up to there without a leader.
-        self.commit =
-            self.commit.max(begun).max(self.barrier.logged_commit().min(self.log.last().index));
+        self.commit = self
+            .commit
+            .max(begun)
+            .max(self.snapshots.barrier.logged_commit().min(self.log.last().index));
         if self.log.last().term > self.term {
             self.term = self.log.last().term;
             self.hard_state = TermAndVote { term: self.term, vote: None };
         }
-        let covered = self.snapshot.as_ref().map_or(Index::ZERO, |s| s.position.index);
+        let covered = self.snapshots.current.as_ref().map_or(Index::ZERO, |s| s.position.index);
         let report = Report::Opened { covered, last: self.log.last().index };
         context.out.report(self.group, report);
         self.leader_seen = context.now;

@@ -136,7 +136,7 @@ impl Raft {
                 State::Follower(follower) => follower.held(),
                 _ => ByteCount::ZERO,
             },
-            snapshot: self.snapshot.as_ref().map(|snapshot| snapshot.position),
+            snapshot: self.snapshots.current.as_ref().map(|snapshot| snapshot.position),
             quorum_heard: match &self.state {
                 State::Leader(leader) => leader.quorum_heard(self.members(), self.me),
                 _ => None,

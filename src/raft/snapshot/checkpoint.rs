@@ -72,12 +72,13 @@ impl Raft {
                 return self.send_checkpoint_update(context.out, CheckpointNews::Refused(why));
             }
         };
-        self.incoming = None;
-        self.last_checkpoint = self.last_checkpoint.next();
-        let (id, index, before) = (self.last_checkpoint, position.index, self.log.base().index);
+        self.snapshots.incoming = None;
+        self.snapshots.last_checkpoint = self.snapshots.last_checkpoint.next();
+        let (id, index, before) =
+            (self.snapshots.last_checkpoint, position.index, self.log.base().index);
         let peer_state = self.peer_state_of_snapshot(index, context.limits).to_bytes();
         let writer = ChunkedWriter::new(&self.name, position, peer_state);
-        self.task =
+        self.snapshots.task =
             SnapshotTask::Checkpoint(Checkpoint { id, position, before, writer, reading: None });
         context.out.report(self.group, Report::CheckpointBegun { index });
         let frees = self.log.size_through(index);
@@ -90,19 +91,20 @@ impl Raft {
     /// Returns the checkpoint with this id. For any other id, reports that the checkpoint has
     /// ended.
     fn checkpoint_of(&mut self, out: &mut Outbox, id: CheckpointId) -> Option<&mut Checkpoint> {
-        if !matches!(&self.task, SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id) {
+        let task = &self.snapshots.task;
+        if !matches!(task, SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id) {
             let why = SnapshotRefusal::Over;
             self.send_checkpoint_update(out, CheckpointNews::Ended { id, why });
             return None;
         }
-        match &mut self.task {
+        match &mut self.snapshots.task {
             SnapshotTask::Checkpoint(checkpoint) => Some(checkpoint),
             _ => None,
         }
     }
 
     fn load_last_snapshot(&mut self, context: &mut Context<'_>, id: CheckpointId) {
-        let last = self.snapshot.as_ref().map(|snapshot| snapshot.body.clone());
+        let last = self.snapshots.current.as_ref().map(|snapshot| snapshot.body.clone());
         let reader = match &last {
             Some(Body::OnDisk(stored)) => {
                 SnapshotReader::new(&self.name, stored.length, context.limits).ok()
@@ -221,7 +223,9 @@ impl Raft {
         if self.checkpoint_of(context.out, id).is_none() {
             return;
         }
-        let SnapshotTask::Checkpoint(checkpoint) = core::mem::take(&mut self.task) else { return };
+        let SnapshotTask::Checkpoint(checkpoint) = core::mem::take(&mut self.snapshots.task) else {
+            return;
+        };
         let origin = Origin::Checkpoint(id);
         match checkpoint.writer.finish(self.group, context.out) {
             WriteOutcome::InMemory { position, peer_state, data } => {
@@ -232,7 +236,7 @@ impl Raft {
             }
             WriteOutcome::OnDisk { position, peer_state, stored, last } => {
                 let readback = ReadbackCheck::new((position, peer_state), stored, origin, last);
-                self.task = SnapshotTask::Verifying(readback);
+                self.snapshots.task = SnapshotTask::Verifying(readback);
             }
         }
     }
@@ -240,7 +244,7 @@ impl Raft {
     /// Cancels the checkpoint being built or written, if any, and reports the reason to the state
     /// machine. Writes already submitted still complete, but have no further effect.
     pub(in crate::raft) fn end_checkpoint(&mut self, out: &mut Outbox, why: &SnapshotRefusal) {
-        let (id, parts) = match &self.task {
+        let (id, parts) = match &self.snapshots.task {
             SnapshotTask::Checkpoint(checkpoint) => {
                 (Some(checkpoint.id), checkpoint.writer.on_disk())
             }
@@ -249,7 +253,7 @@ impl Raft {
             SnapshotTask::Received(_) | SnapshotTask::Idle => (None, false),
         };
         let Some(id) = id else { return };
-        self.task = SnapshotTask::Idle;
+        self.snapshots.task = SnapshotTask::Idle;
         self.loads.retain(|_, load| {
             !matches!(load, Load::Checkpoint { .. } | Load::LastSnapshot(_) | Load::Readback)
         });

@@ -79,49 +79,50 @@ impl Raft {
     /// Declares that the state machine keeps messages in a separate store, and that its snapshots
     /// only count them. Call before [`open`](Self::open).
     pub const fn keeps_messages_apart(&mut self) {
-        self.barrier.separate_store = true;
+        self.snapshots.barrier.separate_store = true;
     }
 
     /// Whether the log has messages that must be durable in the store before `snapshot` replaces
     /// it.
     pub(in crate::raft) fn must_sync_store_first(&mut self, snapshot: Position) -> bool {
-        if self.barrier.separate_store {
+        if self.snapshots.barrier.separate_store {
             self.commit = self.commit.max(self.committed_before(snapshot));
-            self.barrier.awaiting_sync = self.barrier.synced < self.commit;
+            self.snapshots.barrier.awaiting_sync = self.snapshots.barrier.synced < self.commit;
         }
-        self.barrier.awaiting_sync
+        self.snapshots.barrier.awaiting_sync
     }
 
     /// The last record known to be committed, given that `later`, after the end of the log, is.
     /// Leaders only append, so local records of the same term precede `later` in that leader's log.
     fn committed_before(&self, later: Position) -> Index {
         let last = self.log.last();
-        let known = if last.term == later.term { last.index } else { self.barrier.logged_commit };
+        let known =
+            if last.term == later.term { last.index } else { self.snapshots.barrier.logged_commit };
         known.min(last.index).min(later.index.previous())
     }
 
     /// The record up to which the store must be synced, if the log is waiting for that.
     pub fn awaits_store(&self) -> Option<Index> {
-        self.barrier.awaiting_sync.then_some(self.commit)
+        self.snapshots.barrier.awaiting_sync.then_some(self.commit)
     }
 
     /// Notes that the state machine's store is durable up to `through`.
     pub fn store_keeps(&mut self, context: &mut Context<'_>, through: Index) {
-        self.barrier.synced = self.barrier.synced.max(through);
-        self.barrier.awaiting_sync = false;
+        self.snapshots.barrier.synced = self.snapshots.barrier.synced.max(through);
+        self.snapshots.barrier.awaiting_sync = false;
         self.resume_after_disk_wait(context);
     }
 
     /// Declares that only the log names the items that the state machine may have to remove. Call
     /// before [`open`](Self::open).
     pub const fn names_what_may_go(&mut self) {
-        self.barrier.applies_first = true;
+        self.snapshots.barrier.applies_first = true;
     }
 
     /// The index and data of a leader's snapshot that the state machine must apply before the log
     /// is replaced.
     pub const fn received(&self) -> Option<(Index, &Bytes)> {
-        match &self.task {
+        match &self.snapshots.task {
             SnapshotTask::Received(received) => Some((received.position.index, &received.data)),
             _ => None,
         }
@@ -130,13 +131,13 @@ impl Raft {
     /// Replaces the log, once the state machine has removed the items that the leader's snapshot
     /// does not name.
     pub fn let_log_go(&mut self, context: &mut Context<'_>) {
-        match core::mem::take(&mut self.task) {
+        match core::mem::take(&mut self.snapshots.task) {
             SnapshotTask::Received(received) if matches!(self.state, State::Follower(_)) => {
                 self.replace_log(context, received);
                 self.follow_catchup(context);
             }
             SnapshotTask::Received(_) => {}
-            other => self.task = other,
+            other => self.snapshots.task = other,
         }
     }
 

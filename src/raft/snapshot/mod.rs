@@ -11,14 +11,15 @@
 //! * Transferring: `send`, `receive`.
 //! * Installing: `install_barrier`, `restore`.
 
-pub(super) mod checkpoint;
-pub(super) mod install_barrier;
-pub(super) mod receive;
-pub(super) mod restore;
+mod checkpoint;
+mod install_barrier;
+mod receive;
+mod restore;
 pub(super) mod send;
-pub(super) mod verify;
+mod verify;
 pub(super) mod writer;
 
+use alloc::boxed::Box;
 use alloc::format;
 
 use bytes::Bytes;
@@ -30,13 +31,30 @@ use crate::ids::{CheckpointId, GroupName, Index, WriteId};
 use crate::limits::Limits;
 use crate::wire::{AppendEntry, EntryKind, Fault, PeerState, RaftSnapshot, WireError};
 use checkpoint::Checkpoint;
-use install_barrier::Received;
+use install_barrier::{InstallBarrier, Received};
+use receive::IncomingTransfer;
+use restore::StateRestore;
 use verify::ReadbackCheck;
 use writer::StoredFile;
 
 /// An upper limit on the bytes that an append entry with a snapshot adds to the data of its two
 /// entries.
 const MESSAGE_HEAD: u64 = 128;
+
+/// A member's current snapshot, and the work in progress on snapshots.
+#[derive(Debug, Default)]
+pub(super) struct SnapshotState {
+    /// The newest durable snapshot, or the leader's snapshot while it is being written.
+    pub(super) current: Option<Snapshot>,
+    pub(super) task: SnapshotTask,
+    pub(super) barrier: InstallBarrier,
+    last_checkpoint: CheckpointId,
+    /// The snapshot that the state machine must restore next.
+    to_restore: Option<Snapshot>,
+    pub(super) restore: Option<Box<StateRestore>>,
+    /// The part of the leader's snapshot received so far.
+    incoming: Option<Box<IncomingTransfer>>,
+}
 
 /// A verified snapshot.
 #[derive(Clone, Debug)]
@@ -171,7 +189,7 @@ pub struct Installed {
 impl Raft {
     /// Whether a snapshot is being built or written. Another one has to wait until it is done.
     pub const fn snapshotting(&self) -> bool {
-        !matches!(self.task, SnapshotTask::Idle)
+        !matches!(self.snapshots.task, SnapshotTask::Idle)
     }
 
     /// Checks that a snapshot of the applied state can be taken now. Unless forced, none is taken
@@ -280,7 +298,7 @@ impl Raft {
     /// Whether a leader's snapshot is waiting to become durable. No ack is sent until it is.
     pub const fn receiving_snapshot(&self) -> bool {
         matches!(
-            &self.task,
+            &self.snapshots.task,
             SnapshotTask::Received(_)
                 | SnapshotTask::Writing(Writing { origin: Origin::Leader, .. })
         )
@@ -288,9 +306,9 @@ impl Raft {
 
     /// The newest snapshot, whether durable or still being written.
     pub(super) const fn newest_snapshot(&self) -> Option<&Snapshot> {
-        match &self.task {
+        match &self.snapshots.task {
             SnapshotTask::Writing(writing) => Some(writing.snapshot()),
-            _ => self.snapshot.as_ref(),
+            _ => self.snapshots.current.as_ref(),
         }
     }
 
@@ -336,22 +354,22 @@ impl Raft {
             self.commit = position.index;
             self.dispatched = position.index;
             self.apply_progress.expect_report(position.index);
-            self.barrier.replaced(position.index);
-            self.snapshot = Some(snapshot.clone());
+            self.snapshots.barrier.replaced(position.index);
+            self.snapshots.current = Some(snapshot.clone());
             // The snapshot that was to be restored can no longer be read.
             self.cancel_restore();
         }
-        self.task = SnapshotTask::Writing(Writing { write, snapshot, stored, origin });
+        self.snapshots.task = SnapshotTask::Writing(Writing { write, snapshot, stored, origin });
     }
 
     /// Handles completed writes. If they include a snapshot, the log that it covers can be
     /// compacted.
     pub(super) fn snapshot_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        match core::mem::take(&mut self.task) {
+        match core::mem::take(&mut self.snapshots.task) {
             SnapshotTask::Writing(writing) if writing.write <= through => {
                 self.snapshot_durable(context, writing);
             }
-            other => self.task = other,
+            other => self.snapshots.task = other,
         }
         self.chunks_written(context, through);
     }
@@ -362,7 +380,7 @@ impl Raft {
             snapshot.body = Body::OnDisk(stored);
         }
         let index = snapshot.position.index;
-        self.snapshot = Some(snapshot);
+        self.snapshots.current = Some(snapshot);
         let report = Report::Snapshot { index, installed: origin == Origin::Leader };
         context.out.report(self.group, report);
         if origin == Origin::Leader {
@@ -382,7 +400,7 @@ impl Raft {
     #[cfg(feature = "canaries")]
     pub(crate) fn delete_log(&mut self, context: &mut Context<'_>) {
         self.log.reset(Position::default(), context.out);
-        (self.snapshot, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
+        (self.snapshots.current, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
     }
 
     /// Replaces the log and state with a snapshot that the leader sent in place of records.
@@ -421,8 +439,8 @@ impl Raft {
         }
         self.end_checkpoint(context.out, &SnapshotRefusal::Replaced { index });
         let received = Received { position, peers, peer_state, data: data.data };
-        match self.barrier.applies_first() {
-            true => self.task = SnapshotTask::Received(received),
+        match self.snapshots.barrier.applies_first() {
+            true => self.snapshots.task = SnapshotTask::Received(received),
             false => self.replace_log(context, received),
         }
         Ok(())

@@ -107,7 +107,7 @@ impl Raft {
         if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
             active.phase = Phase::Chunks(id.index);
         }
-        if let SnapshotTask::Verifying(readback) = &self.task
+        if let SnapshotTask::Verifying(readback) = &self.snapshots.task
             && readback.is_of(&id)
         {
             self.send_keepalive(context);
@@ -115,7 +115,7 @@ impl Raft {
         }
         self.cancel_superseded(context, id.index);
         let part = part.min(self.chunk_size(context.limits) as u64).max(1);
-        match self.incoming.as_mut().filter(|incoming| incoming.id == id) {
+        match self.snapshots.incoming.as_mut().filter(|incoming| incoming.id == id) {
             Some(incoming) => {
                 incoming.resume(part);
                 let (index, at, length) = (id.index, incoming.reader.read(), id.length);
@@ -131,7 +131,7 @@ impl Raft {
 
     /// Cancels a local checkpoint, or the verification of another received snapshot.
     fn cancel_superseded(&mut self, context: &mut Context<'_>, index: Index) {
-        match &self.task {
+        match &self.snapshots.task {
             SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader => {
                 self.stop_verifying_incoming();
             }
@@ -150,7 +150,7 @@ impl Raft {
         id: SnapshotId,
         part: u64,
     ) -> Result<(), DropReason> {
-        if let Some(before) = self.incoming.take() {
+        if let Some(before) = self.snapshots.incoming.take() {
             let (index, at) = (before.id.index, before.reader.read());
             let what = format!(
                 "the snapshot of {index} is given up at byte {at} of {}: the leader has that of {}",
@@ -159,7 +159,7 @@ impl Raft {
             context.out.report(self.group, Report::Catchup(what));
         }
         let reader = SnapshotReader::new(&self.name, id.length, context.limits)?;
-        self.incoming = Some(Box::new(IncomingTransfer {
+        self.snapshots.incoming = Some(Box::new(IncomingTransfer {
             id,
             reader,
             part,
@@ -178,7 +178,7 @@ impl Raft {
     fn request_chunks(&mut self, context: &mut Context<'_>) {
         let window = context.limits.snapshot_parts_in_flight.get();
         loop {
-            let Some(incoming) = &mut self.incoming else { return };
+            let Some(incoming) = &mut self.snapshots.incoming else { return };
             let (offset, length) = (incoming.requested, incoming.id.length);
             let bytes = incoming.part.min(length - offset);
             let in_flight = offset - incoming.durable;
@@ -202,7 +202,7 @@ impl Raft {
 
     /// Keeps the leader's session alive while the local disk is busy and no chunk is requested.
     fn send_keepalive(&mut self, context: &mut Context<'_>) {
-        let id = match (&self.incoming, &self.task) {
+        let id = match (&self.snapshots.incoming, &self.snapshots.task) {
             (Some(incoming), _) => incoming.id,
             (None, SnapshotTask::Verifying(readback)) => readback.id(),
             _ => return,
@@ -215,10 +215,9 @@ impl Raft {
 
     /// Returns whether a stall is caused by this member's own disk, and sends a keepalive if so.
     pub(in crate::raft) fn waits_for_chunk_io(&mut self, context: &mut Context<'_>) -> bool {
-        let writes = self.incoming.as_ref().is_some_and(|incoming| !incoming.writing.is_empty());
-        let verifies = matches!(&self.task, SnapshotTask::Verifying(readback)
-            if readback.origin == Origin::Leader);
-        let waits = writes || verifies;
+        let writes =
+            self.snapshots.incoming.as_ref().is_some_and(|incoming| !incoming.writing.is_empty());
+        let waits = writes || self.verifies_incoming();
         if waits {
             self.send_keepalive(context);
         }
@@ -232,7 +231,8 @@ impl Raft {
         offset: u64,
         bytes: Bytes,
     ) -> Result<(), DropReason> {
-        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.id == id) else {
+        let Some(incoming) = self.snapshots.incoming.as_mut().filter(|incoming| incoming.id == id)
+        else {
             return Ok(());
         };
         let fits = !bytes.is_empty() && bytes.len() as u64 <= incoming.part;
@@ -240,7 +240,7 @@ impl Raft {
             return Ok(());
         }
         incoming.early.insert(offset, bytes);
-        while let Some(incoming) = &mut self.incoming
+        while let Some(incoming) = &mut self.snapshots.incoming
             && let at = incoming.reader.read()
             && let Some(part) = incoming.early.remove(&at)
         {
@@ -257,7 +257,7 @@ impl Raft {
 
     /// Discards an invalid snapshot. It is requested again once the catchup has stalled.
     fn discard_incoming(&mut self, context: &mut Context<'_>) {
-        self.incoming = None;
+        self.snapshots.incoming = None;
         context.out.write(self.group, LogChange::DropSnapshotParts);
     }
 
@@ -267,7 +267,7 @@ impl Raft {
         context: &mut Context<'_>,
         through: WriteId,
     ) {
-        let Some(incoming) = &mut self.incoming else { return };
+        let Some(incoming) = &mut self.snapshots.incoming else { return };
         let before = incoming.durable;
         while let Some((id, end)) = incoming.writing.front().copied()
             && id <= through
@@ -284,11 +284,14 @@ impl Raft {
     /// Starts the readback once the entire file is durable.
     fn verify_incoming(&mut self, context: &mut Context<'_>) {
         let complete = |incoming: &IncomingTransfer| incoming.durable == incoming.id.length;
-        let free = matches!(self.task, SnapshotTask::Idle);
-        if !free || !self.is_receiving_chunks() || !self.incoming.as_deref().is_some_and(complete) {
+        let free = matches!(self.snapshots.task, SnapshotTask::Idle);
+        if !free
+            || !self.is_receiving_chunks()
+            || !self.snapshots.incoming.as_deref().is_some_and(complete)
+        {
             return;
         }
-        let Some(incoming) = self.incoming.take() else { return };
+        let Some(incoming) = self.snapshots.incoming.take() else { return };
         let IncomingTransfer { id, reader, .. } = *incoming;
         match verified_peer_state(reader, &id, context) {
             Ok(peer_state) => {
@@ -296,7 +299,7 @@ impl Raft {
                 let stored = StoredFile { length: id.length, seal: id.seal };
                 let head = (position, peer_state);
                 let readback = ReadbackCheck::new(head, stored, Origin::Leader, WriteId::ZERO);
-                self.task = SnapshotTask::Verifying(readback);
+                self.snapshots.task = SnapshotTask::Verifying(readback);
                 self.begin_reading_back(context);
                 self.send_keepalive(context);
             }
@@ -345,7 +348,7 @@ impl Raft {
         let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else {
             return false;
         };
-        self.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
+        self.snapshots.incoming.is_some() && matches!(active.phase, Phase::Chunks(_))
     }
 
     /// Suspends the transfer when a catchup ends or is cancelled. The chunks received so far are
@@ -353,24 +356,24 @@ impl Raft {
     pub(in crate::raft) fn stop_receiving(&mut self) {
         self.stop_verifying_incoming();
         let commit = self.commit;
-        self.incoming = self.incoming.take().filter(|incoming| incoming.id.index > commit);
-        if let Some(incoming) = &mut self.incoming {
+        self.snapshots.incoming =
+            self.snapshots.incoming.take().filter(|incoming| incoming.id.index > commit);
+        if let Some(incoming) = &mut self.snapshots.incoming {
             let part = incoming.part;
             incoming.resume(part);
         }
     }
 
     fn stop_verifying_incoming(&mut self) {
-        if matches!(&self.task, SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader)
-        {
-            self.task = SnapshotTask::Idle;
+        if self.verifies_incoming() {
+            self.snapshots.task = SnapshotTask::Idle;
             self.loads.retain(|_, load| !matches!(load, Load::Readback));
         }
     }
 
     /// The progress of a chunked transfer.
     pub(in crate::raft) fn transfer_status(&self, gap: Gap, covers: Index) -> Catchup {
-        let (bytes, of) = match (&self.incoming, &self.task) {
+        let (bytes, of) = match (&self.snapshots.incoming, &self.snapshots.task) {
             (Some(incoming), _) => (incoming.reader.read(), incoming.id.length),
             (None, SnapshotTask::Verifying(readback)) => {
                 (readback.id().length, readback.id().length)

@@ -37,29 +37,31 @@ impl Raft {
     /// Requires the state machine to restore the newest snapshot before it applies more records.
     pub(in crate::raft) fn schedule_restore(&mut self) {
         self.cancel_restore();
-        self.to_restore = self.newest_snapshot().cloned();
-        if let Some(index) = self.to_restore.as_ref().map(|snapshot| snapshot.position.index) {
+        self.snapshots.to_restore = self.newest_snapshot().cloned();
+        if let Some(index) =
+            self.snapshots.to_restore.as_ref().map(|snapshot| snapshot.position.index)
+        {
             self.apply_progress.expect_report(index);
         }
     }
 
     /// Cancels any pending or partial restore.
     pub(in crate::raft) fn cancel_restore(&mut self) {
-        (self.to_restore, self.restore) = (None, None);
+        (self.snapshots.to_restore, self.snapshots.restore) = (None, None);
         self.loads.retain(|_, load| !matches!(load, Load::Restore));
     }
 
     /// Whether a snapshot, or part of one, has yet to be passed to the state machine.
     pub(in crate::raft) const fn restore_pending(&self) -> bool {
-        self.to_restore.is_some() || self.restore.is_some()
+        self.snapshots.to_restore.is_some() || self.snapshots.restore.is_some()
     }
 
     /// Returns the snapshot that the state machine must restore before it applies more records, or
     /// its next chunk. Each is returned once.
     pub fn take_installed(&mut self, context: &mut Context<'_>) -> Option<Installed> {
         let aside = matches!(self.state, State::Halted(_));
-        if self.to_restore.is_some() && !aside && self.apply_progress.admits_snapshot() {
-            let Snapshot { position, body, .. } = self.to_restore.take()?;
+        if self.snapshots.to_restore.is_some() && !aside && self.apply_progress.admits_snapshot() {
+            let Snapshot { position, body, .. } = self.snapshots.to_restore.take()?;
             match body {
                 Body::InMemory(data) => {
                     return Some(Installed { position, offset: 0, data, last: true });
@@ -67,7 +69,7 @@ impl Raft {
                 Body::OnDisk(stored) => self.begin_restore(context, position, stored.length),
             }
         }
-        let restore = self.restore.as_mut()?;
+        let restore = self.snapshots.restore.as_mut()?;
         if !matches!(restore.next, Next::Ready(_)) {
             return None;
         }
@@ -78,7 +80,7 @@ impl Raft {
         restore.delivered += data.len() as u64;
         let last = restore.reader.is_whole();
         if last {
-            self.restore = None;
+            self.snapshots.restore = None;
         }
         Some(Installed { position, offset, data, last })
     }
@@ -87,7 +89,7 @@ impl Raft {
         match SnapshotReader::new(&self.name, length, context.limits) {
             Ok(reader) => {
                 let next = Next::Awaited;
-                self.restore =
+                self.snapshots.restore =
                     Some(Box::new(StateRestore { position, reader, delivered: 0, next }));
                 self.load_restore_chunk(context);
             }
@@ -99,7 +101,7 @@ impl Raft {
 
     fn load_restore_chunk(&mut self, context: &mut Context<'_>) {
         let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
-        let Some(restore) = &mut self.restore else { return };
+        let Some(restore) = &mut self.snapshots.restore else { return };
         restore.next = Next::Loading;
         let (file, offset) = (SnapshotFile::Current, restore.reader.read());
         let load = context.out.load_snapshot(self.group, file, offset, bytes);
@@ -112,7 +114,7 @@ impl Raft {
         context: &mut Context<'_>,
         part: &Bytes,
     ) {
-        let Some(restore) = &mut self.restore else { return };
+        let Some(restore) = &mut self.snapshots.restore else { return };
         let index = restore.position.index;
         let data = match restore.reader.push(part) {
             Ok(data) => data,
@@ -131,7 +133,7 @@ impl Raft {
 
     /// Notes that the state machine has consumed the data of snapshot `index` up to byte `through`.
     pub fn machine_took_part(&mut self, context: &mut Context<'_>, index: Index, through: u64) {
-        if let Some(restore) = &self.restore
+        if let Some(restore) = &self.snapshots.restore
             && (restore.position.index, restore.delivered) == (index, through)
             && matches!(restore.next, Next::Awaited)
         {
@@ -147,7 +149,7 @@ impl Raft {
         index: Index,
         what: &str,
     ) {
-        self.restore = None;
+        self.snapshots.restore = None;
         self.halt(context, format!("the snapshot of {index} is damaged: {what}"));
     }
 }

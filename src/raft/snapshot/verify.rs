@@ -58,7 +58,7 @@ impl ReadbackCheck {
 impl Raft {
     /// Handles completed writes, which may include snapshot chunks.
     pub(in crate::raft) fn chunks_written(&mut self, context: &mut Context<'_>, through: WriteId) {
-        match &mut self.task {
+        match &mut self.snapshots.task {
             SnapshotTask::Checkpoint(checkpoint) => {
                 let id = checkpoint.id();
                 if let Some(bytes) = checkpoint.writer.written(through) {
@@ -77,7 +77,7 @@ impl Raft {
 
     /// Starts the readback once the entire file is durable.
     pub(in crate::raft) fn begin_reading_back(&mut self, context: &mut Context<'_>) {
-        let SnapshotTask::Verifying(readback) = &mut self.task else { return };
+        let SnapshotTask::Verifying(readback) = &mut self.snapshots.task else { return };
         match SnapshotReader::new(&self.name, readback.stored.length, context.limits) {
             Ok(reader) => readback.reading = Some(reader),
             Err(error) => return self.verification_failed(context, format!("{error}")),
@@ -87,7 +87,8 @@ impl Raft {
 
     fn read_back(&mut self, context: &mut Context<'_>) {
         let bytes = ByteCount::new(self.chunk_size(context.limits) as u64);
-        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) = &self.task
+        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) =
+            &self.snapshots.task
         else {
             return;
         };
@@ -98,7 +99,8 @@ impl Raft {
 
     /// Handles a chunk that was read back.
     pub(in crate::raft) fn readback_loaded(&mut self, context: &mut Context<'_>, part: &Bytes) {
-        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) = &mut self.task
+        let SnapshotTask::Verifying(ReadbackCheck { reading: Some(reader), .. }) =
+            &mut self.snapshots.task
         else {
             return;
         };
@@ -106,7 +108,8 @@ impl Raft {
             Err(error) => self.verification_failed(context, format!("{error}")),
             Ok(_) if !reader.is_whole() => self.read_back(context),
             Ok(_) => {
-                let SnapshotTask::Verifying(readback) = core::mem::take(&mut self.task) else {
+                let SnapshotTask::Verifying(readback) = core::mem::take(&mut self.snapshots.task)
+                else {
                     return;
                 };
                 self.finish_readback(context, readback);
@@ -117,7 +120,7 @@ impl Raft {
     fn finish_readback(&mut self, context: &mut Context<'_>, mut readback: ReadbackCheck) {
         let Some(reader) = readback.reading.take() else { return };
         if let Err(error) = readback.verify(reader) {
-            self.task = SnapshotTask::Verifying(readback);
+            self.snapshots.task = SnapshotTask::Verifying(readback);
             return self.verification_failed(context, error);
         }
         if readback.origin == Origin::Leader && !self.may_install(context, &readback) {
@@ -131,10 +134,15 @@ impl Raft {
         self.put_snapshot(context, change, snapshot, None, origin);
     }
 
+    /// Whether a snapshot received from the leader is being read back.
+    pub(super) fn verifies_incoming(&self) -> bool {
+        matches!(&self.snapshots.task, SnapshotTask::Verifying(readback)
+            if readback.origin == Origin::Leader)
+    }
+
     /// Discards a file that is unreadable or differs from what was written.
     pub(in crate::raft) fn verification_failed(&mut self, context: &mut Context<'_>, what: String) {
-        if matches!(&self.task, SnapshotTask::Verifying(readback) if readback.origin == Origin::Leader)
-        {
+        if self.verifies_incoming() {
             return self.incoming_verification_failed(context, what);
         }
         let damage = Damage { file: "snapshot".into(), offset: None, what: what.clone() };
