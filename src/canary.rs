@@ -1,20 +1,47 @@
-//! Defects that others had, planted one at a time to see whether the simulator finds them.
+//! Canaries: known bugs that are injected one at a time to check that the simulator finds them.
 //!
-//! The number of each is its place in the project's list of defects of others; from 55 on they were our
-//! own. Without the feature `canaries` no plant is ever there: what asks for one is the constant `false`,
-//! and the compiler takes it out.
+//! A canary's number is its position in the project's list of known defects. Those below 55 come
+//! from other implementations, the rest from jetwake. Without the feature `canaries`, none is
+//! compiled in.
 
 use crate::limits::Limits;
+#[cfg(feature = "canaries")]
 use crate::outbox::Outbox;
 
-/// Declares each defect once: its name, its place in the list, and what it does.
+/// Injects a bug if `$source.planted(Canary::$canary)` is true. `$source` is usually the `Limits`.
+///
+/// * `inject_bug!(limits, Name, binding = value);` shadows a local binding with a wrong value.
+/// * `inject_bug!(limits, Name, { ... });` runs a block, which may return from the function.
+///
+/// Deleting the statement must leave the correct code, so never use it inside a real condition or
+/// as a match arm. Put a longer body in an `injected.rs` behind the feature. Without the feature
+/// `canaries`, the statement expands to nothing.
+#[cfg(feature = "canaries")]
+macro_rules! inject_bug {
+    ($source:expr, $canary:ident, $binding:ident = $value:expr $(,)?) => {
+        let $binding =
+            if $source.planted($crate::canary::Canary::$canary) { $value } else { $binding };
+    };
+    ($source:expr, $canary:ident, $body:block $(,)?) => {
+        if $source.planted($crate::canary::Canary::$canary) $body
+    };
+}
+
+#[cfg(not(feature = "canaries"))]
+macro_rules! inject_bug {
+    ($($ignored:tt)*) => {};
+}
+
+pub(crate) use inject_bug;
+
+/// Declares each canary once, with its name, number and title.
 macro_rules! canaries {
     ($($(#[$attribute:meta])* $name:ident = $number:literal, $title:literal;)*) => {
-        /// A defect that can be planted.
+        /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[cfg_attr(
             not(feature = "canaries"),
-            allow(unreachable_pub, reason = "only the simulator names them")
+            allow(unreachable_pub, dead_code, reason = "only the simulator uses them")
         )]
         #[non_exhaustive]
         pub enum Canary {
@@ -23,15 +50,15 @@ macro_rules! canaries {
 
         #[cfg(feature = "canaries")]
         impl Canary {
-            /// Every defect that can be planted.
+            /// Every canary.
             pub const ALL: &'static [Self] = &[$(Self::$name),*];
 
-            /// Its place in the list.
+            /// The canary's position in the list of known defects.
             pub const fn number(self) -> u8 {
                 self as u8
             }
 
-            /// What it does, in one line.
+            /// A one-line description of the bug.
             pub const fn title(self) -> &'static str {
                 match self {
                     $(Self::$name => $title,)*
@@ -86,7 +113,7 @@ canaries! {
 
 #[cfg(feature = "canaries")]
 impl Limits {
-    /// Whether this defect is planted.
+    /// Whether this bug is enabled.
     pub(crate) fn planted(&self, canary: Canary) -> bool {
         self.canary == Some(canary)
     }
@@ -94,7 +121,7 @@ impl Limits {
 
 #[cfg(not(feature = "canaries"))]
 impl Limits {
-    /// Never.
+    /// Always false without the feature `canaries`.
     pub(crate) const fn planted(&self, _: Canary) -> bool {
         false
     }
@@ -102,16 +129,8 @@ impl Limits {
 
 #[cfg(feature = "canaries")]
 impl Outbox {
-    /// Whether this defect is planted.
+    /// Whether this bug is enabled.
     pub(crate) fn planted(&self, canary: Canary) -> bool {
         self.canary == Some(canary)
-    }
-}
-
-#[cfg(not(feature = "canaries"))]
-impl Outbox {
-    /// Never.
-    pub(crate) const fn planted(&self, _: Canary) -> bool {
-        false
     }
 }

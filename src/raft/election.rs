@@ -12,7 +12,7 @@ use bytes::Bytes;
 use super::catchup::follower::Cancelled;
 use super::follower::Follower;
 use super::{Context, DropReason, Raft, State, check_identity, send_to};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Role};
 use crate::event::TermAndVote;
 use crate::ids::{PeerId, Term, WriteId};
@@ -60,7 +60,8 @@ impl Raft {
         self.cancel_catchup(context.out, Cancelled::Campaign);
         // No term follows the last one, and reusing it could lead to a second vote.
         let last_term = self.hard_state.term == Term::MAX;
-        let may_lead = self.may_lead || context.limits.planted(Canary::HalfCaughtUpLeads);
+        let may_lead = self.may_lead;
+        inject_bug!(context.limits, HalfCaughtUpLeads, may_lead = true);
         let able = may_lead && !self.observer && self.is_intact();
         if !able || !self.may_be_elected() || last_term {
             return self.become_follower(context, None);
@@ -91,10 +92,8 @@ impl Raft {
             last_index: last.index,
             candidate: self.me,
         };
-        let voters = match context.limits.planted(Canary::RemovedMemberVotes) {
-            false => self.others.clone(),
-            true => self.membership.ever().filter(|peer| *peer != self.me).collect(),
-        };
+        let voters = self.others.clone();
+        inject_bug!(context.limits, RemovedMemberVotes, voters = self.voters_with_removed());
         if !voters.is_empty() {
             let command = Command::Send {
                 to: Destination::Peers(voters),
@@ -166,9 +165,9 @@ impl Raft {
             // A new term and the vote in it share one write.
             self.write_term_and_vote(context.out);
         }
-        let wiped_votes = context.limits.planted(Canary::WipedDiskVotes);
         // An intact initial member has lost no record, so its vote counts even with an empty log.
-        let initial_member = self.founding.is_initial_member() || wiped_votes;
+        let initial_member = self.founding.is_initial_member();
+        inject_bug!(context.limits, WipedDiskVotes, initial_member = true);
         let response = VoteResponse {
             term: self.hard_state.term,
             peer: self.me,
@@ -177,8 +176,8 @@ impl Raft {
         };
         if let Some(reply) = reply {
             let command = send_to(candidate, reply, None, response.to_bytes());
-            let at_once = context.limits.planted(Canary::VoteNotWritten);
-            let write = if at_once { WriteId::ZERO } else { self.term_written };
+            let write = self.term_written;
+            inject_bug!(context.limits, VoteNotWritten, write = WriteId::ZERO);
             self.deferred_sends.send_after(write, command, context.out);
         }
         Ok(())
@@ -306,10 +305,13 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let response = VoteResponse::decode(payload)?;
-        let peer = match context.limits.planted(Canary::RemovedMemberVotes) {
-            false => self.check_sender(from, Some(response.peer))?,
-            true => check_identity(from, Some(response.peer))?,
-        };
+        let sender = self.check_sender(from, Some(response.peer));
+        inject_bug!(
+            context.limits,
+            RemovedMemberVotes,
+            sender = check_identity(from, Some(response.peer))
+        );
+        let peer = sender?;
         if self.is_intact() {
             // The other votes may suffice: one peer with an implausible term does not end a
             // candidacy.

@@ -17,10 +17,9 @@ use super::election::CampaignReason;
 use super::invariants::holds;
 use super::log::Log;
 use super::snapshot::is_snapshot;
-use super::{Context, DropReason, Raft, State, StateForm, check_identity, send_to};
-use crate::canary::Canary;
+use super::{Context, DropReason, Position, Raft, State, StateForm, check_identity, send_to};
+use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report};
-use crate::event::TermAndVote;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
@@ -45,14 +44,14 @@ pub(super) struct Follower {
     acks_to: Option<Arc<[PeerId]>>,
     /// The leader's inbox for acks. `owes_ack` is set while an ack is due.
     reply: Option<Subject>,
-    owes_ack: bool,
+    pub(super) owes_ack: bool,
     acknowledged: Index,
     pub(super) catchup: Option<ActiveCatchup>,
 }
 
 /// The result of the log matching check for an append entry.
 #[derive(Debug, PartialEq, Eq)]
-enum LogMatch {
+pub(super) enum LogMatch {
     /// The previous record is in the log, with the same term.
     Matches,
     /// The entry starts within the committed records, so it is a duplicate.
@@ -133,9 +132,13 @@ impl Raft {
         let term = entry.leader_term.max(entry.term);
         self.check_term(context, term)?;
         self.group_is_not_new(context, leader);
-        let voted = self.hard_state.vote.is_some() && self.leader().is_none();
-        let heard = voted && context.limits.planted(Canary::OldLeaderHeardAfterVote);
-        if term < self.term && !self.yield_to_older_leader(context, term) && !heard {
+        let stale = term < self.term && !self.yield_to_older_leader(context, term);
+        inject_bug!(
+            context.limits,
+            OldLeaderHeardAfterVote,
+            stale = stale && !self.voted_without_leader()
+        );
+        if stale {
             self.reject(context, leader, reply);
             return Ok(());
         }
@@ -194,7 +197,7 @@ impl Raft {
 
     /// Stores a live entry, or buffers it and requests the records before it.
     fn take_live(&mut self, context: &mut Context<'_>, entry: AppendEntry, record: Bytes) {
-        match self.match_log(context.limits, &entry) {
+        match self.match_log(&entry) {
             LogMatch::Matches if self.has_capacity(context, &entry) => {
                 self.cancelled = None;
                 if self.take(context, &entry, record, true) {
@@ -218,19 +221,26 @@ impl Raft {
         }
     }
 
-    fn match_log(&self, limits: &Limits, entry: &AppendEntry) -> LogMatch {
-        let planted = limits.planted(Canary::UnknownTermConflicts);
-        let stays = limits.planted(Canary::LoneEntryStays);
+    pub(super) fn match_log(&self, entry: &AppendEntry) -> LogMatch {
         let before = entry.previous_index;
         if before > self.log.last().index {
             return LogMatch::Gap;
         }
-        match self.log.term(before) {
+        let known = self.log.term(before);
+        inject_bug!(self, LoneEntryStays, {
+            if known.is_some() && before > self.commit {
+                return LogMatch::Matches;
+            }
+        });
+        inject_bug!(self, UnknownTermConflicts, {
+            if known.is_none() {
+                return LogMatch::Conflicts;
+            }
+        });
+        match known {
             // Index 0 has no record, but nats-server leaders may still send a term for it.
             Some(_) if before == Index::ZERO => LogMatch::Matches,
             Some(term) if term == entry.previous_term => LogMatch::Matches,
-            Some(_) if stays && before > self.commit => LogMatch::Matches,
-            None if planted => LogMatch::Conflicts,
             None => LogMatch::Covered,
             Some(_) if before < self.commit => LogMatch::Covered,
             Some(_) => LogMatch::Conflicts,
@@ -240,11 +250,7 @@ impl Raft {
     /// Removes the record at `index`, whose term conflicts with the leader's, and all later ones.
     /// Halts and returns false if that record is committed.
     fn drop_conflict(&mut self, context: &mut Context<'_>, index: Index) -> bool {
-        if context.limits.planted(Canary::UnknownTermConflicts) {
-            self.commit = self.commit.min(self.log.base().index);
-            self.truncate(context, self.log.base().index);
-            return true;
-        }
+        inject_bug!(context.limits, UnknownTermConflicts, { return self.drop_entire_log(context) });
         if index <= self.commit {
             let why = format!("a leader contradicts record {index}, which is committed here");
             self.halt(context, why);
@@ -254,15 +260,15 @@ impl Raft {
         true
     }
 
-    fn truncate(&mut self, context: &mut Context<'_>, last: Index) {
-        let too_far = context.limits.planted(Canary::TruncationTakesCommitted);
-        let last = if too_far { last.previous().max(self.log.base().index) } else { last };
+    pub(super) fn truncate(&mut self, context: &mut Context<'_>, last: Index) {
+        inject_bug!(
+            context.limits,
+            TruncationTakesCommitted,
+            last = last.previous().max(self.log.base().index)
+        );
         self.log.truncate(last, self.commit, context.out);
-        if context.limits.planted(Canary::TruncationLowersTerm) {
-            self.term = self.log.last().term;
-            self.hard_state = TermAndVote { term: self.term, vote: None };
-        }
-        self.revert_changes(last, context.limits);
+        inject_bug!(context.limits, TruncationLowersTerm, { self.lower_term_to_log() });
+        self.revert_changes(last);
         if let State::Follower(follower) = &mut self.state {
             follower.matched = follower.matched.min(last);
         }
@@ -270,7 +276,7 @@ impl Raft {
 
     /// Stores an entry whose predecessor is in the log. Returns whether the entry was accepted and
     /// this member is still a follower.
-    fn take(
+    pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
         entry: &AppendEntry,
@@ -281,18 +287,19 @@ impl Raft {
         if !entry.entries.is_empty() {
             through = through.next();
             let known = self.log.term(through);
-            let stays = context.limits.planted(Canary::LoneEntryStays);
-            let differs = known.is_some_and(|term| term != entry.term) && !stays;
+            let differs = known.is_some_and(|term| term != entry.term);
+            inject_bug!(context.limits, LoneEntryStays, differs = false);
             if differs && through > self.log.base().index {
                 if through <= self.commit {
                     return self.drop_conflict(context, through);
                 }
                 self.truncate(context, entry.previous_index);
             }
-            let late = !live && context.limits.planted(Canary::LateCatchupTruncates);
-            if late && through < self.log.last().index {
-                self.truncate(context, through.max(self.commit));
-            }
+            inject_bug!(context.limits, LateCatchupTruncates, {
+                if !live && through < self.log.last().index {
+                    self.truncate(context, through.max(self.commit));
+                }
+            });
             if through > self.log.last().index && !self.append_received(context, entry, record) {
                 return false;
             }
@@ -317,9 +324,7 @@ impl Raft {
         if let State::Follower(follower) = &mut self.state {
             follower.transfer = true;
         }
-        if context.limits.planted(Canary::TransferClearsVote) {
-            self.hard_state.vote = None;
-        }
+        inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
         if NamedPeer::decode(named) == Ok(NamedPeer(self.me)) {
             self.campaign(context, CampaignReason::Requested);
         }
@@ -338,7 +343,7 @@ impl Raft {
             }
             let Some((entry, record)) = catchup.held.pop_front() else { return };
             catchup.held_bytes -= record.len() as u64;
-            match self.match_log(context.limits, &entry) {
+            match self.match_log(&entry) {
                 LogMatch::Matches => {
                     if !self.take(context, &entry, record, true) {
                         return;
@@ -382,17 +387,9 @@ impl Raft {
         self.stop_receiving();
         if let State::Follower(follower) = &mut self.state
             && let Some(active) = follower.catchup.take()
-            && !out.planted(Canary::DeposedLeaderFeeds)
         {
+            inject_bug!(out, DeposedLeaderFeeds, { return });
             out.unsubscribe(&active.inbox);
-        }
-    }
-
-    /// What [`Canary::DeposedLeaderFeeds`] does.
-    fn take_from_deposed(&mut self, context: &mut Context<'_>, entry: &AppendEntry, record: Bytes) {
-        if matches!(self.match_log(context.limits, entry), LogMatch::Matches) && !is_snapshot(entry)
-        {
-            self.take(context, entry, record, false);
         }
     }
 
@@ -472,9 +469,11 @@ impl Raft {
             return context.out.report(self.group, Report::Catchup(what));
         }
         context.out.subscribe(self.group, inbox.clone());
-        if before.is_some() && context.limits.planted(Canary::CatchupEndsSuccessor) {
-            context.out.unsubscribe(&inbox);
-        }
+        inject_bug!(context.limits, CatchupEndsSuccessor, {
+            if before.is_some() {
+                context.out.unsubscribe(&inbox);
+            }
+        });
         let request =
             AppendResponse { term: last.term, index: last.index, peer: self.me, success: false };
         context.out.push(send_to(leader, reply, Some(inbox), request.to_bytes()));
@@ -535,11 +534,10 @@ impl Raft {
         payload: &Bytes,
     ) -> Result<(), DropReason> {
         let State::Follower(follower) = &mut self.state else { return Ok(()) };
-        let deposed = context.limits.planted(Canary::DeposedLeaderFeeds);
         let Some(catchup) = follower.catchup.as_mut().filter(|c| c.inbox == *subject) else {
-            if deposed && let Ok(entry) = AppendEntry::decode(payload) {
-                self.take_from_deposed(context, &entry, payload.clone());
-            }
+            inject_bug!(context.limits, DeposedLeaderFeeds, {
+                self.take_from_deposed(context, payload)
+            });
             return Ok(());
         };
         if SnapshotTransfer::is_one(payload) {
@@ -564,7 +562,7 @@ impl Raft {
         if is_snapshot(&entry) {
             self.receive_snapshot(context, &entry)?;
         } else {
-            match self.match_log(context.limits, &entry) {
+            match self.match_log(&entry) {
                 LogMatch::Matches if self.has_capacity(context, &entry) => {
                     self.take(context, &entry, payload.clone(), false);
                     self.note_leader_end(&entry);
@@ -600,18 +598,27 @@ impl Raft {
         if !self.is_intact() {
             return;
         }
+        let State::Follower(follower) = &self.state else { return };
+        inject_bug!(context.limits, SuccessInCatchup, {
+            if follower.catching_up() {
+                return self.acknowledge_unmatched(context);
+            }
+        });
+        let index = follower.matched.min(self.log.durable());
+        if follower.owes_ack
+            && let Some(term) = self.log.term(index)
+        {
+            self.send_ack(context, Position { index, term });
+        }
+    }
+
+    /// Acknowledges the records up to `through`, unless a leader's snapshot is being installed.
+    pub(super) fn send_ack(&mut self, context: &mut Context<'_>, through: Position) {
+        let Position { index, term } = through;
         let receiving = self.receiving_snapshot();
         let State::Follower(follower) = &mut self.state else { return };
-        let early = follower.catchup.is_some() && context.limits.planted(Canary::SuccessInCatchup);
-        follower.owes_ack |= early;
-        let matched = if early { self.log.durable() } else { follower.matched };
-        let index = matched.min(self.log.durable());
-        let (true, false, Some(leader)) = (follower.owes_ack, receiving, follower.leader) else {
-            return;
-        };
+        let (false, Some(leader)) = (receiving, follower.leader) else { return };
         let Some(reply) = follower.reply.clone() else { return };
-        let Some(term) = self.log.term(index) else { return };
-        let term = if early { self.term } else { term };
         // The remaining matched records are still being written; their ack follows later.
         follower.owes_ack = index < follower.matched;
         if index <= follower.acknowledged && follower.owes_ack {
@@ -637,8 +644,8 @@ impl Raft {
         };
         let durable = self.log.durable();
         let (Some(reply), false) = (catchup.reply.clone(), receiving) else { return };
-        let silent = context.limits.planted(Canary::CatchupNeverAcknowledged);
-        if durable <= catchup.seen || silent {
+        inject_bug!(context.limits, CatchupNeverAcknowledged, { return });
+        if durable <= catchup.seen {
             return;
         }
         catchup.seen = durable;

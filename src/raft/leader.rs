@@ -19,7 +19,7 @@ use super::log::Log;
 use super::membership::{Joining, Leaving};
 use super::quorum::Members;
 use super::{Context, DropReason, PeerStatus, Position, Raft, State};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report, Role};
 use crate::ids::{Index, PeerId, Term};
 use crate::limits::Limits;
@@ -470,9 +470,11 @@ impl Raft {
         let progress = leader.peers.entry(peer).or_default();
         progress.last_contact = Some(context.now);
         let (index, last) = (response.index, self.log.last().index);
-        if context.limits.planted(Canary::CatchupRequestCounts) && index <= last {
-            progress.matched = progress.matched.max(index);
-        }
+        inject_bug!(context.limits, CatchupRequestCounts, {
+            if index <= last {
+                progress.matched = progress.matched.max(index);
+            }
+        });
         if let (false, Some(inbox)) = (response.success, reply) {
             self.start_session(context, peer, index, inbox);
             return Ok(());
@@ -481,10 +483,11 @@ impl Raft {
             return Err(DropReason::NeverSent { index, last });
         }
         progress.known = progress.known.max(index);
-        let any_term = context.limits.planted(Canary::OldTermCommitted);
-        if response.success && (response.term == self.term || any_term) {
+        let own_term = response.term == self.term;
+        inject_bug!(context.limits, OldTermCommitted, own_term = true);
+        if response.success && own_term {
             progress.matched = progress.matched.max(index);
-            self.advance_commit(context);
+            self.advance_commit();
             self.add_if_caught_up(context, peer);
         }
         match response.success {
@@ -531,7 +534,7 @@ impl Raft {
     }
 
     /// Commits the highest index that a quorum has reached, if its record is of the current term.
-    pub(super) fn advance_commit(&mut self, context: &mut Context<'_>) {
+    pub(super) fn advance_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
         let matched = |peer: PeerId| match leader.peers.get(&peer) {
             _ if peer == self.me => self.log.durable(),
@@ -539,8 +542,12 @@ impl Raft {
             None => Index::ZERO,
         };
         let agreed = self.members().agreed(matched);
-        let any_term = context.limits.planted(Canary::OldTermCommitted);
-        if agreed > self.commit && (self.log.term(agreed) == Some(self.term) || any_term) {
+        if agreed <= self.commit {
+            return;
+        }
+        let own_term = self.log.term(agreed) == Some(self.term);
+        inject_bug!(self, OldTermCommitted, own_term = true);
+        if own_term {
             self.commit = agreed;
         }
     }
@@ -568,9 +575,7 @@ impl Raft {
                 append_entry_of(&[(EntryKind::LeaderTransfer, &NamedPeer(target).to_bytes())]);
             self.send_append(context, transfer);
         }
-        if context.limits.planted(Canary::TransferClearsVote) {
-            self.hard_state.vote = None;
-        }
+        inject_bug!(context.limits, TransferClearsVote, { self.hard_state.vote = None });
         self.become_follower(context, None);
         Ok(())
     }

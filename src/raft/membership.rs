@@ -15,7 +15,7 @@ use thiserror::Error;
 use super::leader::{Leader, append_entry_of};
 use super::quorum::Members;
 use super::{Context, Founding, Raft, State};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::event::{Opened, Standing};
 use crate::ids::{Index, PeerId};
@@ -192,12 +192,12 @@ impl Membership {
     }
 
     /// Records the members in effect from the record at `index` on.
-    fn append(&mut self, index: Index, members: Members) {
+    pub(super) fn append(&mut self, index: Index, members: Members) {
         self.changes.push_back((index, members));
     }
 
     /// Reverts the changes after `last`, and returns whether there were any.
-    fn truncate(&mut self, last: Index) -> bool {
+    pub(super) fn truncate(&mut self, last: Index) -> bool {
         let before = self.changes.len();
         while self.changes.back().is_some_and(|(index, _)| *index > last) {
             self.changes.pop_back();
@@ -247,9 +247,12 @@ impl Raft {
             _ => {}
         }
         let pending = self.membership.pending(self.commit).is_some();
-        let pending = pending && !context.limits.planted(Canary::ChangesOverlap);
-        let removes = matches!(change, Change::Remove(_));
-        let pending = pending && !(removes && context.limits.planted(Canary::RemovalsOverlap));
+        inject_bug!(context.limits, ChangesOverlap, pending = false);
+        inject_bug!(
+            context.limits,
+            RemovalsOverlap,
+            pending = pending && !matches!(change, Change::Remove(_))
+        );
         let now = context.now;
         let State::Leader(leader) = &mut self.state else { return Err(ChangeError::NotLeader) };
         if pending || leader.joining.is_some() {
@@ -395,11 +398,8 @@ impl Raft {
         entry: &AppendEntry,
         limits: &Limits,
     ) -> Result<(), WireError> {
-        if let Some(mut members) = self.membership.after(entry, limits)? {
-            let adds = || entry.entries.views().any(|(kind, _)| kind == EntryKind::AddPeer);
-            if limits.planted(Canary::ReplayedAddShrinks) && adds() {
-                members = Members::new([self.me]);
-            }
+        if let Some(members) = self.membership.after(entry, limits)? {
+            inject_bug!(limits, ReplayedAddShrinks, members = self.shrink_on_add(entry, members));
             self.membership.append(index, members);
             self.members_changed();
         }
@@ -426,12 +426,11 @@ impl Raft {
     }
 
     /// Reverts the changes in the truncated records after `last`.
-    pub(super) fn revert_changes(&mut self, last: Index, limits: &Limits) {
-        let stay = limits.planted(Canary::TruncatedChangeCounts).then(|| self.members().clone());
+    pub(super) fn revert_changes(&mut self, last: Index) {
+        inject_bug!(self, TruncatedChangeCounts, {
+            return self.keep_truncated_change(last);
+        });
         if self.membership.truncate(last) {
-            if let Some(members) = stay {
-                self.membership.append(last, members);
-            }
             self.members_changed();
         }
     }
@@ -448,9 +447,9 @@ impl Raft {
     }
 
     /// The peer state for a snapshot at `index`.
-    pub(super) fn peer_state_of_snapshot(&self, index: Index, limits: &Limits) -> PeerState {
-        let uncommitted = limits.planted(Canary::UncommittedMembersInSnapshot);
-        self.peer_state_at(if uncommitted { self.log.last().index } else { index })
+    pub(super) fn peer_state_of_snapshot(&self, index: Index) -> PeerState {
+        inject_bug!(self, UncommittedMembersInSnapshot, index = self.log.last().index);
+        self.peer_state_at(index)
     }
 
     /// The peer state as of the record at `index`, without any later change.
@@ -483,7 +482,7 @@ impl Raft {
 
     fn may_be_added(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let pending = self.membership.pending(self.commit).is_some();
-        let pending = pending && !context.limits.planted(Canary::ChangesOverlap);
+        inject_bug!(context.limits, ChangesOverlap, pending = false);
         let State::Leader(leader) = &self.state else { return false };
         !pending
             && leader.joining.is_some_and(|joining| joining.peer == peer)

@@ -22,6 +22,8 @@ mod fail_stop;
 mod follower;
 mod forward;
 mod health;
+#[cfg(feature = "canaries")]
+mod injected;
 pub(crate) mod invariants;
 mod leader;
 mod log;
@@ -144,6 +146,9 @@ pub struct Raft {
     /// The damage found at startup.
     found: Vec<Damage>,
     state: State,
+    /// A copy of `Limits::canary`, for methods that take no limits.
+    #[cfg(feature = "canaries")]
+    canary: Option<crate::canary::Canary>,
 }
 
 /// The role of a member, with the state specific to that role.
@@ -233,6 +238,8 @@ impl Raft {
             intact_since: None,
             found: Vec::new(),
             state: State::Startup(Startup::default()),
+            #[cfg(feature = "canaries")]
+            canary: context.limits.canary,
         };
         raft.members_changed();
         raft
@@ -284,7 +291,7 @@ impl Raft {
         match &self.state {
             State::Follower(_) => self.acknowledge(context),
             State::Candidate(_) => self.count_votes(context, Some(through)),
-            State::Leader(_) => self.advance_commit(context),
+            State::Leader(_) => self.advance_commit(),
             State::Startup(_) | State::Halted(_) => {}
         }
     }

@@ -19,7 +19,7 @@ use super::recovery::{Founding, IntactSince, LostState};
 use super::snapshot::writer::StoredFile;
 use super::snapshot::{Body, Snapshot};
 use super::{Context, Position, Raft, State, StateForm};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Report, SnapshotFile};
 use crate::event::{Damage, Damaged, Opened, SnapshotFound, Standing, StoreMark, TermAndVote};
 use crate::ids::{ByteCount, Index, LoadId};
@@ -96,7 +96,8 @@ impl Raft {
     /// Starts from an opened disk. `machine` is the progress of the state machine's own store.
     pub fn open(&mut self, context: &mut Context<'_>, disk: Opened, machine: Option<StoreMark>) {
         let machine = machine.unwrap_or_default();
-        let empty = disk.is_blank() && !context.limits.planted(Canary::WipedDiskVotes);
+        let empty = disk.is_blank();
+        inject_bug!(context.limits, WipedDiskVotes, empty = false);
         let unmarked = disk.standing == Standing::Unknown && disk.vote.is_some();
         let vote = disk.vote.unwrap_or_default();
         (self.term, self.hard_state) = (vote.term, vote);
@@ -409,14 +410,7 @@ impl Raft {
         let [applied, begun] = [startup.machine.applied, startup.machine.begun()]
             .map(|index| index.min(self.log.last().index));
         if let Some(covered) = self.snapshots.current.as_ref().map(|snapshot| snapshot.position) {
-            if self.log.term(covered.index) == Some(covered.term) {
-                self.log.compact(covered.index, context.out);
-                self.settle_changes(covered.index);
-            } else if !context.limits.planted(Canary::LogWithGapAccepted) {
-                // The node stopped just before this snapshot replaced the log.
-                self.revert_changes(covered.index, context.limits);
-                self.log.reset(covered, context.out);
-            }
+            self.start_log_after(context, covered);
             if applied < covered.index {
                 self.schedule_restore();
             }
@@ -446,6 +440,18 @@ impl Raft {
             self.campaign_early_if_preferred(context);
         }
         self.begin_recovery(context);
+    }
+
+    /// Compacts the log up to the snapshot at `covered`, or discards it if it does not match.
+    fn start_log_after(&mut self, context: &mut Context<'_>, covered: Position) {
+        if self.log.term(covered.index) == Some(covered.term) {
+            self.log.compact(covered.index, context.out);
+            return self.settle_changes(covered.index);
+        }
+        inject_bug!(context.limits, LogWithGapAccepted, { return });
+        // The node stopped just before this snapshot replaced the log.
+        self.revert_changes(covered.index);
+        self.log.reset(covered, context.out);
     }
 }
 

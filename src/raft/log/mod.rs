@@ -12,7 +12,7 @@ use alloc::string::String;
 use bytes::Bytes;
 
 use super::invariants::holds;
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::LogChange;
 use crate::ids::{ByteCount, GroupId, Index, LogSize, Term, WriteId};
 use crate::outbox::Outbox;
@@ -156,7 +156,8 @@ impl Log {
 
     /// Removes every record after `last`.
     pub(crate) fn truncate(&mut self, last: Index, commit: Index, out: &mut Outbox) {
-        let allowed = last >= commit || out.planted(Canary::TruncationTakesCommitted);
+        let allowed = last >= commit;
+        inject_bug!(out, TruncationTakesCommitted, allowed = true);
         assert!(allowed, "a committed record is never removed: {last} < {commit}");
         assert!(last >= self.base.index, "what a snapshot covers is never removed");
         if last >= self.last {
@@ -170,12 +171,11 @@ impl Log {
             self.writing.pop_back();
         }
         self.sizes.truncate(last);
-        if !out.planted(Canary::CacheOutlivesTruncation) {
-            self.cache.truncate(last);
-            self.loaded.truncate(last);
-        }
         self.last = last;
         self.durable = self.durable.min(last);
+        inject_bug!(out, CacheOutlivesTruncation, { return });
+        self.cache.truncate(last);
+        self.loaded.truncate(last);
     }
 
     /// Removes any unreadable records after the last one from the disk.

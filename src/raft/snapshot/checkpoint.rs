@@ -76,7 +76,7 @@ impl Raft {
         self.snapshots.last_checkpoint = self.snapshots.last_checkpoint.next();
         let (id, index, before) =
             (self.snapshots.last_checkpoint, position.index, self.log.base().index);
-        let peer_state = self.peer_state_of_snapshot(index, context.limits).to_bytes();
+        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
         let writer = ChunkedWriter::new(&self.name, position, peer_state);
         self.snapshots.task =
             SnapshotTask::Checkpoint(Checkpoint { id, position, before, writer, reading: None });

@@ -25,7 +25,7 @@ use alloc::format;
 use bytes::Bytes;
 
 use super::{Context, DropReason, Position, Raft, State, StateForm};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotRefusal};
 use crate::ids::{CheckpointId, GroupName, Index, WriteId};
 use crate::limits::Limits;
@@ -237,15 +237,15 @@ impl Raft {
         data: Bytes,
         force: bool,
     ) -> Result<(), SnapshotRefusal> {
-        let older = context.limits.planted(Canary::OwnSnapshotReplacesNewer);
-        let position = match self.may_snapshot_at(index, force) {
-            Err(SnapshotRefusal::NothingNew { .. } | SnapshotRefusal::UnderWay) if older => {
-                Position { index, term: self.log.base().term }
-            }
-            checked => checked?,
-        };
+        let checked = self.may_snapshot_at(index, force);
+        inject_bug!(
+            context.limits,
+            OwnSnapshotReplacesNewer,
+            checked = self.allow_older_snapshot(index, checked)
+        );
+        let position = checked?;
         self.machine_processed(index, index);
-        let peer_state = self.peer_state_of_snapshot(index, context.limits).to_bytes();
+        let peer_state = self.peer_state_of_snapshot(index).to_bytes();
         self.save_snapshot(context, (position, peer_state, data), Origin::Machine)
     }
 
@@ -343,9 +343,11 @@ impl Raft {
         origin: Origin,
     ) {
         let position = snapshot.position;
-        if origin != Origin::Leader && context.limits.planted(Canary::CompactedTooSoon) {
-            self.log.compact(position.index, context.out);
-        }
+        inject_bug!(context.limits, CompactedTooSoon, {
+            if origin != Origin::Leader {
+                self.log.compact(position.index, context.out);
+            }
+        });
         let mut write = context.out.write(self.group, change);
         if origin == Origin::Leader {
             // Queued after the snapshot: a crash between the two writes leaves both snapshot and
@@ -394,13 +396,6 @@ impl Raft {
             let news = CheckpointNews::Durable { id, index, freed };
             context.out.push(Command::Checkpoint { group: self.group, news });
         }
-    }
-
-    /// What [`Canary::GivesLogUp`] does.
-    #[cfg(feature = "canaries")]
-    pub(crate) fn delete_log(&mut self, context: &mut Context<'_>) {
-        self.log.reset(Position::default(), context.out);
-        (self.snapshots.current, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
     }
 
     /// Replaces the log and state with a snapshot that the leader sent in place of records.

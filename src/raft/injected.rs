@@ -1,0 +1,100 @@
+//! The longer bodies of the bugs that `inject_bug!` injects into Raft. This code is wrong on
+//! purpose, and is compiled only with the feature `canaries`.
+
+use alloc::sync::Arc;
+
+use bytes::Bytes;
+
+use super::follower::LogMatch;
+use super::snapshot::is_snapshot;
+use super::{Context, Members, Position, Raft, State};
+use crate::canary::Canary;
+use crate::command::SnapshotRefusal;
+use crate::event::TermAndVote;
+use crate::ids::{Index, PeerId};
+use crate::wire::{AppendEntry, EntryKind};
+
+impl Raft {
+    /// Whether this bug is enabled.
+    pub(super) fn planted(&self, canary: Canary) -> bool {
+        self.canary == Some(canary)
+    }
+
+    /// [`Canary::TruncationLowersTerm`]: resets the term to that of the last record.
+    pub(super) fn lower_term_to_log(&mut self) {
+        self.term = self.log.last().term;
+        self.hard_state = TermAndVote { term: self.term, vote: None };
+    }
+
+    /// [`Canary::UnknownTermConflicts`]: resolves a conflict by removing committed records too.
+    pub(super) fn drop_entire_log(&mut self, context: &mut Context<'_>) -> bool {
+        self.commit = self.commit.min(self.log.base().index);
+        self.truncate(context, self.log.base().index);
+        true
+    }
+
+    /// [`Canary::OldLeaderHeardAfterVote`]: the state in which an old leader is still accepted.
+    pub(super) fn voted_without_leader(&self) -> bool {
+        self.hard_state.vote.is_some() && self.leader().is_none()
+    }
+
+    /// [`Canary::DeposedLeaderFeeds`]: stores an entry that was sent for an earlier catchup.
+    pub(super) fn take_from_deposed(&mut self, context: &mut Context<'_>, record: &Bytes) {
+        if let Ok(entry) = AppendEntry::decode(record)
+            && self.match_log(&entry) == LogMatch::Matches
+            && !is_snapshot(&entry)
+        {
+            self.take(context, &entry, record.clone(), false);
+        }
+    }
+
+    /// [`Canary::SuccessInCatchup`]: acknowledges all durable records, matched or not.
+    pub(super) fn acknowledge_unmatched(&mut self, context: &mut Context<'_>) {
+        let State::Follower(follower) = &mut self.state else { return };
+        follower.owes_ack = true;
+        let index = self.log.durable();
+        if self.log.term(index).is_some() {
+            self.send_ack(context, Position { index, term: self.term });
+        }
+    }
+
+    /// [`Canary::OwnSnapshotReplacesNewer`]: overrides the checks that protect a newer snapshot.
+    pub(super) fn allow_older_snapshot(
+        &self,
+        index: Index,
+        checked: Result<Position, SnapshotRefusal>,
+    ) -> Result<Position, SnapshotRefusal> {
+        match checked {
+            Err(SnapshotRefusal::NothingNew { .. } | SnapshotRefusal::UnderWay) => {
+                Ok(Position { index, term: self.log.base().term })
+            }
+            checked => checked,
+        }
+    }
+
+    /// [`Canary::ReplayedAddShrinks`]: leaves only this member after a record that adds a peer.
+    pub(super) fn shrink_on_add(&self, entry: &AppendEntry, members: Members) -> Members {
+        let adds = entry.entries.views().any(|(kind, _)| kind == EntryKind::AddPeer);
+        if adds { Members::new([self.me]) } else { members }
+    }
+
+    /// [`Canary::TruncatedChangeCounts`]: truncates the changes but keeps their members in effect.
+    pub(super) fn keep_truncated_change(&mut self, last: Index) {
+        let members = self.members().clone();
+        if self.membership.truncate(last) {
+            self.membership.append(last, members);
+            self.members_changed();
+        }
+    }
+
+    /// [`Canary::RemovedMemberVotes`]: the other members, including removed ones.
+    pub(super) fn voters_with_removed(&self) -> Arc<[PeerId]> {
+        self.membership.ever().filter(|peer| *peer != self.me).collect()
+    }
+
+    /// [`Canary::GivesLogUp`]: deletes the log and forgets the snapshot.
+    pub(crate) fn delete_log(&mut self, context: &mut Context<'_>) {
+        self.log.reset(Position::default(), context.out);
+        (self.snapshots.current, self.commit, self.dispatched) = (None, Index::ZERO, Index::ZERO);
+    }
+}
