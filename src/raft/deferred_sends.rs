@@ -43,8 +43,8 @@ impl DeferredSends {
         let written = self.written;
         let mut after = written;
         for (write, _) in &self.waiting {
-            holds!(*write > written, "what rests on write {write} waits, and {written} is on disk");
-            holds!(*write >= after, "what rests on write {write} waits behind {after}");
+            holds!(*write > written, "a send waits for write {write}, but {written} is durable");
+            holds!(*write >= after, "a send for write {write} is queued after one for {after}");
             after = *write;
         }
         Ok(())

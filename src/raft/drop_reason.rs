@@ -11,23 +11,23 @@ pub(super) enum DropReason {
     Wire(#[from] WireError),
     #[error("{0} is not a member")]
     NotAMember(PeerId),
-    #[error("it names {claimed} as its sender")]
+    #[error("the claimed sender {claimed} is not the actual sender")]
     NotTheSender { claimed: PeerId },
-    #[error("{0} is not a member, and lacks records that are committed here")]
+    #[error("{0} is not a member and is missing committed records")]
     Outdated(PeerId),
-    #[error("it names nobody as its sender")]
+    #[error("the message names no sender")]
     NoSender,
-    #[error("its term {term} cannot be, in a group that is in term {current}")]
+    #[error("term {term} is implausibly far ahead of the current term {current}")]
     FarTerm { term: Term, current: Term },
-    #[error("it names a log of term {log}, which its own term {term} is behind")]
+    #[error("the log term {log} is higher than the sender's term {term}")]
     NewerLog { log: Term, term: Term },
-    #[error("{0} claims to lead in a term that this node leads in")]
+    #[error("{0} claims to be the leader of a term in which this node is the leader")]
     SecondLeader(PeerId),
-    #[error("it acknowledges record {index}, but the log ends at {last}")]
+    #[error("the message acknowledges record {index}, but the log ends at {last}")]
     NeverSent { index: Index, last: Index },
     #[error(transparent)]
     Change(#[from] ChangeError),
-    #[error("its snapshot covers {index}, which is committed here already")]
+    #[error("the snapshot ends at {index}, which is already committed here")]
     OldSnapshot { index: Index },
 }
 

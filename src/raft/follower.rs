@@ -71,11 +71,14 @@ impl Follower {
     /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(&self, log: &Log, limits: &Limits) -> Result<(), String> {
         let (matched, last, durable) = (self.matched, log.last().index, log.durable());
-        holds!(matched <= last, "{matched} is the leader's, and the log ends at {last}");
+        holds!(matched <= last, "{matched} is matched, but the log ends at {last}");
         let acknowledged = self.acknowledged;
-        holds!(acknowledged <= durable, "{acknowledged} is acknowledged, and {durable} on disk");
+        holds!(
+            acknowledged <= durable,
+            "acknowledged {acknowledged}, but only {durable} is durable"
+        );
         let (held, max) = (self.held(), limits.follower_held.get() + limits.peer_message.get());
-        holds!(held.get() <= max, "{held} wait for the end of a catchup, of {max} allowed");
+        holds!(held.get() <= max, "{held} buffered during a catchup, above the limit of {max}");
         Ok(())
     }
 
@@ -252,7 +255,7 @@ impl Raft {
     fn drop_conflict(&mut self, context: &mut Context<'_>, index: Index) -> bool {
         inject_bug!(context.limits, UnknownTermConflicts, { return self.drop_entire_log(context) });
         if index <= self.commit {
-            let why = format!("a leader contradicts record {index}, which is committed here");
+            let why = format!("a leader contradicts committed record {index}");
             self.halt(context, why);
             return false;
         }
@@ -400,7 +403,7 @@ impl Raft {
         {
             let gap = active.gap(self.log.last().index);
             let cancelled = Catchup::Cancelled { gap, why };
-            out.report(self.group, Report::Catchup(format!("the log's catchup is {cancelled}")));
+            out.report(self.group, Report::Catchup(format!("log catchup {cancelled}")));
             self.cancelled = Some((gap, why));
             self.end_catchup(out);
         }
@@ -465,7 +468,7 @@ impl Raft {
         follower.catchup = Some(active);
         self.cancelled = None;
         if phase == Phase::OwnDisk {
-            let what = "the log waits for its own disk".into();
+            let what = "log catchup is waiting for the local disk".into();
             return context.out.report(self.group, Report::Catchup(what));
         }
         context.out.subscribe(self.group, inbox.clone());
@@ -477,7 +480,7 @@ impl Raft {
         let request =
             AppendResponse { term: last.term, index: last.index, peer: self.me, success: false };
         context.out.push(send_to(leader, reply, Some(inbox), request.to_bytes()));
-        let phase = format!("the log asks {leader} for what follows {}", last.index);
+        let phase = format!("requested the records after {} from {leader}", last.index);
         context.out.report(self.group, Report::Catchup(phase));
     }
 
@@ -513,7 +516,7 @@ impl Raft {
 
     /// Repeats the catchup request after nothing has arrived for too long.
     fn retry_stalled_catchup(&mut self, context: &mut Context<'_>, stalls: u32) {
-        let phase = format!("the log's catchup stalled at {}", self.log.last().index);
+        let phase = format!("log catchup stalled at {}", self.log.last().index);
         context.out.report(self.group, Report::Catchup(phase));
         self.request_catchup(context, None);
         if let State::Follower(follower) = &mut self.state

@@ -90,7 +90,7 @@ impl Raft {
 
     /// Subscribes a new leader to forwarded requests.
     pub(super) fn listen_for_proposals(&self, context: &mut Context<'_>) {
-        debug_assert!(matches!(self.state, State::Leader(_)), "only leaders take proposals");
+        debug_assert!(matches!(self.state, State::Leader(_)), "only a leader accepts proposals");
         for subject in [&self.subjects.proposals, &self.subjects.removals] {
             context.out.subscribe(self.group, subject.clone());
         }

@@ -98,18 +98,18 @@ impl fmt::Display for Health {
         match self {
             Self::Healthy => f.write_str("healthy"),
             Self::Opening => f.write_str("reading its disk"),
-            Self::Aside(why) => write!(f, "stands aside: {why}"),
+            Self::Aside(why) => write!(f, "halted: {why}"),
             Self::Impaired(waits) => write!(f, "impaired: {waits}"),
-            Self::New(waits) => write!(f, "new here: {waits}"),
+            Self::New(waits) => write!(f, "joining: {waits}"),
             Self::NotAMember => {
                 f.write_str("not a member of this group: was the server renamed, or removed?")
             }
             Self::NoLeader { silent } => write!(f, "no leader for {}", Span(*silent)),
             Self::LeaderSilent { silent } => {
-                write!(f, "the leader is silent for {}", Span(*silent))
+                write!(f, "no contact with the leader for {}", Span(*silent))
             }
             Self::NoQuorum { silent } => write!(f, "no quorum for {}", Span(*silent)),
-            Self::NothingCommitted => f.write_str("nothing was committed yet"),
+            Self::NothingCommitted => f.write_str("nothing committed yet"),
             Self::CatchingUp { what: Lacking::Records, done, of } => {
                 write!(f, "catching up: {} of {}", Count(*done), Count(*of))
             }
@@ -240,10 +240,10 @@ mod tests {
             ),
             (Health::NoLeader { silent: seconds(12) }, "no leader for 12 s"),
             (Health::NoQuorum { silent: Duration::from_millis(250) }, "no quorum for 250 ms"),
-            (Health::LeaderSilent { silent: seconds(3) }, "the leader is silent for 3 s"),
+            (Health::LeaderSilent { silent: seconds(3) }, "no contact with the leader for 3 s"),
             (Health::Paused { waiting: 7 }, "paused: 7 waiting"),
             (Health::Applying { left: 1_000 }, "applying: 1,000 left"),
-            (Health::Aside("the disk is full".into()), "stands aside: the disk is full"),
+            (Health::Aside("the disk is full".into()), "halted: the disk is full"),
         ];
         for (health, text) in told {
             assert_eq!(health.to_string(), text);

@@ -39,7 +39,7 @@ impl Raft {
         // The store may have applied records that a damaged log has lost, until the leader sends
         // them again.
         let ahead = machine > last && self.is_intact();
-        holds!(!ahead, "the machine applied {machine}, and the log ends at {last}");
+        holds!(!ahead, "the state machine applied {machine}, but the log ends at {last}");
         match &self.state {
             State::Leader(leader) => leader.check_invariants(&self.log, self.commit, self.term),
             State::Follower(follower) => follower.check_invariants(&self.log, limits),
@@ -51,32 +51,32 @@ impl Raft {
     fn check_order(&self) -> Result<(), String> {
         let (base, last) = (self.log.base(), self.log.last());
         let (applied, commit) = (self.dispatched, self.commit);
-        holds!(base.index <= applied, "{} is compacted, and {applied} applied", base.index);
-        holds!(applied <= commit, "{applied} is applied, and {commit} committed");
-        holds!(commit <= last.index, "{commit} is committed, and the log ends at {}", last.index);
+        holds!(base.index <= applied, "{} is compacted, but only {applied} applied", base.index);
+        holds!(applied <= commit, "{applied} is applied, but only {commit} committed");
+        holds!(commit <= last.index, "{commit} is committed, but the log ends at {}", last.index);
         let (promised, term) = (self.hard_state.term, self.term);
-        holds!(term <= promised, "it is in term {term}, and promised no more than {promised}");
-        holds!(last.term <= term, "a record has term {}, and the member {term}", last.term);
+        holds!(term <= promised, "term {term} exceeds the hard state's term {promised}");
+        holds!(last.term <= term, "a record has term {}, above the current {term}", last.term);
         let (state, processed) = (self.machine_applied(), self.processed());
-        holds!(state <= processed, "the machine's state has {state}, of {processed} taken in");
-        holds!(processed <= applied, "the machine took in {processed}, of {applied} handed out");
+        holds!(state <= processed, "the state contains {state}, but only {processed} is processed");
+        holds!(processed <= applied, "{processed} is processed, but only {applied} dispatched");
         let covered =
             self.snapshots.current.as_ref().map_or(Index::ZERO, |snapshot| snapshot.position.index);
         holds!(
             base.index <= covered,
-            "{} is compacted, and a snapshot covers {covered}",
+            "{} is compacted, but the snapshot ends at {covered}",
             base.index
         );
-        holds!(covered <= commit, "a snapshot covers {covered}, of {commit} committed");
+        holds!(covered <= commit, "the snapshot ends at {covered}, after commit index {commit}");
         Ok(())
     }
 
     /// Checks that the peers that this member sends to are the members that it counts.
     fn check_members(&self) -> Result<(), String> {
         let others = self.members().iter().filter(|peer| *peer != self.me);
-        holds!(others.eq(self.others.iter().copied()), "it does not send to whom it counts");
+        holds!(others.eq(self.others.iter().copied()), "the recipients differ from the members");
         let size = self.members().size();
-        holds!(self.members().iter().count() <= size, "more members than the {size} it counts");
+        holds!(self.members().iter().count() <= size, "more members than the cluster size {size}");
         Ok(())
     }
 }

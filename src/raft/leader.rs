@@ -100,14 +100,14 @@ pub(super) struct Progress {
 #[non_exhaustive]
 pub enum ProposeError {
     /// This member is not the leader, or has not yet applied the records that it inherited.
-    #[error("this node does not lead the group")]
+    #[error("this node is not the group's leader")]
     NotLeader,
     /// [`Limits::proposals_waiting`](crate::limits::Limits::proposals_waiting) is reached.
-    #[error("too many bytes of proposals wait")]
+    #[error("the proposal queue is full")]
     Busy,
     /// The entry exceeds [`Limits::peer_message`](crate::limits::Limits::peer_message), so no peer
     /// would accept it.
-    #[error("the entry is larger than a message to a peer")]
+    #[error("the entry exceeds the maximum size of a peer message")]
     TooLarge,
 }
 
@@ -179,17 +179,13 @@ impl Leader {
     ) -> Result<(), String> {
         let (first_index, last) = (self.first_index, log.last().index);
         let own = log.term(first_index).is_none_or(|first| first == term);
-        holds!(
-            own,
-            "it leads since {first_index} in term {term}, which has {:?}",
-            log.term(first_index)
-        );
+        holds!(own, "record {first_index} starts term {term}, but has {:?}", log.term(first_index));
         let announced = self.announced;
-        holds!(announced <= commit, "{announced} was told to be committed, and {commit} is");
+        holds!(announced <= commit, "announced commit {announced} exceeds commit index {commit}");
         for (peer, progress) in &self.peers {
             let (matched, from) = (progress.matched, progress.counts_from);
-            holds!(matched <= last, "{peer} has {matched}, and the log ends at {last}");
-            holds!(from <= last, "{peer} counts from {from}, and the log ends at {last}");
+            holds!(matched <= last, "{peer} matches {matched}, but the log ends at {last}");
+            holds!(from <= last, "{peer} counts from {from}, but the log ends at {last}");
         }
         Ok(())
     }
@@ -285,7 +281,7 @@ impl Raft {
         leader.waiting_bytes += length as u64;
         let max = (limits.append_entry_bytes.get(), limits.append_entry_entries);
         let taken = leader.open(length, continues, max).push_with(kind, length, encode);
-        assert!(taken, "an open append entry has room for one more entry");
+        assert!(taken, "an open append entry can hold one more entry");
         Ok(())
     }
 
@@ -684,7 +680,7 @@ pub(super) fn append_entry_of(entries: &[(EntryKind, &[u8])]) -> AppendEntryBuil
     let mut builder = AppendEntryBuilder::new();
     for (kind, data) in entries {
         let taken = builder.push(*kind, data);
-        assert!(taken, "a new append entry has room for {} entries", entries.len());
+        assert!(taken, "a new append entry can hold {} entries", entries.len());
     }
     builder
 }

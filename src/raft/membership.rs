@@ -61,13 +61,13 @@ pub enum Change {
 #[non_exhaustive]
 pub enum ChangeError {
     /// This member is not the leader, or has not yet applied the records that it inherited.
-    #[error("this node does not lead the group")]
+    #[error("this node is not the group's leader")]
     NotLeader,
     /// Another change is not committed yet, or its peer has not caught up.
-    #[error("another change of the members is under way")]
+    #[error("another membership change is in progress")]
     UnderWay,
     /// The peer is already a member.
-    #[error("{0} is a member already")]
+    #[error("{0} is already a member")]
     Member(PeerId),
     /// The peer is not a member.
     #[error("{0} is not a member")]
@@ -77,10 +77,10 @@ pub enum ChangeError {
     Last,
     /// Too few of the remaining members are reachable. The group would lose its leader and could
     /// not commit the change itself.
-    #[error("no majority of the members that would be left is heard")]
+    #[error("cannot remove peer: a quorum of the remaining members is not reachable")]
     NoQuorum,
     /// [`Limits::members`](crate::limits::Limits::members) is reached.
-    #[error("the group has the {0} members that are allowed")]
+    #[error("the group already has the maximum of {0} members")]
     TooMany(usize),
 }
 

@@ -431,20 +431,20 @@ impl Raft {
             let (responded, others) = (probe.responses.len(), self.others.len());
             let silent = self.others.iter().find(|peer| !probe.responses.contains_key(*peer))?;
             return Some(format!(
-                "{responded} of {others} members have told their term; {silent} has not"
+                "{responded} of {others} members have reported their term; {silent} has not"
             ));
         }
         let RecoveryState::Impaired(..) = &self.recovery else { return None };
         let last = self.log.last().index;
         Some(match self.leader() {
             _ if self.others.is_empty() => {
-                "the group has no other member to take records from".into()
+                "the group has no other member to recover records from".into()
             }
-            None => "waits for a leader to take records from".into(),
+            None => "waiting for a leader to recover records from".into(),
             Some(leader) if self.awaits_leader_end() => {
-                format!("takes records from {leader}, and has them up to {last}")
+                format!("recovering records from {leader}, received up to {last}")
             }
-            Some(leader) => format!("has all records of {leader}, and waits for the disk"),
+            Some(leader) => format!("received all records from {leader}, waiting for the disk"),
         })
     }
 }

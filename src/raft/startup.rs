@@ -76,7 +76,7 @@ impl Unreadable {
 
     /// The error for a file longer than `limit`.
     fn too_long(length: u64, limit: u64) -> Self {
-        Self::Unsupported(format!("it has {length} bytes, more than the {limit} allowed"))
+        Self::Unsupported(format!("the file has {length} bytes, more than the {limit} allowed"))
     }
 }
 
@@ -151,7 +151,7 @@ impl Raft {
             Ok(()) => None,
             Err(Unreadable::Damaged(damage)) => Some(damage),
             Err(Unreadable::Unsupported(why)) => {
-                return self.halt(context, format!("its snapshot cannot be read: {why}"));
+                return self.halt(context, format!("the snapshot cannot be read: {why}"));
             }
         };
         let DiskContents { votes, records, log, machine } = contents;
@@ -375,7 +375,7 @@ impl Raft {
                 }
                 Ok(entry) => {
                     let place = entry.previous_index.next();
-                    let what = format!("record {index} says that it is record {place}");
+                    let what = format!("record {index} contains index {place}");
                     return self.end_log_at_damage(context, found("log", what));
                 }
                 Err(error) => {

@@ -77,7 +77,7 @@ impl Raft {
 
     /// Like `adopt_term`, but leaves the write to the caller. Returns whether a write is needed.
     pub(super) fn enter_term(&mut self, term: Term) -> bool {
-        assert!(term > self.term, "a term never goes back: {term} after {}", self.term);
+        assert!(term > self.term, "the term must increase: {term} after {}", self.term);
         self.term = term;
         let newer = term > self.hard_state.term;
         if newer {

@@ -104,8 +104,8 @@ impl fmt::Display for Catchup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::None => f.write_str("nothing is missing"),
-            Self::Waiting(gap) => write!(f, "waits for {}: {gap}", gap.leader),
-            Self::OwnDisk(gap) => write!(f, "waits for its own disk: {gap}"),
+            Self::Waiting(gap) => write!(f, "waiting for {}: {gap}", gap.leader),
+            Self::OwnDisk(gap) => write!(f, "waiting for the local disk: {gap}"),
             Self::Log(gap) => write!(f, "from the log of {}: {gap}", gap.leader),
             Self::Snapshot { gap, covers } => {
                 write!(f, "from a snapshot of {} that covers {covers}: {gap}", gap.leader)
@@ -115,9 +115,9 @@ impl fmt::Display for Catchup {
                 write!(f, "{bytes} of {of} bytes: {gap}")
             }
             Self::Stalled { gap, times } => {
-                write!(f, "{} was asked {times} times in vain: {gap}", gap.leader)
+                write!(f, "no response from {} to {times} requests: {gap}", gap.leader)
             }
-            Self::Cancelled { gap, why } => write!(f, "given up at {gap}: {why}"),
+            Self::Cancelled { gap, why } => write!(f, "cancelled at {gap}: {why}"),
         }
     }
 }
@@ -133,7 +133,7 @@ impl fmt::Display for Cancelled {
         match self {
             Self::NewTerm(term) => write!(f, "term {term} began"),
             Self::Campaign => f.write_str("the leader is gone"),
-            Self::Aside => f.write_str("the member stands aside"),
+            Self::Aside => f.write_str("the member halted"),
         }
     }
 }

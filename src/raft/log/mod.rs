@@ -159,7 +159,7 @@ impl Log {
         let allowed = last >= commit;
         inject_bug!(out, TruncationTakesCommitted, allowed = true);
         assert!(allowed, "a committed record is never removed: {last} < {commit}");
-        assert!(last >= self.base.index, "what a snapshot covers is never removed");
+        assert!(last >= self.base.index, "truncation never reaches into the snapshot");
         if last >= self.last {
             return;
         }
@@ -227,13 +227,13 @@ impl Log {
     /// Returns a description of the first violated invariant, if any.
     pub(super) fn check_invariants(&self) -> Result<(), String> {
         let (base, durable, last) = (self.base.index, self.durable, self.last);
-        holds!(base <= durable, "{base} is compacted, and {durable} on disk");
-        holds!(durable <= last, "{durable} is on disk, and the log ends at {last}");
+        holds!(base <= durable, "{base} is compacted, but only {durable} is durable");
+        holds!(durable <= last, "{durable} is durable, but the log ends at {last}");
         let (writing, unwritten) = (self.writing.len() as u64, last.since(durable));
-        holds!(writing == unwritten, "{unwritten} records are not on disk, and {writing} written");
+        holds!(writing == unwritten, "{unwritten} records are not on disk, {writing} in flight");
         let ascend = |(a, b): (&Position, &Position)| a.index < b.index && a.term <= b.term;
         let terms = self.terms.iter().zip(self.terms.iter().skip(1)).all(ascend);
-        holds!(terms, "terms go back: {:?}", self.terms);
+        holds!(terms, "terms decrease: {:?}", self.terms);
         let first = self.terms.front().map_or(last.next(), |run| run.index);
         holds!(first <= self.first() || last == base, "records before {first} have no term");
         holds!(self.cache.ends_at(last), "the newest records in memory do not end at {last}");
@@ -362,7 +362,7 @@ mod tests {
             log.check_invariants().unwrap_err()
         };
         assert!(found(|log| log.durable = Index::new(1)).contains("2 records are not on disk"));
-        assert!(found(|log| log.terms[1].term = Term::ZERO).contains("terms go back"));
+        assert!(found(|log| log.terms[1].term = Term::ZERO).contains("terms decrease"));
         assert!(found(|log| drop(log.cache.records.pop_back())).contains("do not end at 3"));
     }
 

@@ -119,7 +119,7 @@ impl Raft {
             Some(incoming) => {
                 incoming.resume(part);
                 let (index, at, length) = (id.index, incoming.reader.read(), id.length);
-                let what = format!("the snapshot of {index} goes on at byte {at} of {length}");
+                let what = format!("resuming snapshot {index} at byte {at} of {length}");
                 context.out.report(self.group, Report::Catchup(what));
             }
             None => self.begin_receiving(context, id, part)?,
@@ -153,7 +153,7 @@ impl Raft {
         if let Some(before) = self.snapshots.incoming.take() {
             let (index, at) = (before.id.index, before.reader.read());
             let what = format!(
-                "the snapshot of {index} is given up at byte {at} of {}: the leader has that of {}",
+                "abandoned snapshot {index} at byte {at} of {}: the leader now offers snapshot {}",
                 before.id.length, id.index
             );
             context.out.report(self.group, Report::Catchup(what));
@@ -169,7 +169,7 @@ impl Raft {
             writing: VecDeque::new(),
             durable: 0,
         }));
-        let what = format!("the snapshot of {} comes in parts of {part} bytes", id.index);
+        let what = format!("receiving snapshot {} in chunks of {part} bytes", id.index);
         context.out.report(self.group, Report::Catchup(what));
         Ok(())
     }
@@ -305,7 +305,7 @@ impl Raft {
             }
             Err(what) => {
                 self.discard_incoming(context);
-                let what = format!("the snapshot of {} is not what was offered: {what}", id.index);
+                let what = format!("snapshot {} does not match the offer: {what}", id.index);
                 context.out.report(self.group, Report::Catchup(what));
             }
         }
@@ -392,7 +392,7 @@ fn verified_peer_state(
 ) -> Result<Bytes, String> {
     let (head, seal) = reader.finish().map_err(|error| format!("{error}"))?;
     if (head.last_index, head.last_term, seal) != (id.index, id.term, id.seal) {
-        return Err(format!("it covers {}", head.last_index));
+        return Err(format!("the file covers index {}", head.last_index));
     }
     PeerState::decode(&head.peer_state, context.limits).map_err(|error| format!("{error}"))?;
     Ok(head.peer_state)

@@ -154,7 +154,7 @@ impl Raft {
             return;
         }
         if bytes.is_empty() {
-            let what = format!("it ends before byte {offset}");
+            let what = format!("the file ends before byte {offset}");
             self.halt_on_corrupt_snapshot(context, snapshot.index, &what);
         } else {
             let says = TransferSays::Part { offset, bytes };
@@ -170,8 +170,8 @@ impl Raft {
         index: Index,
     ) {
         let what = format!(
-            "{peer} needs the snapshot of {index}, which is larger than a message may be, and takes \
-             no parts"
+            "cannot send the snapshot at index {index} to {peer}: it exceeds the message limit, \
+             and the peer does not support chunks"
         );
         context.out.report(self.group, Report::Catchup(what));
     }

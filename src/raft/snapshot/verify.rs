@@ -159,6 +159,6 @@ impl ReadbackCheck {
         let same = found == self.position
             && seal == self.stored.seal
             && head.peer_state == self.peer_state;
-        if same { Ok(()) } else { Err("it is not what was written".into()) }
+        if same { Ok(()) } else { Err("the file differs from what was written".into()) }
     }
 }
