@@ -5,7 +5,9 @@
 //! a client share a frame, and its writes share a sync. Nothing waits for anything inside a
 //! turn; sockets and disk work between turns, or beside them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod names;
+mod requests;
+
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,16 +15,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Command, Report, Role};
-use jetwake::config::GroupKind;
 use jetwake::event::{Event, Opened, Request};
-use jetwake::ids::{GroupId, PeerId, RequestId};
+use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Node;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
-use slab::Slab;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
+use self::names::Names;
+use self::requests::OpenRequests;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::refusals::Refusals;
@@ -332,149 +334,10 @@ impl<S: Storage> Runtime<S> {
 const STREAM_NOT_FOUND: &[u8] =
     br#"{"error":{"code":404,"err_code":10059,"description":"stream not found"}}"#;
 
-/// The requests that the node has not answered yet, by slot; a slot is used again, and the
-/// number that the node sees tells its uses apart.
-#[derive(Default)]
-struct OpenRequests {
-    slots: Slab<OpenRequest>,
-    uses: u32,
-}
-
-struct OpenRequest {
-    number: RequestId,
-    client: Arc<dyn Asker>,
-    id: u64,
-    weight: usize,
-}
-
-impl OpenRequests {
-    fn open(&mut self, client: Arc<dyn Asker>, id: u64, weight: usize) -> RequestId {
-        self.uses = self.uses.wrapping_add(1);
-        let slot = self.slots.vacant_entry();
-        let number = RequestId::new(u64::from(self.uses) << 32 | slot.key() as u64 & SLOT);
-        slot.insert(OpenRequest { number, client, id, weight });
-        number
-    }
-
-    fn answer(&mut self, number: RequestId, answer: &Answer) {
-        let slot = usize::try_from(number.get() & SLOT).unwrap_or(usize::MAX);
-        if self.slots.get(slot).is_some_and(|open| open.number == number) {
-            let open = self.slots.remove(slot);
-            open.client.answer(open.id, open.weight, answer);
-        } else if number != OWN_REQUEST {
-            tracing::error!("request {number} was answered twice, or never asked");
-        }
-    }
-}
-
-/// The part of a request's number that is its slot.
-const SLOT: u64 = u32::MAX as u64;
-
-/// What people call the things that the core numbers.
-struct Names {
-    streams: BTreeMap<String, GroupId>,
-    groups: Vec<String>,
-    /// The groups that others began, which this server joins.
-    joined: BTreeSet<GroupId>,
-    servers: BTreeMap<PeerId, String>,
-}
-
-impl Names {
-    fn new(node: &Node) -> Self {
-        let own = &node.config().name;
-        let mut names = Self {
-            streams: BTreeMap::new(),
-            groups: Vec::new(),
-            joined: BTreeSet::new(),
-            // One that joins is no member of its group's configuration.
-            servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
-        };
-        for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
-            let name = match &group.kind {
-                GroupKind::Stream(stream) => {
-                    names.streams.insert(stream.name.clone(), id);
-                    stream.name.clone()
-                }
-                GroupKind::Plain | GroupKind::Consumer(_) | GroupKind::Meta(_) => {
-                    group.name.as_str().to_owned()
-                }
-            };
-            names.groups.push(name);
-            if !group.members.contains(own) {
-                names.joined.insert(id);
-            }
-            for member in &group.members {
-                names.servers.insert(PeerId::from_name(member), member.clone());
-            }
-        }
-        names
-    }
-
-    fn group(&self, stream: &[u8]) -> Option<GroupId> {
-        self.streams.get(std::str::from_utf8(stream).ok()?).copied()
-    }
-
-    fn stream(&self, group: GroupId) -> Option<&str> {
-        let name = self.groups.get(usize::try_from(group.0).ok()?)?;
-        (self.streams.get(name) == Some(&group)).then_some(name)
-    }
-
-    fn server(&self, id: Option<PeerId>) -> String {
-        id.map_or_else(
-            || "nobody".into(),
-            |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
-        )
-    }
-
-    /// Writes a report of the node into the log.
-    fn tell(&self, group: Option<GroupId>, report: &Report) {
-        let joined = group.is_some_and(|group| self.joined.contains(&group));
-        let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
-        let group = group.map_or("", String::as_str);
-        match report {
-            Report::Role { role, term, leader } => {
-                let leader = self.server(*leader);
-                tracing::info!(group, ?role, %term, leader, "role");
-            }
-            Report::Refused { from, why } => {
-                tracing::warn!(group, from = self.server(*from), "message refused: {why}");
-            }
-            Report::Catchup(phase) => tracing::info!(group, "catchup: {phase}"),
-            Report::Snapshot { index, installed: true } => {
-                tracing::info!(group, %index, "snapshot of the leader installed");
-            }
-            Report::Snapshot { index, installed: false } => {
-                tracing::info!(group, %index, "snapshot taken");
-            }
-            Report::Members { members, committed } => {
-                let members: Vec<_> = members.iter().map(|id| self.server(Some(*id))).collect();
-                tracing::info!(group, committed, "members: {}", members.join(", "));
-            }
-            Report::Impaired(impairment) if joined && impairment.is_of_empty_disk() => {
-                tracing::info!(group, "new here: takes the group's records from the others");
-            }
-            Report::Repaired { last } if joined => {
-                tracing::info!(group, %last, "has the group's records");
-            }
-            Report::Impaired(impairment) => tracing::error!(group, "impaired: {impairment}"),
-            Report::Repaired { last } => tracing::warn!(group, %last, "repaired from the others"),
-            Report::Damaged(damaged) => tracing::error!(group, "damaged: {}", damaged.damage()),
-            Report::Differs { first, last, wrong } if wrong.is_empty() => {
-                tracing::error!(group, %first, %last, "replicas differ, and there is no majority");
-            }
-            Report::Differs { first, last, wrong } => {
-                let wrong: Vec<_> = wrong.iter().map(|id| self.server(Some(*id))).collect();
-                let wrong = wrong.join(", ");
-                tracing::error!(group, %first, %last, "replicas differ: {wrong} fetch them anew");
-            }
-            Report::StoodAside(why) => tracing::error!(group, "stands aside: {why}"),
-            other => tracing::info!(group, "{other:?}"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use jetwake::config::Config;
     use jetwake::limits::{Limits, Timers};
 

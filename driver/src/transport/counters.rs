@@ -1,7 +1,9 @@
 //! What a node's transport has counted since it started.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 /// One count that only grows.
 #[derive(Debug, Default)]
@@ -68,5 +70,38 @@ impl fmt::Display for Counters {
             self.messages_over_bound.get(),
             self.requests.get(),
         )
+    }
+}
+
+/// Further counts of what the transport refused or dropped. [`Counters`] is exhaustive and cannot
+/// take them.
+#[derive(Debug, Default)]
+#[allow(dead_code, reason = "not counted yet")]
+pub(crate) struct Drops {
+    /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
+    pub(crate) messages_unsendable: Count,
+    /// Messages from NATS clients that were dropped because a subscription's queue was full.
+    pub(crate) client_messages: Count,
+    /// Answers that could not be sent to their client.
+    pub(crate) answers: Count,
+    /// Requests that the role of the client's certificate does not allow.
+    pub(crate) requests_denied: Count,
+    refusals: Mutex<BTreeMap<u16, u64>>,
+}
+
+#[allow(dead_code, reason = "not counted yet")]
+impl Drops {
+    /// Counts an answer by its `err_code` if it is an error. The transport calls this for the
+    /// answers that it makes itself, without the event loop.
+    pub(crate) fn count_refusal(&self, json: &[u8]) {
+        if let Some(error) = crate::client::refusal(json) {
+            let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+            *refusals.entry(error.err_code).or_default() += 1;
+        }
+    }
+
+    /// The number of refused requests by `err_code`.
+    pub(crate) fn refusals(&self) -> BTreeMap<u16, u64> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

@@ -1,0 +1,111 @@
+//! Names of groups and servers, and the log lines for the node's reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::command::Report;
+use jetwake::config::GroupKind;
+use jetwake::ids::{GroupId, PeerId};
+use jetwake::node::Node;
+
+/// What people call the things that the core numbers.
+pub(super) struct Names {
+    streams: BTreeMap<String, GroupId>,
+    pub(super) groups: Vec<String>,
+    /// The groups that others began, which this server joins.
+    joined: BTreeSet<GroupId>,
+    servers: BTreeMap<PeerId, String>,
+}
+
+impl Names {
+    pub(super) fn new(node: &Node) -> Self {
+        let own = &node.config().name;
+        let mut names = Self {
+            streams: BTreeMap::new(),
+            groups: Vec::new(),
+            joined: BTreeSet::new(),
+            // One that joins is no member of its group's configuration.
+            servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
+        };
+        for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
+            let name = match &group.kind {
+                GroupKind::Stream(stream) => {
+                    names.streams.insert(stream.name.clone(), id);
+                    stream.name.clone()
+                }
+                GroupKind::Plain | GroupKind::Consumer(_) | GroupKind::Meta(_) => {
+                    group.name.as_str().to_owned()
+                }
+            };
+            names.groups.push(name);
+            if !group.members.contains(own) {
+                names.joined.insert(id);
+            }
+            for member in &group.members {
+                names.servers.insert(PeerId::from_name(member), member.clone());
+            }
+        }
+        names
+    }
+
+    pub(super) fn group(&self, stream: &[u8]) -> Option<GroupId> {
+        self.streams.get(std::str::from_utf8(stream).ok()?).copied()
+    }
+
+    pub(super) fn stream(&self, group: GroupId) -> Option<&str> {
+        let name = self.groups.get(usize::try_from(group.0).ok()?)?;
+        (self.streams.get(name) == Some(&group)).then_some(name)
+    }
+
+    fn server(&self, id: Option<PeerId>) -> String {
+        id.map_or_else(
+            || "nobody".into(),
+            |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
+        )
+    }
+
+    /// Writes a report of the node into the log.
+    pub(super) fn tell(&self, group: Option<GroupId>, report: &Report) {
+        let joined = group.is_some_and(|group| self.joined.contains(&group));
+        let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
+        let group = group.map_or("", String::as_str);
+        match report {
+            Report::Role { role, term, leader } => {
+                let leader = self.server(*leader);
+                tracing::info!(group, ?role, %term, leader, "role");
+            }
+            Report::Refused { from, why } => {
+                tracing::warn!(group, from = self.server(*from), "message refused: {why}");
+            }
+            Report::Catchup(phase) => tracing::info!(group, "catchup: {phase}"),
+            Report::Snapshot { index, installed: true } => {
+                tracing::info!(group, %index, "snapshot of the leader installed");
+            }
+            Report::Snapshot { index, installed: false } => {
+                tracing::info!(group, %index, "snapshot taken");
+            }
+            Report::Members { members, committed } => {
+                let members: Vec<_> = members.iter().map(|id| self.server(Some(*id))).collect();
+                tracing::info!(group, committed, "members: {}", members.join(", "));
+            }
+            Report::Impaired(impairment) if joined && impairment.is_of_empty_disk() => {
+                tracing::info!(group, "new here: takes the group's records from the others");
+            }
+            Report::Repaired { last } if joined => {
+                tracing::info!(group, %last, "has the group's records");
+            }
+            Report::Impaired(impairment) => tracing::error!(group, "impaired: {impairment}"),
+            Report::Repaired { last } => tracing::warn!(group, %last, "repaired from the others"),
+            Report::Damaged(damaged) => tracing::error!(group, "damaged: {}", damaged.damage()),
+            Report::Differs { first, last, wrong } if wrong.is_empty() => {
+                tracing::error!(group, %first, %last, "replicas differ, and there is no majority");
+            }
+            Report::Differs { first, last, wrong } => {
+                let wrong: Vec<_> = wrong.iter().map(|id| self.server(Some(*id))).collect();
+                let wrong = wrong.join(", ");
+                tracing::error!(group, %first, %last, "replicas differ: {wrong} fetch them anew");
+            }
+            Report::StoodAside(why) => tracing::error!(group, "stands aside: {why}"),
+            other => tracing::info!(group, "{other:?}"),
+        }
+    }
+}
