@@ -78,7 +78,7 @@ impl Nodes {
         now: Time,
     ) -> Result<Self, DemoError> {
         let certificates = folder.join("certificates");
-        let authority = Authority::open(&certificates, now, 2)?;
+        let authority = Authority::open(&certificates, now, 365)?;
         for server in SERVERS {
             authority.certify_server(server, &[])?;
         }

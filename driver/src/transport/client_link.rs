@@ -4,7 +4,7 @@
 //! take. At the bound the client's connection is not read any further until answers have left.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use bytes::Bytes;
 use jetwake::command::Answer;
@@ -15,9 +15,10 @@ use tokio::sync::mpsc;
 use super::asker::{Asker, ClientRequest, published_bytes};
 use super::body::{Answered, Asked, decode_requests};
 use super::connection::{ConnectionError, FrameReader};
-use super::counters::Counters;
+use super::counters::{Count, Counters};
 use super::frame::{FrameError, Kind};
 use super::outbox::{Lane, NotTaken, Outbox};
+use super::rights::Rights;
 use super::room::Room;
 use super::{Bounds, Inbound};
 
@@ -31,6 +32,10 @@ pub struct ClientLink {
     outbox: Outbox,
     room: Room,
     bounds: Arc<Bounds>,
+    rights: Rights,
+    denied: Arc<Count>,
+    /// Only the first denied request of a connection is logged.
+    first_denial: Once,
 }
 
 impl ClientLink {
@@ -43,7 +48,13 @@ impl ClientLink {
         // What is open is bounded, and so are the answers to it.
         let outbox = Outbox::new(usize::MAX);
         outbox.open(largest);
-        Self { name, address, outbox, room: Room::default(), bounds }
+        let (rights, denied, first_denial) = (Rights::Full, Arc::default(), Once::new());
+        Self { name, address, outbox, room: Room::default(), bounds, rights, denied, first_denial }
+    }
+
+    /// Limits the client to `rights`, and counts its other requests in `denied`.
+    pub(super) fn with_rights(self, rights: Rights, denied: Arc<Count>) -> Self {
+        Self { rights, denied, ..self }
     }
 
     /// Reads requests and writes answers until the client goes.
@@ -107,6 +118,10 @@ impl ClientLink {
         while weight < self.bounds.client_bytes
             && let Some(Asked { id, stream, request }) = asked.next()
         {
+            if let Some(why) = self.rights.denial(&request) {
+                self.deny(id, &why);
+                continue;
+            }
             let own = self.weight(&request);
             weight = weight.saturating_add(own);
             requests.push(ClientRequest { weight: own, id, stream, request });
@@ -114,6 +129,16 @@ impl ClientLink {
         self.room.take(requests.len(), weight);
         let client: Arc<dyn Asker> = self.clone();
         Inbound::Requests { client, requests }
+    }
+
+    fn deny(&self, id: u64, why: &str) {
+        self.denied.add(1);
+        self.first_denial.call_once(|| {
+            tracing::warn!(client = self.name, address = %self.address, "{why}");
+        });
+        let json = serde_json::json!({ "error": { "code": 403, "description": why } });
+        self.room.take(1, 0);
+        self.answer(id, 0, &Answer::Json(json.to_string().into()));
     }
 
     fn weight(&self, request: &Request) -> usize {

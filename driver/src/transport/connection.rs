@@ -9,6 +9,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use super::body::{Hello, decode_one};
 use super::frame::{self, Frame, FrameError, Kind};
+use super::trust::explain;
+use crate::text::printable;
 
 /// Bytes of the largest frame before both sides have said who they are.
 const HELLO_LIMIT: usize = 4096;
@@ -23,7 +25,7 @@ const READ_LEAST: usize = 16 * 1024;
 pub enum ConnectionError {
     /// The operating system or TLS said so.
     #[error(transparent)]
-    Io(#[from] io::Error),
+    Io(io::Error),
     /// What arrived is no frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
@@ -31,7 +33,7 @@ pub enum ConnectionError {
     #[error("{0}")]
     Identity(String),
     /// The other side does not want this connection, and says why.
-    #[error("refused by the other side: {0}")]
+    #[error("refused by the other side: {}", printable(.0))]
     Refused(String),
     /// The other side went away.
     #[error("closed by the other side")]
@@ -48,6 +50,16 @@ pub enum ConnectionError {
     /// This node stops.
     #[error("this node stops")]
     Stopping,
+    /// The peer was removed from this node's peers, or has a new address.
+    #[error("the peer was removed, or has a new address")]
+    Reconfigured,
+}
+
+impl From<io::Error> for ConnectionError {
+    fn from(error: io::Error) -> Self {
+        let rejected = error.get_ref().and_then(|inner| explain(inner.downcast_ref()?));
+        rejected.map_or(Self::Io(error), |why| Self::Identity(printable(&why).into_owned()))
+    }
 }
 
 /// Takes frames off a stream of bytes.

@@ -17,6 +17,8 @@ use super::body::{Hello, Role, decode_messages};
 use super::client_link::ClientLink;
 use super::connection::{ConnectionError, FrameReader, write_frame};
 use super::frame::{FrameError, Kind};
+use super::reload::distrusted;
+use super::rights::Rights;
 use super::tls::{Connection, Proof};
 use super::{Inbound, Shared};
 use crate::open_files::HANDSHAKES;
@@ -51,6 +53,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                     let (shared, clients) = (Arc::clone(&shared), Arc::clone(&clients));
                     let peers = Arc::clone(&peers);
                     tasks.spawn(async move {
+                        let reloads = shared.security.subscribe();
                         let handshake = timeout(shared.bounds.handshake, handshake(stream, &shared));
                         let done = tokio::select! {
                             done = handshake => {
@@ -59,9 +62,13 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                             _ = displaced => Err(ConnectionError::Displaced),
                         };
                         let ended = match done {
-                            Ok(accepted) => {
+                            Ok((accepted, proof)) => {
                                 shared.counters.connections_accepted.add(1);
-                                accepted.serve(address, &shared, &clients, &peers).await
+                                tokio::select! {
+                                    biased;
+                                    why = distrusted(reloads, proof.as_ref()) => Err(why),
+                                    ended = accepted.serve(address, &shared, &clients, &peers) => ended,
+                                }
                             }
                             Err(error) => {
                                 shared.counters.connections_refused.add(1);
@@ -137,12 +144,17 @@ struct Accepted {
     frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
     writer: WriteHalf<Box<dyn Connection>>,
     hello: Hello,
+    rights: Rights,
 }
 
-async fn handshake(stream: TcpStream, shared: &Shared) -> Result<Accepted, ConnectionError> {
+async fn handshake(
+    stream: TcpStream,
+    shared: &Shared,
+) -> Result<(Accepted, Option<Proof>), ConnectionError> {
     stream.set_nodelay(true)?;
     keep_alive(&stream)?;
-    let (connection, proof) = shared.security.accept(stream).await?;
+    let security = shared.security.borrow().clone();
+    let (connection, proof) = security.accept(stream).await?;
     let (reader, mut writer) = tokio::io::split(connection);
     let mut frames = FrameReader::new(reader);
     let hello = frames.hello().await?;
@@ -154,7 +166,8 @@ async fn handshake(stream: TcpStream, shared: &Shared) -> Result<Accepted, Conne
             };
             let answer = Hello { largest, ..shared.hello.clone() };
             write_frame(&mut writer, Kind::Hello, &[answer]).await?;
-            Ok(Accepted { frames, writer, hello })
+            let rights = proof.as_ref().map_or(Rights::Full, |proof| proof.identity.rights);
+            Ok((Accepted { frames, writer, hello, rights }, proof))
         }
         Err(why) => {
             write_frame(&mut writer, Kind::Refusal, &[&why]).await?;
@@ -180,12 +193,10 @@ fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), St
         return Err(format!("found a connection for cluster {cluster:?}, expected {own:?}"));
     }
     if *role == Role::Peer {
-        if !shared.peers.contains_key(&PeerId::from_name(name)) {
+        if !shared.peers.borrow().contains_key(&PeerId::from_name(name)) {
             return Err(format!("server {name:?} is not among the peers of this node"));
         }
-        if let Some(proof) = proof {
-            proof.names(name)?;
-        }
+        shared.check_server(proof, name)?;
     }
     Ok(())
 }
@@ -198,16 +209,20 @@ impl Accepted {
         clients: &Semaphore,
         peers: &Incoming,
     ) -> Result<(), ConnectionError> {
-        let Self { mut frames, mut writer, hello } = self;
+        let Self { mut frames, mut writer, hello, rights } = self;
         match hello.role {
             Role::Peer => {
                 let peer = PeerId::from_name(&hello.name);
                 tracing::debug!(peer = hello.name, %address, "accepted");
                 let replaced = peers.take_place(peer);
                 frames.take_items_of(shared.hello.largest);
+                let mut known = shared.peers.subscribe();
                 tokio::select! {
                     ended = receive(peer, &mut frames, &mut writer, shared) => ended,
                     () = replaced.notified() => Err(ConnectionError::Replaced),
+                    _ = known.wait_for(|known| !known.contains_key(&peer)) => {
+                        Err(ConnectionError::Reconfigured)
+                    }
                 }
             }
             Role::Client => {
@@ -219,6 +234,7 @@ impl Accepted {
                 tracing::debug!(client = hello.name, %address, "accepted");
                 let bounds = Arc::clone(&shared.bounds);
                 let link = ClientLink::new(hello.name, address, hello.largest, bounds);
+                let link = link.with_rights(rights, Arc::clone(&shared.denied));
                 Arc::new(link).serve(frames, writer, &shared.inbound, &shared.counters).await
             }
         }

@@ -11,15 +11,22 @@ pub mod certificates;
 mod client_link;
 mod connection;
 mod counters;
+mod expiry;
 pub mod frame;
+mod identity;
 mod interest;
 mod listener;
 #[cfg(feature = "nats")]
 pub mod nats;
 mod outbox;
 mod peer_link;
+mod pem;
+mod redact;
+mod reload;
+mod rights;
 mod room;
 pub mod tls;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -32,7 +39,7 @@ use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
 use thiserror::Error;
 use tokio::net::TcpListener;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 pub(crate) use asker::published_bytes;
@@ -44,6 +51,9 @@ pub use counters::{Count, Counters};
 pub use interest::Interest;
 pub use outbox::{Lane, NotTaken, Outbox};
 pub(crate) use peer_link::{Dialed, dial};
+pub use redact::redact_urls;
+pub use reload::Reloader;
+pub use rights::Rights;
 pub(crate) use tls::Connection;
 
 use body::{Envelope, Hello, PeerMessage, Role};
@@ -185,10 +195,15 @@ pub enum Inbound {
 #[derive(Debug)]
 struct Shared {
     hello: Hello,
-    security: Security,
+    security: watch::Sender<Security>,
     bounds: Arc<Bounds>,
     seed: u64,
-    peers: BTreeMap<PeerId, Arc<PeerLink>>,
+    /// The peers that are dialed. Only a reload takes the write lock.
+    peers: watch::Sender<BTreeMap<PeerId, Arc<PeerLink>>>,
+    /// The names of all peers, including those reached through a NATS server.
+    peer_names: watch::Sender<Vec<String>>,
+    dials_peers: bool,
+    denied: Arc<Count>,
     inbound: mpsc::Sender<Inbound>,
     counters: Arc<Counters>,
 }
@@ -197,6 +212,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
+    peer_names: watch::Receiver<Vec<String>>,
     #[cfg(feature = "nats")]
     nats: Option<nats::NatsLink>,
     #[cfg(feature = "nats")]
@@ -215,29 +231,27 @@ impl Transport {
     pub async fn start(
         settings: TransportSettings,
     ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {
-        let TransportSettings { name, cluster, listen, mut peers, way, security, bounds, seed } =
+        let TransportSettings { name, cluster, listen, peers, way, security, bounds, seed } =
             settings;
-        if way != Way::Direct {
-            peers.clear();
-        }
         let failed = |why| TransportError::Listen { address: listen.clone(), why };
         let listener = TcpListener::bind(&listen).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let (inbound, receiver) = mpsc::channel(bounds.batches.max(1));
-        let link = |(name, address): (String, String)| {
-            let id = PeerId::from_name(&name);
-            let outbox = Outbox::new(bounds.peer_queue);
-            (id, Arc::new(PeerLink { name, id, address, outbox }))
-        };
         let shared = Arc::new(Shared {
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
-            peers: peers.into_iter().map(link).collect(),
-            security,
+            peers: watch::Sender::default(),
+            peer_names: watch::Sender::default(),
+            dials_peers: way == Way::Direct,
+            denied: Arc::default(),
+            security: watch::Sender::new(security),
             bounds: Arc::new(bounds),
             seed,
             inbound,
             counters: Arc::default(),
         });
+        shared.set_peers(peers);
+        let mut peer_names = shared.peer_names.subscribe();
+        peer_names.mark_changed();
         let mut tasks = JoinSet::new();
         #[cfg(feature = "nats")]
         let nats = match &way {
@@ -245,11 +259,11 @@ impl Transport {
             Way::Nats(access) => Some(nats::NatsLink::start(access, &shared, &mut tasks).await?),
         };
         tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
-        for peer in shared.peers.values() {
-            tasks.spawn(Arc::clone(peer).keep_connected(Arc::clone(&shared)));
-        }
+        tasks.spawn(reload::dial_peers(Arc::clone(&shared)));
+        tasks.spawn(reload::warn_of_expiry(Arc::clone(&shared)));
         let transport = Self {
             shared,
+            peer_names,
             #[cfg(feature = "nats")]
             nats,
             #[cfg(feature = "nats")]
@@ -285,6 +299,11 @@ impl Transport {
         &self.shared.counters
     }
 
+    /// The number of requests that a client's certificate did not allow.
+    pub fn requests_denied(&self) -> u64 {
+        self.shared.denied.get()
+    }
+
     /// Puts a message into the send queue of each peer that it is for. It may get lost, as
     /// every message may: there is no connection, or the queue is full.
     pub fn send(
@@ -304,14 +323,15 @@ impl Transport {
             payload,
         };
         let lane = lane(envelope.subject);
+        let links = self.shared.peers.borrow();
         match to {
             Destination::Peers(peers) => {
-                for peer in peers.iter().filter_map(|peer| self.shared.peers.get(peer)) {
+                for peer in peers.iter().filter_map(|peer| links.get(peer)) {
                     self.push(peer, lane, &envelope);
                 }
             }
             Destination::Subscribers => {
-                for peer in self.shared.peers.values().filter(|peer| peer.outbox.is_open()) {
+                for peer in links.values().filter(|peer| peer.outbox.is_open()) {
                     self.push(peer, lane, &envelope);
                 }
             }
@@ -355,7 +375,7 @@ impl Transport {
         if let Some(nats) = &self.nats {
             return nats.flushed().await;
         }
-        while self.shared.peers.values().any(|peer| peer.outbox.waiting() > 0) {
+        while self.shared.peers.borrow().values().any(|peer| peer.outbox.waiting() > 0) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }

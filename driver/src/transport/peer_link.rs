@@ -16,7 +16,8 @@ use super::body::Hello;
 use super::connection::{ConnectionError, FrameReader, write_frame};
 use super::frame::{FrameError, Kind};
 use super::outbox::Outbox;
-use super::tls::{Connection, Security};
+use super::reload::distrusted;
+use super::tls::{Connection, Proof, Security};
 use super::{Inbound, Shared};
 
 /// Pings that may go unanswered before a connection counts as dead.
@@ -46,9 +47,28 @@ pub(crate) async fn dial(
     address: &str,
     own: &Hello,
 ) -> Result<Dialed, ConnectionError> {
+    let (dialed, proof) = handshake(security, name, address, own).await?;
+    // A caller that dials by host accepts any server there. One that dials by name compares the
+    // name in the hello itself.
+    if let Some(proof) = proof.filter(|_| dialed.hello.name == name) {
+        proof.identity.check_server(name, &[]).map_err(ConnectionError::Identity)?;
+    }
+    Ok(dialed)
+}
+
+async fn handshake(
+    security: &Security,
+    name: &str,
+    address: &str,
+    own: &Hello,
+) -> Result<(Dialed, Option<Proof>), ConnectionError> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
-    let connection = security.connect(stream, name).await?;
+    let (connection, proof) = security.connect(stream, name).await?;
+    if let Some(client) = proof.as_ref().filter(|proof| !proof.identity.is_server) {
+        let text = format!("found the client {:?}, expected a server", client.identity.common_name);
+        return Err(ConnectionError::Identity(text));
+    }
     let (reader, mut writer) = tokio::io::split(connection);
     write_frame(&mut writer, Kind::Hello, &[own]).await?;
     let mut frames = FrameReader::new(reader);
@@ -59,32 +79,65 @@ pub(crate) async fn dial(
         return Err(ConnectionError::Identity(text));
     }
     frames.take_items_of(own.largest);
-    Ok(Dialed { frames, writer, hello })
+    Ok((Dialed { frames, writer, hello }, proof))
+}
+
+/// Keeps a peer connected at its current address whenever it is among the node's peers. One task
+/// serves all of a peer's links in turn, so that `Connected` and `Disconnected` stay in order.
+pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
+    let mut peers = shared.peers.subscribe();
+    loop {
+        let Ok(link) = (peers.wait_for(|peers| peers.contains_key(&id)).await)
+            .map(|peers| Arc::clone(&peers[&id]))
+        else {
+            return;
+        };
+        let mut connected = false;
+        let is_current = |current: &Arc<PeerLink>| Arc::ptr_eq(current, &link);
+        tokio::select! {
+            () = link.redial(&shared, &mut connected) => return,
+            _ = peers.wait_for(|peers| !peers.get(&id).is_some_and(is_current)) => {}
+        }
+        link.outbox.close();
+        if connected {
+            let why = ConnectionError::Reconfigured;
+            tracing::info!(peer = link.name, address = link.address, "disconnected: {why}");
+            if shared.inbound.send(Inbound::Disconnected(id)).await.is_err() {
+                return;
+            }
+        }
+    }
 }
 
 impl PeerLink {
-    /// Keeps the peer connected for as long as the node runs.
-    pub(crate) async fn keep_connected(self: Arc<Self>, shared: Arc<Shared>) {
+    /// Dials again and again until the node stops. `connected` tracks what the loop last learned.
+    async fn redial(&self, shared: &Shared, connected: &mut bool) {
         let bounds = &shared.bounds;
         let mut random = Random::new(shared.seed ^ u64::from_le_bytes(*self.id.as_bytes()));
         let mut pause = bounds.reconnect_min;
         let mut failures = 0_u32;
         loop {
-            let attempt = timeout(bounds.handshake, self.dial(&shared)).await;
+            let reloads = shared.security.subscribe();
+            let attempt = timeout(bounds.handshake, self.dial(shared)).await;
             match attempt.unwrap_or(Err(ConnectionError::Silent(bounds.handshake))) {
-                Ok(dialed) => {
+                Ok((dialed, proof)) => {
                     tracing::info!(peer = self.name, address = self.address, "connected");
                     (failures, pause) = (0, bounds.reconnect_min);
                     self.outbox.open(dialed.hello.largest);
                     if shared.inbound.send(Inbound::Connected(self.id)).await.is_err() {
                         return;
                     }
-                    let ended = self.serve(dialed, &shared).await;
+                    *connected = true;
+                    let ended = tokio::select! {
+                        ended = self.serve(dialed, shared) => ended,
+                        ended = distrusted(reloads, proof.as_ref()) => ended,
+                    };
                     self.outbox.close();
                     tracing::warn!(peer = self.name, address = self.address, "lost: {ended}");
                     if shared.inbound.send(Inbound::Disconnected(self.id)).await.is_err() {
                         return;
                     }
+                    *connected = false;
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);
@@ -106,14 +159,17 @@ impl PeerLink {
         }
     }
 
-    async fn dial(&self, shared: &Shared) -> Result<Dialed, ConnectionError> {
-        let dialed = dial(&shared.security, &self.name, &self.address, &shared.hello).await?;
+    async fn dial(&self, shared: &Shared) -> Result<(Dialed, Option<Proof>), ConnectionError> {
+        let security = shared.security.borrow().clone();
+        let (dialed, proof) =
+            handshake(&security, &self.name, &self.address, &shared.hello).await?;
         if dialed.hello.name != self.name {
             let (found, expected) = (&dialed.hello.name, &self.name);
             let text = format!("found server {found:?}, expected {expected:?}");
             return Err(ConnectionError::Identity(text));
         }
-        Ok(dialed)
+        shared.check_server(proof.as_ref(), &self.name).map_err(ConnectionError::Identity)?;
+        Ok((dialed, proof))
     }
 
     async fn serve(&self, mut dialed: Dialed, shared: &Shared) -> ConnectionError {

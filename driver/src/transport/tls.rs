@@ -1,8 +1,8 @@
 //! Who may speak: TLS 1.3 with certificates of one authority on both sides.
 //!
-//! A server is who its certificate says: the name that it gives must stand in the certificate,
-//! whether it dials or is dialed. A client may have any name. Without TLS a name is merely
-//! believed.
+//! A server's certificate must belong to the name that the server gives, whether it dials or is
+//! dialed. A client may have any name; its certificate sets its rights. Without TLS a name is not
+//! verified, and every client has all rights.
 
 use std::fmt;
 use std::io::ErrorKind;
@@ -10,23 +10,29 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use jetwake::time::Time;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
-use tokio_rustls::rustls::client::verify_server_name;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
 use tokio_rustls::rustls::crypto::ring;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
-use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use tokio_rustls::rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig, version};
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::expiry::Expiry;
+use super::identity::Identity;
+use super::pem;
+use super::trust::{REVOCATIONS, Trust, explain};
+use crate::clock::Clock;
 
 /// The files that TLS needs, all PEM.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The authority that signs every certificate of the cluster.
+    /// The authority that signs every certificate of the cluster, and its revocation list if any.
     pub ca: PathBuf,
     /// The certificate of this node or client.
     pub certificate: PathBuf,
@@ -60,6 +66,12 @@ pub enum TlsError {
     },
 }
 
+impl TlsError {
+    pub(super) fn file(path: &Path, expected: &'static str, why: impl fmt::Display) -> Self {
+        Self::File { path: path.to_owned(), expected, why: why.to_string() }
+    }
+}
+
 /// How connections are made: in the open, or under TLS.
 #[derive(Clone)]
 pub enum Security {
@@ -74,6 +86,8 @@ pub enum Security {
 pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
+    trust: Arc<Trust>,
+    expiries: [Expiry; 2],
 }
 
 impl fmt::Debug for Security {
@@ -90,56 +104,61 @@ pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
 impl Security {
-    /// Reads and checks the files.
+    /// Reads and checks the files. Logs a warning if the certificate or its CA expires within 30
+    /// days.
     ///
     /// # Errors
-    /// [`TlsError`] names the file.
+    /// [`TlsError`] names the file. An expired or revoked certificate is an error.
     pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
         let provider = Arc::new(ring::default_provider());
-        let mut roots = RootCertStore::empty();
-        for root in certificates(&files.ca)? {
-            roots.add(root).map_err(|error| TlsError::File {
-                path: files.ca.clone(),
-                expected: AUTHORITY,
-                why: error.to_string(),
-            })?;
-        }
-        let roots = Arc::new(roots);
-        let chain = certificates(&files.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|error| TlsError::File {
-            path: files.key.clone(),
-            expected: "a private key in PEM",
-            why: error.to_string(),
-        })?;
+        let authorities = pem::certificates(&files.ca)?;
+        let trust = Arc::new(Trust::new(&files.ca, &authorities)?);
+        let chain = pem::certificates(&files.certificate)?;
+        let key = pem::key(&files.key)?;
+        let expiries = Expiry::of(files, &chain, &authorities)?;
+        let now = Clock::start().now();
+        expiries.iter().try_for_each(|expiry| expiry.check(now))?;
+        check_own(files, &trust, &chain)?;
         let pair = |why| TlsError::Pair {
             certificate: files.certificate.clone(),
             key: files.key.clone(),
             why,
         };
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider))
-                .build()
-                .map_err(|error: VerifierBuilderError| TlsError::File {
-                    path: files.ca.clone(),
-                    expected: AUTHORITY,
-                    why: error.to_string(),
-                })?;
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&version::TLS13])
             .map_err(pair)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(trust.clone())
             .with_single_cert(chain.clone(), key.clone_key())
             .map_err(pair)?;
         let client = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&version::TLS13])
             .map_err(pair)?
-            .with_root_certificates(roots)
+            .with_webpki_verifier(Arc::clone(&trust.servers))
             .with_client_auth_cert(chain, key)
             .map_err(pair)?;
-        Ok(Self::Tls(Tls { acceptor: Arc::new(server).into(), connector: Arc::new(client).into() }))
+        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
+        let security = Self::Tls(Tls { acceptor, connector, trust, expiries });
+        security.warn_of_expiry();
+        Ok(security)
     }
 
-    /// The server's side of a new connection. Returns what proves names, if anything does.
+    /// The time at which the certificate or its CA expires, whichever is first; none without TLS.
+    pub fn expires(&self) -> Option<Time> {
+        self.expiries().iter().map(|expiry| expiry.at).min()
+    }
+
+    pub(super) fn warn_of_expiry(&self) {
+        self.expiries().iter().for_each(|expiry| expiry.warn(Clock::start().now()));
+    }
+
+    fn expiries(&self) -> &[Expiry] {
+        match self {
+            Self::Plaintext => &[],
+            Self::Tls(tls) => &tls.expiries,
+        }
+    }
+
+    /// The server's side of a new connection. Under TLS it also returns the client's certificate.
     pub(super) async fn accept(
         &self,
         stream: TcpStream,
@@ -148,10 +167,7 @@ impl Security {
             Self::Plaintext => Ok((Box::new(stream), None)),
             Self::Tls(tls) => {
                 let stream = tls.acceptor.accept(stream).await?;
-                let proof = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-                let proof = proof.map(|certificate| Proof(certificate.clone().into_owned()));
-                // The verifier demands a certificate; without one no name is ever proven.
-                let proof = proof.unwrap_or_else(|| Proof(CertificateDer::from(Vec::new())));
+                let proof = Proof::new(stream.get_ref().1.peer_certificates(), None)?;
                 Ok((Box::new(stream), Some(proof)))
             }
         }
@@ -162,15 +178,62 @@ impl Security {
         &self,
         stream: TcpStream,
         name: &str,
-    ) -> std::io::Result<Box<dyn Connection>> {
+    ) -> std::io::Result<(Box<dyn Connection>, Option<Proof>)> {
         match self {
-            Self::Plaintext => Ok(Box::new(stream)),
+            Self::Plaintext => Ok((Box::new(stream), None)),
             Self::Tls(tls) => {
                 let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
-                Ok(Box::new(tls.connector.connect(name, stream).await.map_err(in_handshake)?))
+                let stream = tls.connector.connect(name.clone(), stream);
+                let stream = stream.await.map_err(in_handshake)?;
+                let proof = Proof::new(stream.get_ref().1.peer_certificates(), Some(name))?;
+                Ok((Box::new(stream), Some(proof)))
             }
         }
     }
+
+    /// Verifies the certificate of an open connection again, as of the time of its handshake: a
+    /// peer that has renewed its certificate since then keeps its connections.
+    pub(super) fn recheck(&self, proof: Option<&Proof>) -> Result<(), String> {
+        let Self::Tls(Tls { trust, .. }) = self else { return Ok(()) };
+        let Some(Proof { certificate, intermediates, dialed, verified, .. }) = proof else {
+            return Err("this node now requires TLS".into());
+        };
+        let error = match dialed {
+            None => trust.verify_client_cert(certificate, intermediates, *verified).err(),
+            Some(name) => trust
+                .servers
+                .verify_server_cert(certificate, intermediates, name, &[], *verified)
+                .err(),
+        };
+        error.map_or(Ok(()), |error| Err(explain(&error).unwrap_or_else(|| error.to_string())))
+    }
+}
+
+/// Reports at once why the other side would reject a node's or client's own certificate.
+fn check_own(
+    files: &TlsFiles,
+    trust: &Trust,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), TlsError> {
+    use CertificateError::{BadSignature, Revoked, UnknownIssuer};
+    let Some((own, intermediates)) = chain.split_first() else { return Ok(()) };
+    let (certificate, ca) = (&files.certificate, files.ca.display());
+    match trust.verify_client_cert(own, intermediates, UnixTime::now()) {
+        Err(rustls::Error::InvalidCertificate(Revoked)) => {
+            let why = format!("it is revoked in {ca}");
+            return Err(TlsError::file(certificate, "a valid certificate", why));
+        }
+        Err(why @ rustls::Error::InvalidCertRevocationList(_)) => {
+            return Err(TlsError::file(&files.ca, REVOCATIONS, why));
+        }
+        // Not an error: the other side's CA file may differ from this one.
+        Err(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            let certificate = certificate.display();
+            tracing::warn!("{certificate} is from another certificate authority (CA) than {ca}");
+        }
+        _ => {}
+    }
+    Ok(())
 }
 
 /// A node in plain TCP takes the first bytes of TLS for a bad frame, and hangs up.
@@ -184,35 +247,35 @@ fn in_handshake(error: std::io::Error) -> std::io::Error {
     }
 }
 
-/// A certificate that the authority signed.
-pub(super) struct Proof(CertificateDer<'static>);
+/// The other side's certificate, verified by a handshake.
+pub(super) struct Proof {
+    pub(super) identity: Identity,
+    certificate: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    /// The name that this side dialed; none if it accepted the connection.
+    dialed: Option<ServerName<'static>>,
+    verified: UnixTime,
+}
 
 impl Proof {
-    /// Whether the certificate is one of a server of this name.
-    pub(super) fn names(&self, name: &str) -> Result<(), String> {
-        let server = ServerName::try_from(name).map_err(|error| format!("{name:?}: {error}"))?;
-        let certificate =
-            ParsedCertificate::try_from(&self.0).map_err(|error| error.to_string())?;
-        verify_server_name(&certificate, &server)
-            .map_err(|error| format!("the certificate is not one of {name:?}: {error}"))
+    fn new(
+        chain: Option<&[CertificateDer<'static>]>,
+        dialed: Option<ServerName<'static>>,
+    ) -> std::io::Result<Self> {
+        let Some([certificate, intermediates @ ..]) = chain else {
+            return Err(std::io::Error::other("the other side presented no certificate"));
+        };
+        Ok(Self {
+            identity: Identity::of(certificate).map_err(std::io::Error::other)?,
+            certificate: certificate.clone(),
+            intermediates: intermediates.to_vec(),
+            dialed,
+            verified: UnixTime::now(),
+        })
     }
 }
 
 /// Whether a certificate can hold this server name.
 pub fn can_be_certified(name: &str) -> bool {
     name.parse::<IpAddr>().is_err() && ServerName::try_from(name).is_ok()
-}
-
-const AUTHORITY: &str = "the certificate of an authority in PEM";
-
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let error = |why: String| TlsError::File {
-        path: path.to_owned(),
-        expected: "certificates in PEM",
-        why,
-    };
-    let found = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|why| error(why.to_string()))?;
-    if found.is_empty() { Err(error("there is none".into())) } else { Ok(found) }
 }

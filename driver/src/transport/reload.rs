@@ -1,0 +1,118 @@
+//! Changes the certificates and peers of a running transport.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use jetwake::ids::PeerId;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::connection::ConnectionError;
+use super::outbox::Outbox;
+use super::peer_link::{PeerLink, keep_connected};
+use super::tls::{Proof, Security};
+use super::{Shared, Transport};
+
+/// A handle that changes a running transport. It does nothing once the transport has ended.
+#[derive(Clone, Debug)]
+pub struct Reloader(Weak<Shared>);
+
+impl Transport {
+    /// Returns a handle that changes the certificates and peers while the transport runs.
+    pub fn reloader(&self) -> Reloader {
+        Reloader(Arc::downgrade(&self.shared))
+    }
+
+    /// Returns the names of all peers on the first call, and whenever they have changed since.
+    pub fn changed_peers(&mut self) -> Option<Vec<String>> {
+        let changed = self.peer_names.has_changed().unwrap_or(false);
+        changed.then(|| self.peer_names.borrow_and_update().clone())
+    }
+}
+
+impl Reloader {
+    /// Uses these certificates for new connections. An open connection is closed only if the other
+    /// side's certificate is now revoked, or its CA is no longer trusted.
+    pub fn set_security(&self, security: Security) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.security.send_replace(security);
+        }
+    }
+
+    /// Replaces the names and addresses of the other servers. Connections to peers whose entries
+    /// are unchanged stay open.
+    pub fn set_peers(&self, peers: BTreeMap<String, String>) {
+        if let Some(shared) = self.0.upgrade() {
+            shared.set_peers(peers);
+        }
+    }
+}
+
+impl Shared {
+    pub(super) fn set_peers(&self, peers: BTreeMap<String, String>) {
+        let names: Vec<String> = peers.keys().cloned().collect();
+        self.peer_names.send_if_modified(|known| {
+            let changed = *known != names;
+            *known = names;
+            changed
+        });
+        if !self.dials_peers {
+            return;
+        }
+        self.peers.send_modify(|links| {
+            let mut before = std::mem::take(links);
+            for (name, address) in peers {
+                let id = PeerId::from_name(&name);
+                let kept = before.remove(&id).filter(|link| link.address == address);
+                let outbox = Outbox::new(self.bounds.peer_queue);
+                let link = || Arc::new(PeerLink { name, id, address, outbox });
+                links.insert(id, kept.unwrap_or_else(link));
+            }
+        });
+    }
+
+    /// Checks that a certificate belongs to the server `name`. Plain TCP has no certificate.
+    pub(super) fn check_server(&self, proof: Option<&Proof>, name: &str) -> Result<(), String> {
+        let Some(proof) = proof else { return Ok(()) };
+        let mut servers = self.peer_names.borrow().clone();
+        servers.push(self.hello.name.clone());
+        proof.identity.check_server(name, &servers)
+    }
+}
+
+/// Runs one dialing task for each peer, including peers that are added later.
+pub(super) async fn dial_peers(shared: Arc<Shared>) {
+    let (mut peers, mut seen, mut tasks) =
+        (shared.peers.subscribe(), BTreeSet::new(), JoinSet::new());
+    loop {
+        for &id in peers.borrow_and_update().keys().filter(|id| seen.insert(**id)) {
+            tasks.spawn(keep_connected(id, Arc::clone(&shared)));
+        }
+        if peers.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+/// Repeats the warning of an expiring certificate every day.
+pub(super) async fn warn_of_expiry(shared: Arc<Shared>) {
+    loop {
+        tokio::time::sleep(Duration::from_hours(24)).await;
+        shared.security.borrow().warn_of_expiry();
+    }
+}
+
+/// Completes when reloaded certificates no longer admit a connection. `security` must have been
+/// subscribed before the connection's handshake.
+pub(super) async fn distrusted(
+    mut security: watch::Receiver<Security>,
+    proof: Option<&Proof>,
+) -> ConnectionError {
+    while security.changed().await.is_ok() {
+        if let Err(why) = security.borrow_and_update().recheck(proof) {
+            return ConnectionError::Identity(why);
+        }
+    }
+    ConnectionError::Stopping
+}

@@ -1,0 +1,126 @@
+//! Verifies certificates against the CA file: its certificates and its revocation lists.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use tokio_rustls::rustls::client::danger::{HandshakeSignatureValid, ServerCertVerifier};
+use tokio_rustls::rustls::client::{VerifierBuilderError, WebPkiServerVerifier};
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::WebPkiClientVerifier;
+use tokio_rustls::rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use tokio_rustls::rustls::{
+    AlertDescription, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
+    RootCertStore, SignatureScheme,
+};
+
+use super::identity::Identity;
+use super::pem;
+use super::tls::TlsError;
+
+pub(super) const AUTHORITY: &str = "the certificate of an authority in PEM";
+pub(super) const REVOCATIONS: &str = "valid revocation lists in PEM";
+
+/// The verifiers for both sides of a connection.
+#[derive(Debug)]
+pub(super) struct Trust {
+    clients: Arc<dyn ClientCertVerifier>,
+    pub(super) servers: Arc<WebPkiServerVerifier>,
+}
+
+impl Trust {
+    /// Trusts `authorities`, which were read from `ca`, and applies that file's revocation lists.
+    pub(super) fn new(ca: &Path, authorities: &[CertificateDer<'_>]) -> Result<Self, TlsError> {
+        let mut roots = RootCertStore::empty();
+        for root in authorities {
+            roots.add(root.clone()).map_err(|why| TlsError::file(ca, AUTHORITY, why))?;
+        }
+        let (roots, provider) = (Arc::new(roots), Arc::new(ring::default_provider()));
+        let lists = pem::sections(ca, REVOCATIONS)?;
+        let failed = |why: VerifierBuilderError| TlsError::file(ca, REVOCATIONS, why);
+        // A CA without a list has revoked nothing.
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone())
+            .with_crls(lists.clone())
+            .allow_unknown_revocation_status();
+        let servers = WebPkiServerVerifier::builder_with_provider(roots, provider)
+            .with_crls(lists)
+            .allow_unknown_revocation_status();
+        Ok(Self {
+            clients: clients.build().map_err(failed)?,
+            servers: servers.build().map_err(failed)?,
+        })
+    }
+}
+
+impl ClientCertVerifier for Trust {
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let as_client = self.clients.verify_client_cert(certificate, intermediates, now);
+        if !as_client.as_ref().is_err_and(is_wrong_purpose) {
+            return as_client;
+        }
+        // A restricted certificate has the usage serverAuth instead of clientAuth. Version 0.1.0
+        // does not know rights, and so rejects it instead of allowing it everything.
+        let marker = Identity::of(certificate).ok().and_then(|holder| holder.rights.marker());
+        let Some(Ok(marker)) = marker.map(ServerName::try_from) else { return as_client };
+        self.servers.verify_server_cert(certificate, intermediates, &marker, &[], now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.clients.root_hint_subjects()
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.clients.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.clients.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.clients.supported_verify_schemes()
+    }
+}
+
+fn is_wrong_purpose(error: &Error) -> bool {
+    use CertificateError::{InvalidPurpose, InvalidPurposeContext};
+    matches!(error, Error::InvalidCertificate(InvalidPurpose | InvalidPurposeContext { .. }))
+}
+
+/// Explains a TLS error in which either side rejected the other's certificate.
+pub(super) fn explain(error: &Error) -> Option<String> {
+    use {AlertDescription as Alert, CertificateError as Bad};
+    const FOREIGN: &str = "is from another certificate authority (CA)";
+    let (remote, local) = ("the other side's certificate", "this side's certificate");
+    // Two CAs with the same name cause a bad signature, not an unknown issuer.
+    let (whose, fault) = match error {
+        Error::InvalidCertificate(Bad::UnknownIssuer | Bad::BadSignature) => (remote, FOREIGN),
+        Error::AlertReceived(Alert::UnknownCA | Alert::DecryptError) => (local, FOREIGN),
+        Error::InvalidCertificate(Bad::Revoked) => (remote, "is revoked"),
+        Error::AlertReceived(Alert::CertificateRevoked) => (local, "is revoked"),
+        Error::AlertReceived(Alert::CertificateExpired) => (local, "is expired or not yet valid"),
+        Error::AlertReceived(Alert::UnsupportedCertificate) => {
+            (local, "is of a kind that the other side does not accept")
+        }
+        _ if is_wrong_purpose(error) => (remote, "is not for this role, server or client"),
+        Error::InvalidCertificate(_) => (remote, "is not accepted"),
+        _ => return None,
+    };
+    Some(format!("{whose} {fault}: {error}"))
+}
