@@ -26,7 +26,7 @@ mod report;
 
 pub use change::{Exchange, LogChange, Mend, Place, StoreChange};
 pub use checkpoint::{CheckpointNews, SnapshotRefusal};
-pub use report::{Report, Role};
+pub use report::{Report, Role, SettingDifference};
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Events: the facts that a driver tells a [`Node`](crate::node::Node).
 
 use alloc::boxed::Box;
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -194,6 +195,22 @@ pub enum Event {
         /// The group.
         group: GroupId,
     },
+    /// Every member of this group is a jetwake node that is configured from its own settings, and
+    /// not by a meta group. Send it before [`Event::Opened`], in place of
+    /// [`Event::ConfigurationLogged`]. In such a group:
+    ///
+    /// * a stream's configuration takes effect only once a majority of the members has it, and
+    ///   differences are reported ([`Report::SettingDiffers`](crate::command::Report::SettingDiffers));
+    /// * a new server can be added while a minority of the members is down;
+    /// * a server becomes a member of a stream only once it has all messages;
+    /// * `num_replicas` is the number of members, and a server that is not a member refuses reads.
+    SelfManaged {
+        /// The group.
+        group: GroupId,
+    },
+    /// The names of the cluster's servers. Responses then show these names instead of peer ids,
+    /// also for servers that joined a group later. Send it again when the servers change.
+    ServersNamed(Vec<String>),
 }
 
 /// What the machine of a plain group tells its group, in the order in which it happened.

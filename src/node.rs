@@ -28,6 +28,7 @@ mod group;
 mod info;
 mod invariants;
 mod let_go;
+mod member_settings;
 mod membership;
 mod meta;
 mod plain;
@@ -252,6 +253,8 @@ impl Node {
             Event::SnapshotLoaded { load, part } => {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
+            Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
+            Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.server_told(peer, *server),
         }
         self.settle();
@@ -279,6 +282,15 @@ impl Node {
             let group = GroupId(place as u32);
             self.with(group, |group, cx| group.announced(cx, peer, binary_snapshots));
         }
+    }
+
+    /// Replaces the known names of servers, but keeps those of current members.
+    fn name_servers(&mut self, names: Vec<String>) {
+        let groups = self.groups.iter().flatten();
+        self.peers.retain(|peer, _| groups.clone().any(|group| group.has(*peer)));
+        self.peers.extend(names_of_peers(&self.config));
+        let names = names.into_iter().chain([self.config.name.clone()]);
+        self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
     }
 
     /// What a server tells of itself is for the meta group, if it is a member.

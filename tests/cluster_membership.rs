@@ -154,9 +154,13 @@ fn a_node_that_waits_to_be_added_neither_leads_nor_counts() {
 }
 
 /// Changes, kills, cuts, transfers and snapshots in any order, drawn from a seed.
-fn play_changes(seed: u64, groups: Vec<jetwake::config::GroupKind>) -> Coverage {
+fn play_changes(
+    create: fn(u64, Setup) -> Cluster,
+    seed: u64,
+    groups: Vec<jetwake::config::GroupKind>,
+) -> Coverage {
     let setup = Setup { timers: quick_timers(), founders: 3, ..Setup::of(5, groups) };
-    let mut cluster = Cluster::new(seed, setup);
+    let mut cluster = create(seed, setup);
     let mut dice = Dice::new(seed);
     load(&mut cluster);
     for _ in 0..40 {
@@ -197,7 +201,9 @@ fn members_change_while_all_else_fails() {
     for seed in seeds.clone() {
         println!("replay: JETWAKE_SEED={seed} cargo test --test cluster_membership while_all");
         let kind = if seed % 2 == 0 { stream("S") } else { jetwake::config::GroupKind::Plain };
-        coverage.merge(&play_changes(seed, vec![kind]));
+        for create in [Cluster::new, Cluster::self_managed] {
+            coverage.merge(&play_changes(create, seed, vec![kind.clone()]));
+        }
     }
     println!("{coverage}");
     if first.is_none() {

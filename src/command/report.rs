@@ -1,5 +1,6 @@
 //! What a node tells of itself, for its driver's log.
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -107,6 +108,45 @@ pub enum Report {
         /// then nothing is changed.
         wrong: Vec<PeerId>,
     },
+    /// A member's settings for a [self-managed](crate::event::Event::SelfManaged) stream differ
+    /// in one field. Every member reports each difference once.
+    SettingDiffers(SettingDifference),
+    /// No difference that was reported remains among the reachable members.
+    SettingsAgree,
+}
+
+/// A field in which one member's settings for a stream differ from the configuration in effect.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SettingDifference {
+    /// The field, by its JSON name.
+    pub field: String,
+    /// The member whose settings differ.
+    pub member: PeerId,
+    /// That member's value, as text.
+    pub value: String,
+    /// The member that has the other value, if no configuration is in effect yet.
+    pub other_member: Option<PeerId>,
+    /// The value in effect, or that of the other member.
+    pub other_value: String,
+}
+
+impl SettingDifference {
+    /// Describes the difference in one sentence. `name` returns a server's name.
+    pub fn describe(&self, name: impl Fn(PeerId) -> String) -> String {
+        let Self { field, value, other_value, .. } = self;
+        let member = name(self.member);
+        match self.other_member.map(name) {
+            None => format!(
+                "{member} has {field} = {value}, but {field} = {other_value} stays in effect until \
+                 a majority of the members has the same settings"
+            ),
+            Some(other) => format!(
+                "{member} has {field} = {value}, but {other} has {field} = {other_value}; the \
+                 stream starts once a majority of the members has the same settings"
+            ),
+        }
+    }
 }
 
 /// A node's role in a group.

@@ -4,6 +4,9 @@
 //! it must not be one that has only the log, and lacks the messages that a snapshot stands for: all that was
 //! acknowledged would hang on how long it takes to get them.
 //!
+//! A self-managed stream applies the rule to every new member. A jetwake node is admitted only on
+//! proof; a nats-server cannot give one, and is admitted once it has stopped requesting messages.
+//!
 //! Upstream counts a peer from the moment that it has the log.
 
 use super::group::{Group, Machine};
@@ -22,9 +25,13 @@ impl Group {
         // no longer than this in between.
         let rest = context.timers.catchup_silence + context.timers.lost_quorum;
         let silent = context.now.since(since) >= rest;
-        if silent || stream.has_all(peer, self.raft.snapshot_sent(peer)) {
+        let proven = stream.has_all(peer, self.raft.snapshot_sent(peer));
+        if proven || silent {
             stream.stop_asking(context, peer);
-            return self.raft.admit(context, peer);
+            return match proven || stream.may_be_nats_server(peer, self.raft.name()) {
+                true => self.raft.admit(context, peer),
+                false => self.raft.stop_adding(),
+            };
         }
         if !stream.asked_lately(context, peer) {
             stream.ask_for_all(context, &[self.raft.lacked_by(peer)]);

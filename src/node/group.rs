@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::info::Names;
+use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
 use super::questions::Questions;
@@ -49,6 +50,8 @@ pub(super) struct Group {
     changes: Changes,
     /// The members that the meta group wants it to have.
     pub(super) wanted: Option<Wanted>,
+    /// The members' settings, if this is a self-managed stream.
+    pub(super) settings: Option<MemberSettings>,
 }
 
 #[derive(Debug)]
@@ -144,6 +147,7 @@ impl Group {
             account: AccountNumber::default(),
             changes: Changes::default(),
             wanted: None,
+            settings: None,
         }
     }
 
@@ -165,7 +169,8 @@ impl Group {
         };
         let info = self.info.deadline().map(|time| (time, Wake::Info));
         let wanted = self.wanted.as_ref().and_then(Wanted::deadline);
-        let changes = self.changes.deadline().into_iter().chain(wanted).min();
+        let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
+        let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
         self.raft.deadline().into_iter().chain(machine).chain(info).chain(changes).min()
     }
@@ -219,6 +224,9 @@ impl Group {
     ) {
         if self.raft.is_forwarded(subject) {
             return self.take_forwarded(context, from, payload);
+        }
+        if let Some(sender) = self.settings.as_ref().and_then(|settings| settings.sender(subject)) {
+            return self.handle_announcement(context, from, sender, payload);
         }
         let Machine::Stream(stream) = &mut self.machine else {
             return self.raft.handle_message(context, from, subject, reply, payload);
@@ -382,6 +390,9 @@ impl Group {
         self.settle_meta(context);
         self.raft.note_leader(context.now);
         self.follow_leadership(context);
+        if self.review_settings(context) {
+            self.take_notices(context);
+        }
         self.propose_to_follow(context);
         self.replace_snapshot(context);
         self.shorten_log(context);

@@ -9,6 +9,7 @@ use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 
 use super::group::{Group, Machine};
+use super::member_settings::MemberSettings;
 use crate::cluster::info::{View, cluster_info};
 use crate::consumer::Consumer;
 use crate::context::Context;
@@ -37,6 +38,13 @@ impl Names<'_> {
     fn name(&self, peer: &PeerId) -> String {
         self.of_peers.get(peer).cloned().unwrap_or_else(|| peer.to_string())
     }
+
+    /// Replaces the peer ids in a diagnostic text by the servers' names.
+    fn in_text(&self, text: impl ToString) -> String {
+        let replace =
+            |text: String, (peer, name): (&PeerId, &String)| text.replace(&peer.to_string(), name);
+        self.of_peers.iter().fold(text.to_string(), replace)
+    }
 }
 
 impl Group {
@@ -59,6 +67,9 @@ impl Group {
             {
                 Health::Opening
             }
+            (_, Health::NoLeader { .. }) if self.is_outside() && self.raft.was_member() => {
+                Health::NotAMember
+            }
             (_, raft) => raft,
         }
     }
@@ -70,7 +81,12 @@ impl Group {
         let json = match &self.machine {
             Machine::Stream(stream) => {
                 add_stream_info(&mut own, stream, context.now, names);
-                let info = stream_info(stream, &self.raft, (context.now, context.timers), names);
+                self.add_settings_info(&mut own, names);
+                let timing = (context.now, context.timers);
+                let mut info = stream_info(stream, &self.raft, timing, names);
+                if self.settings.is_some() {
+                    info.config.num_replicas = self.raft.members().size() as i64;
+                }
                 StreamInfoResponse::info(ResponseType::StreamInfo, info).to_bytes()
             }
             Machine::Consumer(consumer) => {
@@ -93,6 +109,19 @@ impl Group {
         out.freeze()
     }
 
+    /// Adds the fields that only a self-managed stream has, where they apply.
+    fn add_settings_info(&self, own: &mut Value, names: Names<'_>) {
+        let differences = self.settings.iter().flat_map(MemberSettings::differences);
+        let differences: Vec<_> =
+            differences.map(|difference| difference.describe(|peer| names.name(&peer))).collect();
+        if !differences.is_empty() {
+            own["settings_differ"] = json!(differences);
+        }
+        if self.is_outside() && self.raft.was_member() {
+            own["removed"] = json!(true);
+        }
+    }
+
     /// What is said of any group.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
         let health = self.health(context.now, context.timers);
@@ -101,7 +130,7 @@ impl Group {
         json!({
             "role": status.role.map(format_role),
             "term": status.term,
-            "health": health.to_string(),
+            "health": names.in_text(&health),
             "healthy": health.is_healthy(),
             "commit": status.commit,
             "processed": status.processed,
@@ -124,22 +153,22 @@ impl Group {
             "change": status.change,
             "joining": status.joining.as_ref().map(name),
             "observer": status.observer,
-            "aside": status.aside,
-            "impaired": impaired(status),
+            "aside": status.aside.as_ref().map(|why| names.in_text(why)),
+            "impaired": impaired(status, names),
             "new": self.raft.is_new(),
-            "found": status.found.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "found": status.found.iter().map(|found| names.in_text(found)).collect::<Vec<_>>(),
         })
     }
 }
 
 /// What an impaired member lost, and what it waits for.
-fn impaired(status: &Status) -> Option<Value> {
+fn impaired(status: &Status, names: Names<'_>) -> Option<Value> {
     let Standing::Impaired(impairment) = &status.standing else { return None };
-    let found = impairment.found.iter().map(ToString::to_string);
+    let found = impairment.found.iter().map(|found| names.in_text(found));
     Some(json!({
         "lost": impairment.lost.to_string(),
         "found": found.collect::<Vec<_>>(),
-        "waits": status.repair,
+        "waits": status.repair.as_ref().map(|waits| names.in_text(waits)),
     }))
 }
 

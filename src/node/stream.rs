@@ -22,6 +22,12 @@ impl Group {
         id: RequestId,
         request: Request,
     ) {
+        if matches!(request, Request::Read { .. } | Request::ReadLast { .. }) && self.is_outside() {
+            let why =
+                "this server is not a member of the stream: it was removed, or is not added yet";
+            let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
+            return context.out.answer(id, error_answer(error));
+        }
         let Machine::Stream(stream) = &mut self.machine else { return };
         match request {
             Request::Publish { subject, header, payload } => {

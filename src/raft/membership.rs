@@ -465,7 +465,7 @@ impl Raft {
         }
         let alone = self.members().iter().count() == 1;
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
-            && alone
+            && (alone || self.self_managed)
             && self.keeping.is_apart()
         {
             joining.held.get_or_insert(context.now);

@@ -156,6 +156,8 @@ pub struct Raft {
     observer: bool,
     /// Whether it was a member at any time since it was made; one that joins is none before.
     was_member: bool,
+    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    self_managed: bool,
     /// Whether it should lead first when the group is new.
     preferred: bool,
     /// What was known of how the group began when it was opened.
@@ -232,6 +234,7 @@ impl Raft {
             others: Arc::from([]),
             others_ever: Arc::from([]),
             was_member: false,
+            self_managed: false,
             membership: Membership::new(members),
             told_members: (None, false),
             subjects,
@@ -482,6 +485,16 @@ impl Raft {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
     }
 
+    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    pub(crate) const fn set_self_managed(&mut self) {
+        self.self_managed = true;
+    }
+
+    /// Whether the configuration or the log has ever named this server as a member.
+    pub(crate) const fn was_member(&self) -> bool {
+        self.was_member
+    }
+
     /// Takes note of the time at which somebody leads.
     pub fn note_leader(&mut self, now: Time) {
         if self.leader().is_some() {
@@ -491,6 +504,7 @@ impl Raft {
 
     fn members_changed(&mut self) {
         self.was_member |= self.members().contains(&self.me);
+        self.trust.members_changed();
         self.others = self.members().iter().filter(|peer| *peer != self.me).collect();
         self.others_ever = self.membership.ever().filter(|peer| *peer != self.me).collect();
         self.gather_audience();

@@ -9,6 +9,9 @@
 //!    promised something, or everything up to where the log of a leader of a term that is not older
 //!    ended after this member had started.
 //!
+//! In a self-managed group, a server that the leader's whole log does not name as a member needs
+//! the terms of a majority only, so that it can replace a member that is down.
+//!
 //! `docs/decisions.md` says why that suffices. What is lost is on the disk before anything is
 //! discarded, and stays there until the member is whole: a crash in between begins anew.
 
@@ -46,7 +49,9 @@ pub(super) enum Repair {
     /// be all.
     Asking(Inquiry),
     /// It takes a leader's records. It promised nothing in a term behind `promised`.
-    Fetching { promised: Term, proof: Option<Proof> },
+    /// If `by_majority`, not all members reported their term, which is enough only if the members
+    /// stay the same up to the end of the leader's log.
+    Fetching { promised: Term, proof: Option<Proof>, by_majority: bool },
 }
 
 /// Where a leader's log ended after this member had started: the leader said so at an inbox that
@@ -78,6 +83,13 @@ impl Trust {
         match self {
             Self::Blank(inquiry) | Self::Impaired(_, Repair::Asking(inquiry)) => Some(inquiry),
             _ => None,
+        }
+    }
+
+    /// Terms from a majority of the previous members prove nothing: the probe starts again.
+    pub(super) fn members_changed(&mut self) {
+        if let Self::Impaired(_, repair @ Repair::Fetching { by_majority: true, .. }) = self {
+            *repair = Repair::Asking(Inquiry::default());
         }
     }
 
@@ -148,7 +160,9 @@ impl Raft {
             Standing::Unknown if empty => Trust::Blank(Inquiry::default()),
             Standing::Impaired(impairment) => {
                 let repair = match impairment.lost {
-                    Loss::Records { promised } => Repair::Fetching { promised, proof: None },
+                    Loss::Records { promised } => {
+                        Repair::Fetching { promised, proof: None, by_majority: false }
+                    }
                     Loss::Votes | Loss::Everything => Repair::Asking(Inquiry::default()),
                 };
                 Trust::Impaired(impairment, repair)
@@ -217,8 +231,12 @@ impl Raft {
         inquiry.again = context.now + context.timers.heartbeat;
         let silent = |peer: &PeerId| !inquiry.answers.contains_key(peer);
         let silent: Arc<[PeerId]> = self.others.iter().copied().filter(silent).collect();
-        if silent.is_empty() {
-            return self.all_have_answered(context);
+        let majority = self.others.len() - silent.len() >= self.members().quorum();
+        let lost_all =
+            matches!(&self.trust, Trust::Impaired(Impairment { lost: Loss::Everything, .. }, _));
+        let joins = self.self_managed && lost_all && self.is_new() && self.leader().is_some();
+        if silent.is_empty() || joins && majority {
+            return self.finish_inquiry(context, !silent.is_empty());
         }
         let question = VoteRequest {
             term: Term::ZERO,
@@ -244,7 +262,7 @@ impl Raft {
         inquiry.answers.insert(peer, response.term);
         let answered = |peer: &PeerId| inquiry.answers.contains_key(peer);
         if self.others.iter().all(answered) {
-            self.all_have_answered(context);
+            self.finish_inquiry(context, false);
         }
     }
 
@@ -265,8 +283,8 @@ impl Raft {
         self.inquire(context);
     }
 
-    /// Every other member has told its term.
-    fn all_have_answered(&mut self, context: &mut Context<'_>) {
+    /// Every other member has reported its term or, if `by_majority`, a majority of them.
+    fn finish_inquiry(&mut self, context: &mut Context<'_>, by_majority: bool) {
         let Some(inquiry) = self.trust.inquiry() else { return };
         let heard = inquiry.answers.values().copied().max().unwrap_or_default();
         // Those who are asked are the members as of the records that are here, and these may be old. This
@@ -284,7 +302,7 @@ impl Raft {
         }
         match &mut self.trust {
             Trust::Impaired(Impairment { lost: Loss::Everything, .. }, repair) => {
-                *repair = Repair::Fetching { promised, proof: None };
+                *repair = Repair::Fetching { promised, proof: None, by_majority };
                 self.try_to_heal(context);
             }
             // A new group, or one whose records are all here.
@@ -335,7 +353,7 @@ impl Raft {
 
     /// Whether it still has to learn where a leader's log ends.
     pub(super) fn awaits_proof(&self) -> bool {
-        let Trust::Impaired(_, Repair::Fetching { promised, proof }) = &self.trust else {
+        let Trust::Impaired(_, Repair::Fetching { promised, proof, .. }) = &self.trust else {
             return false;
         };
         !proof.is_some_and(|proof| proof.term >= *promised && self.matches(proof.end))
@@ -358,12 +376,15 @@ impl Raft {
 
     /// Becomes whole if it has what it may have acknowledged.
     pub(super) fn try_to_heal(&mut self, context: &mut Context<'_>) {
-        let Trust::Impaired(_, Repair::Fetching { promised, proof }) = &self.trust else { return };
+        let Trust::Impaired(_, Repair::Fetching { promised, proof, by_majority }) = &self.trust
+        else {
+            return;
+        };
         if self.receiving_snapshot() || matches!(self.state, State::Opening(_) | State::Aside(_)) {
             return;
         }
         let durable = self.log.durable();
-        let newer = self.log.term(durable).is_some_and(|term| term > *promised);
+        let newer = !by_majority && self.log.term(durable).is_some_and(|term| term > *promised);
         let reached = proof.is_some_and(|proof| proof.end.index <= durable);
         if newer || reached && !self.awaits_proof() {
             self.heal(context);

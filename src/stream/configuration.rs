@@ -6,8 +6,8 @@
 //! its bounds, how long messages live, the subjects they are stored under. A snapshot says it too, and the
 //! store remembers it, so whoever begins anywhere begins with what holds there.
 //!
-//! Where the members have the configuration from their own settings, these take the meta group's place: each start may
-//! bring others, and a leader proposes its own.
+//! In a self-managed stream the members' own settings take the meta group's place: the leader
+//! proposes those of a majority, and every member checks messages by the configuration in the log.
 //!
 //! The log of a stream that nats-servers assigned has no such entry, as they would not know it. Such a stream stays as
 //! it was given.
@@ -28,6 +28,7 @@ use super::transform::SubjectsStored;
 use super::{Stream, complete};
 use crate::command::StoreChange;
 use crate::context::Context;
+use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::raft::AROUND_ENTRY;
@@ -77,6 +78,53 @@ impl Stream {
         }
     }
 
+    /// The last configuration that was applied from the log.
+    pub(crate) fn logged_config(&self) -> Option<&StreamConfig> {
+        self.contents.configured.as_ref().map(|configured| &configured.config)
+    }
+
+    /// A counter that changes whenever [`logged_config`](Self::logged_config) may have changed.
+    pub(crate) const fn configuration_changes(&self) -> u64 {
+        self.contents.configuration_changes
+    }
+
+    /// Ignores this member's own `first_seq`, so that replicas whose settings differ number their
+    /// messages alike. Call it before [`open`](Self::open).
+    pub(crate) const fn take_first_sequence_from_log(&mut self) {
+        self.first_sequence_from_log = true;
+    }
+
+    /// Uses the configuration in the log or, as the leader, proposes `change`. A leader refuses
+    /// messages while there is neither. Does nothing while a configuration is in flight.
+    pub(crate) fn follow_log(&mut self, change: Option<&StreamConfig>) {
+        let mut pending = self.leadership.iter().flat_map(|leadership| &leadership.pending);
+        if pending.any(|pending| matches!(pending.kind, PendingKind::Configuration)) {
+            return;
+        }
+        let logged = self.contents.configured.as_ref().map(|configured| &configured.config);
+        if let Some(config) = change.or(logged) {
+            self.config.clone_from(config);
+        }
+        let Some(leadership) = &mut self.leadership else { return };
+        leadership.unconfigured = match (change, logged) {
+            (Some(_), _) => Some(Time::ZERO),
+            (None, Some(_)) => None,
+            (None, None) => Some(Time::from_nanos(u64::MAX)),
+        };
+        if !self.config.allow_atomic {
+            leadership.batches.clear();
+        }
+    }
+
+    /// The sequence of the first message, if `config` is the first configuration in the log and
+    /// sets one.
+    pub(super) fn first_sequence(&self, config: &StreamConfig) -> Option<Sequence> {
+        let is_new =
+            self.contents.configured.is_none() && self.contents.index.last() == Sequence::ZERO;
+        let first = Sequence::new(config.first_seq);
+        (self.first_sequence_from_log && is_new && config.first_seq > 1).then_some(first)
+    }
+
     /// What the store remembers of the configuration; before [`open`](Self::open). If that cannot be read,
     /// the log says it again with the next leader.
     pub fn remember_configuration(&mut self, limits: &Limits, remembered: Option<&Bytes>) {
@@ -121,6 +169,9 @@ impl Stream {
         configured: ConfigureStream,
     ) {
         let old = configured.updates < self.contents.updates();
+        if let Some(first) = self.first_sequence(&configured.config) {
+            self.contents.index.compact(first);
+        }
         if !old {
             // The mark is still that before the entry: who loses what follows takes it up once more.
             self.contents.take_up(context.out, configured);
@@ -161,11 +212,13 @@ impl Contents {
         self.schedules.hear(config.allow_msg_schedules);
         self.transform = SubjectsStored::of(config);
         self.configured = Some(Box::new(configured));
+        self.configuration_changes += 1;
     }
 
     /// The log is applied from its beginning, or from a snapshot that says it.
     pub(super) fn forget_configuration(&mut self, out: &mut Outbox) {
         if self.configured.take().is_some() {
+            self.configuration_changes += 1;
             self.put(out, StoreChange::Configure(Bytes::new()), 0);
         }
     }

@@ -47,6 +47,8 @@ pub(super) struct Contents {
     pub(super) transform: Option<SubjectsStored>,
     /// The configuration that the log said last, if it ever did.
     pub(super) configured: Option<Box<ConfigureStream>>,
+    /// How often `configured` was set or cleared since the node started.
+    pub(super) configuration_changes: u64,
     /// The id of the last message, or nothing if it has none; none if the last message was gone
     /// before this replica saw it.
     pub(super) last_message_id: Option<Vec<u8>>,
@@ -88,6 +90,7 @@ impl Contents {
             schedules: Schedules::new(config.allow_msg_schedules),
             transform: SubjectsStored::of(config),
             configured: None,
+            configuration_changes: 0,
             last_message_id: Some(Vec::new()),
             last_time: 0,
             failed: 0,

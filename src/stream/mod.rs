@@ -103,6 +103,8 @@ pub struct Stream {
     config: StreamConfig,
     /// Whether its log says so too, and decides what applied messages do.
     configured_by_log: bool,
+    /// Whether `first_seq` comes from the first configuration in the log, and not from `config`.
+    first_sequence_from_log: bool,
     /// How often the meta group has changed the configuration.
     updates: u64,
     domain: String,
@@ -291,6 +293,7 @@ impl Stream {
             contents: Contents::new(group, sync, key, &config, ids),
             config,
             configured_by_log: false,
+            first_sequence_from_log: false,
             updates: 0,
             key,
             phase: Phase::Opening,
@@ -596,6 +599,9 @@ impl Stream {
             if request.term > Term::ZERO && request.min_applied > self.contents.applied.index {
                 let position = Position { index: request.min_applied, term: request.term };
                 self.notices.push_back(Notice::Committed(position));
+            }
+            if let (true, Some(peer)) = (request.state, request.peer) {
+                self.others_have.note_jetwake_peer(peer, context.limits);
             }
             let reach = Reach { log, ..self.reach() };
             let verdict = self.server.start(context, from, &request, inbox, reach);

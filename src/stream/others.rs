@@ -7,7 +7,7 @@
 //!
 //! Upstream lets replicas go when the log of the others is current (its pull request 8460).
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 
 use bytes::Bytes;
@@ -15,7 +15,8 @@ use bytes::Bytes;
 use super::Stream;
 use crate::command::{Command, Destination};
 use crate::context::Context;
-use crate::ids::{Index, PeerId, Sequence};
+use crate::ids::{GroupName, Index, PeerId, Sequence};
+use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::subject::{self, Subject};
 use crate::time::Time;
@@ -28,6 +29,8 @@ pub(super) struct OthersHave {
     told: BTreeMap<PeerId, Index>,
     /// What is asked of whom.
     asked: BTreeMap<PeerId, Asked>,
+    /// Peers whose catchup requests showed that they are jetwake nodes.
+    jetwake_peers: BTreeSet<PeerId>,
 }
 
 /// A question for every message up to a record.
@@ -40,6 +43,13 @@ struct Asked {
 }
 
 impl OthersHave {
+    pub(super) fn note_jetwake_peer(&mut self, peer: PeerId, limits: &Limits) {
+        if self.jetwake_peers.len() >= limits.members && !self.jetwake_peers.contains(&peer) {
+            self.jetwake_peers.pop_first();
+        }
+        self.jetwake_peers.insert(peer);
+    }
+
     /// Another leads.
     pub(super) fn forget(&mut self, out: &mut Outbox) {
         self.asked.values().for_each(|asked| out.unsubscribe(&asked.inbox));
@@ -57,6 +67,13 @@ impl Stream {
         let told = self.others_have.told.get(&peer).copied();
         let nothing = self.contents.index.last() == Sequence::ZERO;
         nothing || told.is_some_and(|told| told >= snapshot)
+    }
+
+    /// Whether a peer may be a nats-server, which cannot prove that it has every message. Only a
+    /// stream that nats-servers assigned can have such members.
+    pub(crate) fn may_be_nats_server(&self, peer: PeerId, group: &GroupName) -> bool {
+        let assigned_by_nats = !self.configured_by_log && self.sync != super::sync_subject(group);
+        assigned_by_nats && !self.others_have.jetwake_peers.contains(&peer)
     }
 
     /// What members said may be old: they are asked again.

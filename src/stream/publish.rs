@@ -397,6 +397,8 @@ impl Stream {
     }
 
     fn entry_proposed(&mut self, pending: Pending, id: Bytes, time: i64) {
+        let configures = matches!(pending.kind, PendingKind::Configuration);
+        let first = configures.then(|| self.first_sequence(&self.config)).flatten();
         let Some(leadership) = &mut self.leadership else { return };
         match &pending.kind {
             PendingKind::Message(flight) => {
@@ -415,7 +417,10 @@ impl Stream {
                 leadership.reached(end.plus(leadership.failing(&self.contents)));
             }
             PendingKind::Delete => {}
-            PendingKind::Configuration => leadership.configured(&self.config),
+            PendingKind::Configuration => {
+                leadership.configured(&self.config);
+                leadership.reached(first.map_or(Sequence::ZERO, Sequence::previous));
+            }
         }
         leadership.pending.push_back(pending);
     }

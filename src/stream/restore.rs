@@ -133,7 +133,7 @@ impl Stream {
         context.out.subscribe(self.group, subject::comparison(&self.sync));
         let known = exact::opened(mark, only_adds, context.limits);
         let Some((mark, remembered)) = known else {
-            if self.config.first_seq > 1 {
+            if self.config.first_seq > 1 && !self.first_sequence_from_log {
                 self.contents.index.compact(Sequence::new(self.config.first_seq));
             }
             if spoilt || mark.is_some() {

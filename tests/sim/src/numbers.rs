@@ -89,6 +89,7 @@ impl Member {
         | Event::SnapshotTaken { group, .. }
         | Event::Machine { group, .. }
         | Event::Assigned { group, .. }
+        | Event::SelfManaged { group }
         | Event::ConfigurationLogged { group } = &mut event
         {
             *group = self.own(*group);

@@ -1,10 +1,12 @@
 //! What a test or a fault does to a cluster: kills, cuts, pauses, requests; and waiting.
 
 use jetwake::command::{Answer, Role};
+use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, PeerId, RequestId};
 use jetwake::node::Node;
 use jetwake::time::{Duration, Time};
+use jetwake::wire::StreamConfig;
 
 use super::{Asker, Cluster, Due, GLANCE, Pending};
 use crate::checkers::Seen;
@@ -18,6 +20,14 @@ use crate::story::Detail;
 use crate::wording;
 
 impl Cluster {
+    /// Restarts a machine of a [self-managed](Self::self_managed) cluster with its own settings for
+    /// the first group, which must be a stream.
+    pub fn restart_with(&mut self, machine: Machine, settings: StreamConfig) {
+        self.own_settings.get_or_insert_default().insert(machine, settings);
+        self.crash(machine);
+        self.restart(machine);
+    }
+
     /// Starts a machine's process on what its disk holds.
     pub(super) fn start(&mut self, machine: Machine) {
         self.incarnations[machine.0] += 1;
@@ -25,7 +35,10 @@ impl Cluster {
         // Every start draws otherwise, as a driver that asks its system for a seed would have it.
         let of_start = u64::from(incarnation) << 8 | machine.0 as u64;
         let seed = Dice::new(self.seed ^ of_start.wrapping_mul(0x9e37_79b9_7f4a_7c15)).bits();
-        let config = self.setup.config(machine, seed);
+        let mut config = self.setup.config(machine, seed);
+        if let Some(own) = self.own_settings.as_ref().and_then(|own| own.get(&machine)) {
+            config.groups[0].kind = GroupKind::Stream(own.clone());
+        }
         match Node::new(config) {
             Ok(node) => {
                 let numbers = self.numbers.clone();
@@ -39,6 +52,9 @@ impl Cluster {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
             self.look(machine, &Seen::Started { group, opened: &disk });
+            if self.own_settings.is_some() && self.incarnations[machine.0] == incarnation {
+                self.deliver(machine, Event::SelfManaged { group });
+            }
             if self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::Opened { group, disk });
             }

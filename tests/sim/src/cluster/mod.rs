@@ -26,6 +26,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, Index, PeerId, RequestId, Sequence};
 use jetwake::time::{Duration, Time};
+use jetwake::wire::StreamConfig;
 
 use crate::agenda::Agenda;
 use crate::checkers::consumer_floors::ConsumerFloors;
@@ -72,6 +73,8 @@ pub struct Cluster {
     /// What each group's entries mean: those that every node is told of, and then those that were assigned.
     groups: Vec<GroupKind>,
     numbers: Numbers,
+    /// In a self-managed cluster, the machines whose settings for the first stream are not the setup's.
+    own_settings: Option<BTreeMap<Machine, StreamConfig>>,
     assigned: Assigned,
     now: Time,
     dice: Dice,
@@ -144,6 +147,19 @@ enum Asker {
 impl Cluster {
     /// A cluster whose every machine is started.
     pub fn new(seed: u64, setup: Setup) -> Self {
+        Self::create(seed, setup, None)
+    }
+
+    /// The same, with groups as `jetwake node` runs them: see [`Event::SelfManaged`].
+    pub fn self_managed(seed: u64, setup: Setup) -> Self {
+        Self::create(seed, setup, Some(BTreeMap::new()))
+    }
+
+    fn create(
+        seed: u64,
+        setup: Setup,
+        own_settings: Option<BTreeMap<Machine, StreamConfig>>,
+    ) -> Self {
         let mut dice = Dice::new(seed);
         let machines = setup.machines;
         assert!((1..=64).contains(&machines), "found {machines} machines, expected 1 to 64");
@@ -189,6 +205,7 @@ impl Cluster {
             events: 0,
             falsified_at: BTreeMap::new(),
             healed: false,
+            own_settings,
             dice,
             setup,
         };
