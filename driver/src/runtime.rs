@@ -5,6 +5,7 @@
 //! a client share a frame, and its writes share a sync. Nothing waits for anything inside a
 //! turn; sockets and disk work between turns, or beside them.
 
+mod monitoring;
 mod names;
 mod requests;
 
@@ -23,8 +24,9 @@ use jetwake::time::Time;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
+use self::monitoring::Monitoring;
 use self::names::Names;
-use self::requests::OpenRequests;
+use self::requests::{OpenRequests, Publish};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::refusals::Refusals;
@@ -125,6 +127,7 @@ pub struct Runtime<S> {
     requests: OpenRequests,
     names: Names,
     refusals: Refusals,
+    monitoring: Option<Monitoring>,
 }
 
 impl<S: Storage> Runtime<S> {
@@ -150,6 +153,7 @@ impl<S: Storage> Runtime<S> {
             requests: OpenRequests::default(),
             names,
             refusals: Refusals::default(),
+            monitoring: None,
         };
         let now = runtime.clock.now();
         for event in told {
@@ -158,7 +162,7 @@ impl<S: Storage> Runtime<S> {
         for (group, disk) in (0..).map(GroupId).zip(opened) {
             runtime.handle(now, Event::Opened { group, disk });
         }
-        runtime.perform();
+        runtime.perform(now);
         runtime
     }
 
@@ -181,6 +185,7 @@ impl<S: Storage> Runtime<S> {
                 return Err(RuntimeError::Disk);
             }
             let deadline = self.node.deadline().map(|(when, _)| self.clock.until(when));
+            let mut probe = None;
             tokio::select! {
                 biased;
                 () = &mut stop => break,
@@ -194,6 +199,7 @@ impl<S: Storage> Runtime<S> {
                         return Err(RuntimeError::Transport);
                     }
                 }
+                next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = tokio::time::sleep(deadline.unwrap_or(REST).min(REST)) => {}
             }
             while batches.len() < BATCHES_A_TURN
@@ -202,6 +208,10 @@ impl<S: Storage> Runtime<S> {
                 batches.push(batch);
             }
             self.turn(&mut events, &mut batches);
+            // Under load the select above never reaches the probes.
+            if let Some(probe) = probe.or_else(|| self.monitoring.as_mut()?.waiting()) {
+                self.answer_probe(probe);
+            }
             // Sockets get their turn, and gather what the next one takes.
             tokio::task::yield_now().await;
         }
@@ -217,7 +227,7 @@ impl<S: Storage> Runtime<S> {
             let request = Request::StepDown { to: None };
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
         }
-        self.perform();
+        self.perform(now);
         // Peers that do not read must not keep it from stopping.
         let _ = tokio::time::timeout(LAST_WORDS, self.transport.flushed()).await;
     }
@@ -233,7 +243,7 @@ impl<S: Storage> Runtime<S> {
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
         }
-        self.perform();
+        self.perform(now);
     }
 
     fn handle(&mut self, now: Time, event: Event) {
@@ -273,14 +283,25 @@ impl<S: Storage> Runtime<S> {
     fn ask(&mut self, now: Time, client: &Arc<dyn Asker>, request: ClientRequest) {
         let ClientRequest { id, stream, request, weight } = request;
         if let Some(group) = self.names.group(&stream) {
-            let id = self.requests.open(Arc::clone(client), id, weight);
-            self.handle(now, Event::Request { id, group, request });
-        } else {
-            client.answer(id, weight, &Answer::Json(Bytes::from_static(STREAM_NOT_FOUND)));
+            let publish = matches!(request, Request::Publish { .. })
+                .then_some(Publish { group, received: now });
+            let id = self.requests.open(Arc::clone(client), id, weight, publish);
+            return self.handle(now, Event::Request { id, group, request });
+        }
+        let answer = Answer::Json(match request {
+            Request::Info if stream.is_empty() => {
+                let streams: Vec<_> = self.names.streams().collect();
+                serde_json::json!({ "streams": streams }).to_string().into()
+            }
+            _ => Bytes::from_static(STREAM_NOT_FOUND),
+        });
+        client.answer(id, weight, &answer);
+        if let Some(monitoring) = &mut self.monitoring {
+            monitoring.answered(now, None, &answer);
         }
     }
 
-    fn perform(&mut self) {
+    fn perform(&mut self, now: Time) {
         while let Some(command) = self.node.poll() {
             if let Some(observer) = &mut self.observer {
                 observer.command(&command);
@@ -289,7 +310,13 @@ impl<S: Storage> Runtime<S> {
                 Command::Send { to, subject, reply, payload } => {
                     self.transport.send(&to, &subject, reply.as_ref(), &payload);
                 }
-                Command::Answer { id, answer } => self.requests.answer(id, &answer),
+                Command::Answer { id, answer } => {
+                    if let Some(publish) = self.requests.answer(id, &answer)
+                        && let Some(monitoring) = &mut self.monitoring
+                    {
+                        monitoring.answered(now, publish, &answer);
+                    }
+                }
                 Command::Subscribe(subject) => {
                     self.transport.listen(&subject);
                     self.interest.add(subject);
@@ -306,7 +333,7 @@ impl<S: Storage> Runtime<S> {
                     }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
-                        match self.refusals.tell(self.clock.now()) {
+                        match self.refusals.tell(now) {
                             None => continue,
                             Some(0) => {}
                             Some(more) => tracing::warn!("{more} more messages refused"),

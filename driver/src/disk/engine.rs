@@ -7,7 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,9 +16,11 @@ use fjall::config::CompressionPolicy;
 use fjall::{AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
 use fjall::{KvSeparationOptions, OwnedWriteBatch, PersistMode};
 use jetwake::event::Failure;
+use tokio::time::Instant;
 
 use super::failure::{damage, from_engine};
 use super::journal;
+use crate::monitor::SharedLatencies;
 use crate::{open_files, randomness};
 
 /// Bytes of a memtable; at most four are in memory while the engine falls behind.
@@ -60,6 +62,9 @@ pub(super) struct Syncs {
     pub(super) mark: Option<[u8; 8]>,
 }
 
+/// The histogram for a database's fsync latencies, once the node is monitored.
+pub(super) type FsyncHook = Arc<OnceLock<SharedLatencies>>;
+
 /// One database: large values in one keyspace, small ones in another.
 pub(super) struct Engine {
     folder: PathBuf,
@@ -71,6 +76,7 @@ pub(super) struct Engine {
     syncs: Cell<u64>,
     mark: [u8; 8],
     unsynced: Cell<bool>,
+    pub(super) fsyncs: FsyncHook,
 }
 
 impl Engine {
@@ -90,7 +96,8 @@ impl Engine {
         })?;
         let folder = folder.to_owned();
         let (syncs, unsynced) = (Cell::new(0), Cell::new(true));
-        let mut this = Self { folder, database, large, small, syncs, mark: [0; 8], unsynced };
+        let (mark, fsyncs) = ([0; 8], FsyncHook::default());
+        let mut this = Self { folder, database, large, small, syncs, mark, unsynced, fsyncs };
         let before = this.get(&this.small, SYNCS)?.and_then(|value| read_syncs(SYNCS, value));
         this.syncs.set(before.map_or(0, |before| before.number + 1));
         let mark = before.and_then(|before| before.mark);
@@ -167,7 +174,11 @@ impl Engine {
     /// Makes every batch so far survive a power cut.
     pub(super) fn sync(&self) -> Result<(), Failure> {
         if self.unsynced.get() {
+            let timed = self.fsyncs.get().map(|latencies| (latencies, Instant::now()));
             self.database.persist(PersistMode::SyncData).map_err(|error| self.failure(&error))?;
+            if let Some((latencies, began)) = timed {
+                latencies.lock().observe(began.elapsed());
+            }
             self.unsynced.set(false);
             self.syncs.set(self.syncs.get() + 1);
         }
@@ -209,6 +220,16 @@ impl Engine {
                 },
             }
         })
+    }
+
+    /// The total size of the values of a range. Values in files of their own are not read.
+    pub(super) fn size_of(
+        &self,
+        keyspace: &Keyspace,
+        range: std::ops::RangeInclusive<&[u8]>,
+    ) -> Result<u64, Failure> {
+        let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
+        guarded(&self.folder, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
     }
 
     /// Reads every table of a keyspace, but not the values in files of their own.

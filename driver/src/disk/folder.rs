@@ -1,17 +1,19 @@
 //! One node's data folder: who holds it, which format it has, how files in it are replaced.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use jetwake::ids::GroupName;
 
 use super::DiskError;
+use super::files::{create_private, private_file};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
 /// What a volume has that was just made.
-const LOST_AND_FOUND: &str = "lost+found";
+pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// The first line of `format`; the number steps with every change that older programs cannot read.
 const VERSION: &str = "jetwake disk 2\n";
 
@@ -49,7 +51,7 @@ impl Folder {
 
 fn lock(folder: &Path) -> Result<File, DiskError> {
     let path = folder.join(LOCK);
-    let opened = File::options().read(true).write(true).create(true).truncate(false).open(&path);
+    let opened = private_file().read(true).open(&path);
     let mut lock = opened.map_err(|error| DiskError::io(&path, error))?;
     match lock.try_lock() {
         Ok(()) => {}
@@ -103,7 +105,7 @@ pub(super) fn temporary(path: &Path) -> PathBuf {
 /// Puts a file in its place whole: written beside it, synced, renamed, its folder synced.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
-    let mut file = File::create(&temporary)?;
+    let mut file = create_private(&temporary)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
@@ -115,7 +117,7 @@ pub(super) fn make_folder(path: &Path) -> io::Result<()> {
     let Some(above) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
     let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
     make_folder(above)?;
-    match fs::create_dir(path) {
+    match DirBuilder::new().mode(0o700).create(path) {
         // Somebody else was faster.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
         made => made?,

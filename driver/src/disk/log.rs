@@ -12,7 +12,7 @@ use fjall::OwnedWriteBatch;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, GroupName, Index};
 
-use super::engine::{Engine, guarded, seal, unseal};
+use super::engine::{Engine, FsyncHook, guarded, seal, unseal};
 use super::failure::damage;
 
 /// Keys removed in one batch.
@@ -27,6 +27,8 @@ const GROUP: u8 = b'g';
 pub(super) struct Logs {
     engine: Engine,
     logs: Vec<Log>,
+    /// The groups that the database knew when it was opened.
+    numbers: Numbers,
     /// Changes not yet handed to the engine, and whose bounds go with them.
     pending: Option<OwnedWriteBatch>,
     pending_bytes: usize,
@@ -69,7 +71,21 @@ impl Logs {
             new: !own.contains_key(name.as_str().as_bytes()),
         };
         let logs = groups.iter().zip(assign(groups, &known)).map(log).collect();
-        Ok(Self { engine, logs, pending: None, pending_bytes: 0 })
+        Ok(Self { engine, logs, numbers: own, pending: None, pending_bytes: 0 })
+    }
+
+    pub(super) const fn numbers(&self) -> &Numbers {
+        &self.numbers
+    }
+
+    /// The size of the records of the group with this number on disk.
+    pub(super) fn bytes_of(&self, number: u32) -> Result<u64, Failure> {
+        let (from, to) = (record_key(number, Index::ZERO), record_key(number, Index::MAX));
+        self.engine.size_of(&self.engine.large, &from[..]..=&to[..])
+    }
+
+    pub(super) fn fsync_hook(&self) -> FsyncHook {
+        self.engine.fsyncs.clone()
     }
 
     /// Whether the database had not seen the group before.

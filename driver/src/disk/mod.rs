@@ -21,6 +21,7 @@
 mod block;
 mod engine;
 mod failure;
+mod files;
 mod folder;
 mod journal;
 mod log;
@@ -31,6 +32,7 @@ mod standing;
 mod start;
 mod store;
 mod store_thread;
+mod unclaimed;
 mod vote;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,13 +46,17 @@ use jetwake::command::Command;
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::GroupName;
 
+use self::engine::FsyncHook;
 use self::failure::damage;
+#[allow(unused_imports, reason = "not used outside yet")]
+pub(crate) use self::files::{Usage, create_private, usage};
 use self::folder::Folder;
 use self::log::Logs;
 use self::log_thread::{Beside, LogThread};
 use self::start::Found;
 use self::store::Stores;
 use self::store_thread::StoreThread;
+use crate::monitor::Monitor;
 
 /// Where the disk's threads put what happened.
 type Report = Arc<dyn Fn(Event) + Send + Sync>;
@@ -108,6 +114,8 @@ pub struct Disk {
     log: Worker,
     store: Worker,
     report: Report,
+    log_fsyncs: FsyncHook,
+    store_fsyncs: FsyncHook,
     _folder: Folder,
 }
 
@@ -168,6 +176,11 @@ impl Disk {
     /// gets what happens later, on the disk's threads; it must not block. What it hands on needs
     /// no bound of its own: there is at most one event for each command.
     ///
+    /// The group and other users lose all permissions on the directory and its contents. Files that
+    /// the storage engine creates later follow the process's umask until the next start; the mode of
+    /// the directory keeps them private. Data of groups that are not in `groups` is kept, and named
+    /// in a warning.
+    ///
     /// # Errors
     /// [`DiskError`] if the folder is in use, is not of this format, or cannot be made. Damage in
     /// it is no error, but [`Opened::damage`].
@@ -177,7 +190,10 @@ impl Disk {
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
         let folder = Folder::open(folder)?;
-        let Found { logs, stores, besides, opened } = start::look(&folder, groups)?;
+        let found = start::look(&folder, groups)?;
+        files::restrict_all(folder.path());
+        unclaimed::warn(folder.path(), &found, groups);
+        let Found { logs, stores, besides, opened } = found;
         let disk = Self::start(folder, Arc::new(report), logs, stores, besides)?;
         Ok((disk, opened))
     }
@@ -189,6 +205,8 @@ impl Disk {
         stores: Result<Stores, Failure>,
         groups: Vec<Beside>,
     ) -> Result<Self, DiskError> {
+        let log_fsyncs = logs.as_ref().map(Logs::fsync_hook).unwrap_or_default();
+        let store_fsyncs = stores.as_ref().map(Stores::fsync_hook).unwrap_or_default();
         let failed = groups.iter().map(|_| None).collect();
         let unsynced = BTreeMap::new();
         let unsynced_parts = BTreeSet::new();
@@ -205,8 +223,17 @@ impl Disk {
             log: Worker::start("disk-log", move |queue| log.run(&queue))?,
             store: Worker::start("disk-store", move |queue| store.run(&queue))?,
             report,
+            log_fsyncs,
+            store_fsyncs,
             _folder: folder,
         })
+    }
+
+    /// Reports the latency of each fsync of the two databases to the monitor from now on.
+    #[allow(dead_code, reason = "the server does not call it yet")]
+    pub(crate) fn monitor(&self, monitor: &Monitor) {
+        self.log_fsyncs.get_or_init(|| monitor.fsyncs().log.clone());
+        self.store_fsyncs.get_or_init(|| monitor.fsyncs().store.clone());
     }
 
     /// Takes a command of the disk and returns at once; the answer comes through `report`.

@@ -16,6 +16,7 @@ use jetwake::ids::{Index, Term};
 
 use super::DiskError;
 use super::failure::unreadable;
+use super::files::private_file;
 use super::folder::{make_folder, replace, sync_folder};
 
 const PREFIX: &str = "snapshot.";
@@ -97,12 +98,7 @@ impl Snapshots {
     pub(super) fn write_part(&mut self, offset: u64, part: &[u8]) -> io::Result<()> {
         if offset == 0 {
             make_folder(&self.folder)?;
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(true)
-                .open(self.folder.join(PARTS))?;
+            let file = private_file().read(true).truncate(true).open(self.folder.join(PARTS))?;
             self.parts = Some(Parts { file, length: 0, synced: false });
         }
         let parts = self.parts_of_length(offset)?;

@@ -18,7 +18,7 @@ use jetwake::event::{Damage, Failure, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, GroupName, Index, Sequence, Term};
 
 use super::block::{BadPlace, Block, Table, cut};
-use super::engine::{Engine, guarded, seal, unseal};
+use super::engine::{Engine, FsyncHook, guarded, seal, unseal};
 use super::failure::{damage, into_damage};
 use super::log::{Numbers, read_numbers, write_numbers};
 use super::removed::Removed;
@@ -120,6 +120,23 @@ impl Stores {
     /// The groups that it has seen. The log has the same, and could be lost.
     pub(super) const fn numbers(&self) -> &Numbers {
         &self.numbers
+    }
+
+    /// The size of the message blocks of the group with this number on disk.
+    pub(super) fn bytes_of(&self, number: u32) -> Result<u64, Failure> {
+        let (from, to) = (large_key(number, Sequence::ZERO), large_key(number, Sequence::MAX));
+        self.engine.size_of(&self.engine.large, &from[..]..=&to[..])
+    }
+
+    /// The last stream configuration of the group with this number on disk, if it is readable.
+    pub(super) fn configuration_of(&self, number: u32) -> Option<Bytes> {
+        let key = group_key(CONFIGURED, number);
+        let value = guarded(self.engine.folder(), || self.engine.get(&self.engine.small, &key));
+        unseal(&key, &value.ok()??)
+    }
+
+    pub(super) fn fsync_hook(&self) -> FsyncHook {
+        self.engine.fsyncs.clone()
     }
 
     /// Takes on the groups, each with its number on this disk.

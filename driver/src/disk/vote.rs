@@ -14,6 +14,7 @@ use jetwake::ids::{PeerId, Term};
 
 use super::DiskError;
 use super::failure::{damage, unreadable};
+use super::files::private_file;
 use super::folder::sync_folder;
 
 const MAGIC: &[u8; 8] = b"jwvote1\n";
@@ -153,12 +154,7 @@ impl VoteFile {
         let new = self.file.is_none();
         let mut file = match self.file.take() {
             Some(file) => file,
-            None => File::options()
-                .read(true)
-                .write(true)
-                .create(true)
-                .truncate(false)
-                .open(&self.path)?,
+            None => private_file().read(true).open(&self.path)?,
         };
         for place in [self.older, 1 - self.older] {
             file.seek(SeekFrom::Start(SLOTS[place]))?;

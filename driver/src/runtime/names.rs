@@ -1,11 +1,14 @@
 //! Names of groups and servers, and the log lines for the node's reports.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use jetwake::command::Report;
 use jetwake::config::GroupKind;
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::node::Node;
+
+use crate::text::printable;
 
 /// What people call the things that the core numbers.
 pub(super) struct Names {
@@ -56,6 +59,32 @@ impl Names {
         (self.streams.get(name) == Some(&group)).then_some(name)
     }
 
+    /// The names of all streams, sorted.
+    pub(super) fn streams(&self) -> impl Iterator<Item = &str> {
+        self.streams.keys().map(String::as_str)
+    }
+
+    /// Learns the names of servers. Earlier names stay, as the log may still mention them.
+    #[allow(dead_code, reason = "the transport does not report peers yet")]
+    pub(super) fn add_servers(&mut self, names: &[String]) {
+        self.servers.extend(names.iter().map(|name| (PeerId::from_name(name), name.clone())));
+    }
+
+    /// Prepares a text of the core for people: known peer ids become server names, and control
+    /// characters are escaped.
+    pub(super) fn readable(&self, text: &dyn Display) -> String {
+        let text = text.to_string();
+        let is_separator = |character: char| !character.is_ascii_alphanumeric();
+        let mut named = String::with_capacity(text.len());
+        for piece in text.split_inclusive(is_separator) {
+            let word = piece.trim_end_matches(is_separator);
+            let id = word.as_bytes().try_into().ok().and_then(PeerId::from_wire);
+            named.push_str(id.and_then(|id| self.servers.get(&id)).map_or(word, String::as_str));
+            named.push_str(&piece[word.len()..]);
+        }
+        printable(&named).into_owned()
+    }
+
     fn server(&self, id: Option<PeerId>) -> String {
         id.map_or_else(
             || "nobody".into(),
@@ -74,9 +103,14 @@ impl Names {
                 tracing::info!(group, ?role, %term, leader, "role");
             }
             Report::Refused { from, why } => {
-                tracing::warn!(group, from = self.server(*from), "message refused: {why}");
+                tracing::warn!(
+                    group,
+                    from = self.server(*from),
+                    "message refused: {}",
+                    self.readable(why)
+                );
             }
-            Report::Catchup(phase) => tracing::info!(group, "catchup: {phase}"),
+            Report::Catchup(phase) => tracing::info!(group, "catchup: {}", self.readable(phase)),
             Report::Snapshot { index, installed: true } => {
                 tracing::info!(group, %index, "snapshot of the leader installed");
             }
@@ -93,7 +127,9 @@ impl Names {
             Report::Repaired { last } if joined => {
                 tracing::info!(group, %last, "has the group's records");
             }
-            Report::Impaired(impairment) => tracing::error!(group, "impaired: {impairment}"),
+            Report::Impaired(impairment) => {
+                tracing::error!(group, "impaired: {}", self.readable(impairment))
+            }
             Report::Repaired { last } => tracing::warn!(group, %last, "repaired from the others"),
             Report::Damaged(damaged) => tracing::error!(group, "damaged: {}", damaged.damage()),
             Report::Differs { first, last, wrong } if wrong.is_empty() => {
@@ -104,8 +140,13 @@ impl Names {
                 let wrong = wrong.join(", ");
                 tracing::error!(group, %first, %last, "replicas differ: {wrong} fetch them anew");
             }
-            Report::StoodAside(why) => tracing::error!(group, "stands aside: {why}"),
-            other => tracing::info!(group, "{other:?}"),
+            Report::StoodAside(why) => {
+                tracing::error!(group, "stands aside: {}", self.readable(why))
+            }
+            Report::HandedOver { to } => {
+                tracing::info!(group, to = self.server(Some(*to)), "leadership transferred");
+            }
+            other => tracing::info!(group, "{}", self.readable(&format_args!("{other:?}"))),
         }
     }
 }

@@ -1,0 +1,266 @@
+//! Encodes one scrape as OpenMetrics text. `docs/monitoring.md` lists every metric.
+
+use std::fmt;
+
+use jetwake::command::Role;
+use jetwake::raft::{Catchup, Gap};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
+use serde_json::Value;
+
+use super::{Fsyncs, GroupSample, Latencies, Sample};
+use crate::disk::Usage;
+use crate::transport::Counters;
+
+/// The values of one scrape.
+#[derive(Debug)]
+pub(super) struct Scrape {
+    pub(super) sample: Sample,
+    /// None if the directory walk timed out.
+    pub(super) disk: Option<Usage>,
+    pub(super) fsyncs: Fsyncs,
+    pub(super) http_dropped: u64,
+}
+
+/// The name, help text and value of a gauge that each stream has.
+type StreamGauge = (&'static str, &'static str, fn(&GroupSample, &Value) -> Option<u64>);
+
+const STREAM_GAUGES: [StreamGauge; 14] = [
+    ("healthy", "1 if /healthz finds the stream healthy.", |group, _| {
+        Some(group.problem.is_none().into())
+    }),
+    ("has_leader", "1 if the node knows a leader.", |group, _| {
+        Some(group.status.leader.is_some().into())
+    }),
+    ("term", "Current Raft term.", |group, _| Some(group.status.term.get())),
+    ("members", "Members that the quorum is counted from.", |group, _| {
+        Some(group.status.cluster_size as u64)
+    }),
+    ("last_index", "Index of the last log record.", |group, _| Some(group.status.last.index.get())),
+    ("commit_index", "Index of the last committed record.", |group, _| {
+        Some(group.status.commit.get())
+    }),
+    ("apply_lag_records", "Committed records that are not applied yet.", |group, _| {
+        Some(group.status.commit.since(group.status.machine_applied))
+    }),
+    ("log_bytes", "Bytes of log records that are not compacted.", |_, info| {
+        info["jetwake"]["log"]["bytes"].as_u64()
+    }),
+    ("stream_messages", "Messages in this replica.", |_, info| info["state"]["messages"].as_u64()),
+    ("stream_bytes", "Bytes of messages in this replica.", |_, info| {
+        info["state"]["bytes"].as_u64()
+    }),
+    ("stream_last_sequence", "Sequence of the last message.", |_, info| {
+        info["state"]["last_seq"].as_u64()
+    }),
+    ("stream_settings_differences", "Differences in settings between nodes.", |_, info| {
+        Some(info["jetwake"]["settings_differ"].as_array().map_or(0, Vec::len) as u64)
+    }),
+    ("impaired", "1 while the replica recovers lost data and does not vote.", |_, info| {
+        Some(info["jetwake"]["impaired"].is_object().into())
+    }),
+    ("damage_found", "Damaged items found on disk at start.", |group, _| {
+        Some(group.status.found.len() as u64)
+    }),
+];
+
+const ROLES: [(&str, Option<Role>); 5] = [
+    ("leader", Some(Role::Leader)),
+    ("follower", Some(Role::Follower)),
+    ("candidate", Some(Role::Candidate)),
+    ("observer", Some(Role::Observer)),
+    ("none", None),
+];
+
+impl Scrape {
+    pub(super) fn into_text(self) -> Result<String, fmt::Error> {
+        let mut registry = Registry::with_prefix("jetwake");
+        registry.register_collector(Box::new(self));
+        let mut out = String::new();
+        text::encode(&mut out, &registry)?;
+        Ok(out)
+    }
+
+    fn streams(&self, out: &mut Families<'_>) -> fmt::Result {
+        let parse = |group: &GroupSample| serde_json::from_slice(&group.info).unwrap_or_default();
+        let infos: Vec<Value> = self.sample.groups.iter().map(parse).collect();
+        let groups = || self.sample.groups.iter().zip(&infos);
+        for (name, help, value) in STREAM_GAUGES {
+            let rows = groups().filter_map(|(group, info)| {
+                Some(([("stream", &*group.name)], value(group, info)?))
+            });
+            out.gauge(name, help, rows)?;
+        }
+
+        let roles = groups().flat_map(|(group, _)| {
+            ROLES.map(|(name, role)| {
+                ([("stream", &*group.name), ("role", name)], (group.status.role == role).into())
+            })
+        });
+        out.gauge("role", "1 for the node's current role.", roles)?;
+
+        let led = groups().filter(|(group, _)| group.status.role == Some(Role::Leader));
+        let replicas = led.flat_map(|(group, info)| {
+            info["cluster"]["replicas"].as_array().into_iter().flatten().filter_map(|replica| {
+                Some(([("stream", &*group.name), ("replica", replica["name"].as_str()?)], replica))
+            })
+        });
+        let lags = replicas.clone().map(|(labels, it)| (labels, it["lag"].as_u64().unwrap_or(0)));
+        out.gauge("replica_lag", "Records or messages that a follower is missing.", lags)?;
+        let online = replicas.map(|(labels, it)| (labels, (it["offline"] != true).into()));
+        out.gauge("replica_online", "1 if the leader is in contact with a follower.", online)?;
+
+        let catchups = groups().flat_map(|(group, info)| {
+            let log = log_gap(group.status.catchup);
+            let records = log.map(|gap| (gap.have.since(gap.from), gap.want.since(gap.have)));
+            let stream = &info["jetwake"]["catchup"];
+            let messages = stream["done"].as_u64().zip(stream["left"].as_u64());
+            [("records", records), ("messages", messages)].map(|(unit, progress)| {
+                ([("stream", &*group.name), ("unit", unit)], progress.unwrap_or_default())
+            })
+        });
+        let done = catchups.clone().map(|(labels, (done, _))| (labels, done));
+        out.gauge("catchup_done", "Received in the running catchup.", done)?;
+        let remaining = catchups.map(|(labels, (_, remaining))| (labels, remaining));
+        out.gauge("catchup_remaining", "Still missing in the running catchup.", remaining)?;
+
+        let commits = groups().map(|(group, _)| ([("stream", &*group.name)], &group.commits));
+        out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits)
+    }
+
+    fn disk(&self, out: &mut Families<'_>) -> fmt::Result {
+        // Copies, so that the disk threads do not wait for the encoder.
+        let (log, store) = (self.fsyncs.log.lock().clone(), self.fsyncs.store.lock().clone());
+        let fsyncs = [([("database", "log")], &log), ([("database", "store")], &store)];
+        out.histogram("fsync_latency_seconds", "Duration of a database's fsync.", fsyncs)?;
+        let parts = self.disk.iter().flat_map(|usage| usage.parts);
+        let parts = parts.map(|(part, bytes)| ([("part", part)], bytes));
+        out.gauge("disk_bytes", "Bytes allocated in the data directory.", parts)?;
+        let available = self.disk.as_ref().and_then(|usage| Some(([], usage.available?)));
+        out.gauge("disk_available_bytes", "Free bytes on the data's file system.", available)
+    }
+
+    fn transport(&self, out: &mut Families<'_>) -> fmt::Result {
+        // No `..`: a new counter must get a metric.
+        let Counters {
+            connections_accepted,
+            connections_refused,
+            frames_refused,
+            bytes_received,
+            bytes_sent,
+            messages_sent,
+            messages_received,
+            messages_unheard,
+            messages_refused,
+            messages_unconnected,
+            messages_over_bound,
+            requests,
+        } = &*self.sample.counters;
+        for (name, help, count) in [
+            ("connections_accepted", "Connections of peers and clients.", connections_accepted),
+            ("connections_refused", "Connections that failed the handshake.", connections_refused),
+            ("frames_refused", "Invalid frames that closed a connection.", frames_refused),
+            ("received_bytes", "Bytes read from peers and clients.", bytes_received),
+            ("sent_bytes", "Bytes written to peers and clients.", bytes_sent),
+            ("peer_messages_sent", "Messages queued for peers.", messages_sent),
+            ("peer_messages_received", "Messages from peers.", messages_received),
+            ("requests", "Requests from clients.", requests),
+        ] {
+            out.counter(name, help, [([], count.get())])?;
+        }
+        let dropped = [
+            ("no_subscriber", messages_unheard),
+            ("refused", messages_refused),
+            ("not_connected", messages_unconnected),
+            ("queue_full", messages_over_bound),
+        ];
+        let dropped = dropped.map(|(reason, count)| ([("reason", reason)], count.get()));
+        out.counter("peer_messages_dropped", "Dropped messages from or to peers.", dropped)?;
+
+        let refusals = self.sample.refusals.clone();
+        let codes: Vec<_> = refusals.iter().map(|(code, n)| (code.to_string(), *n)).collect();
+        let codes = codes.iter().map(|(code, count)| ([("err_code", &**code)], *count));
+        out.counter("requests_refused", "Requests answered with an error.", codes)?;
+        let open = [([], self.sample.open_requests as u64)];
+        out.gauge("requests_open", "Requests that wait for their answer.", open)?;
+        let dropped = [([], self.http_dropped)];
+        out.counter("http_connections_dropped", "HTTP connections closed by a limit.", dropped)?;
+        let expires = self.sample.certificate_expires;
+        let expires = expires.map(|time| ([], time.as_nanos() / 1_000_000_000));
+        out.gauge("certificate_expiry_timestamp_seconds", "Expiry of the certificate.", expires)
+    }
+}
+
+impl Collector for Scrape {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Families(encoder);
+        let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
+        out.gauge("build_info", "Always 1.", version)?;
+        self.streams(&mut out)?;
+        self.disk(&mut out)?;
+        self.transport(&mut out)
+    }
+}
+
+/// The part of the log that a running catchup fetches.
+const fn log_gap(catchup: Catchup) -> Option<Gap> {
+    match catchup {
+        Catchup::Waiting(gap)
+        | Catchup::OwnDisk(gap)
+        | Catchup::Log(gap)
+        | Catchup::Snapshot { gap, .. }
+        | Catchup::Parts { gap, .. }
+        | Catchup::Stalled { gap, .. } => Some(gap),
+        _ => None,
+    }
+}
+
+/// Writes metric families from rows of labels and values. The library escapes label values.
+struct Families<'a>(DescriptorEncoder<'a>);
+
+type Labels<'a, const N: usize> = [(&'static str, &'a str); N];
+
+impl Families<'_> {
+    fn gauge<'l, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
+        rows.into_iter().try_for_each(|(labels, value)| {
+            // OpenMetrics gauges are signed.
+            let value = i64::try_from(value).unwrap_or(i64::MAX);
+            match N {
+                0 => family.encode_gauge(&value),
+                _ => family.encode_family(&labels)?.encode_gauge(&value),
+            }
+        })
+    }
+
+    fn counter<'l, const N: usize>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
+        rows.into_iter().try_for_each(|(labels, value)| match N {
+            0 => family.encode_counter::<NoLabelSet, _, u64>(&value, None),
+            _ => family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&value, None),
+        })
+    }
+
+    fn histogram<'l>(
+        &mut self,
+        name: &str,
+        help: &str,
+        rows: impl IntoIterator<Item = (Labels<'l, 1>, &'l Latencies)>,
+    ) -> fmt::Result {
+        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
+        rows.into_iter()
+            .try_for_each(|(labels, latencies)| latencies.encode(family.encode_family(&labels)?))
+    }
+}
