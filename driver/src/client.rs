@@ -4,6 +4,7 @@
 //! them may be open, and answers come back in batches, in the order in which the node gave them.
 //! A [`Publisher`](publisher::Publisher) builds on it, follows the leader and loses nothing.
 
+mod leader;
 pub mod publisher;
 
 use std::fmt;
@@ -22,8 +23,9 @@ use serde_json::Value;
 use thiserror::Error;
 use tokio::io::ReadHalf;
 use tokio::task::AbortHandle;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
+use crate::text::printable;
 use crate::transport::body::{Answered, Asked, Hello, Role, decode_answers, decode_one};
 use crate::transport::frame::{FrameError, Kind};
 use crate::transport::tls::Security;
@@ -37,8 +39,6 @@ const LARGEST_ANSWER: u64 = 64 * 1024 * 1024;
 const SEND_QUEUE: usize = 64 * 1024 * 1024;
 /// How long a node may take to become reachable, or to say who leads.
 const PATIENCE_WITH_A_NODE: Duration = Duration::from_secs(2);
-/// How long to wait before asking again who leads.
-const LEADER_PAUSE: Duration = Duration::from_millis(25);
 
 /// Where a node is: `HOST:PORT`, or `NAME=HOST:PORT`.
 ///
@@ -104,7 +104,7 @@ pub struct Access {
 #[non_exhaustive]
 pub enum ClientError {
     /// The connection ended, or did not come about.
-    #[error("node {node}: {why}")]
+    #[error("node {node}: {}", printable(&.why.to_string()))]
     Connection {
         /// The node.
         node: String,
@@ -120,10 +120,10 @@ pub enum ClientError {
         why: NotTaken,
     },
     /// The node refused, with upstream's code and text.
-    #[error("{0}")]
+    #[error("{}", printable(&.0.to_string()))]
     Refused(ApiError),
     /// The answer is of another kind than the request asks for.
-    #[error("node {node}: found {found}, expected {expected}")]
+    #[error("node {node}: found {}, expected {expected}", printable(.found))]
     Answer {
         /// The node.
         node: String,
@@ -204,51 +204,6 @@ impl Client {
             arrived: Vec::new(),
             next: u64::MAX,
         })
-    }
-
-    /// Finds the node that leads a stream, and connects to it.
-    ///
-    /// # Errors
-    /// [`ClientError::NoLeader`] if that takes longer than `patience`.
-    pub async fn connect_to_leader(
-        nodes: &[NodeAddress],
-        access: &Access,
-        stream: &str,
-        patience: Duration,
-    ) -> Result<Self, ClientError> {
-        let mut last = String::from("no node answered");
-        let search = async {
-            loop {
-                for node in nodes {
-                    match Self::connect_if_leader(node, access, stream).await {
-                        Ok(client) => return client,
-                        Err(error) => last = error.to_string(),
-                    }
-                }
-                sleep(LEADER_PAUSE).await;
-            }
-        };
-        match timeout(patience, search).await {
-            Ok(client) => Ok(client),
-            Err(_) => Err(ClientError::NoLeader { stream: stream.to_owned(), patience, last }),
-        }
-    }
-
-    async fn connect_if_leader(
-        node: &NodeAddress,
-        access: &Access,
-        stream: &str,
-    ) -> Result<Self, ClientError> {
-        let mut client = Self::connect(node, access).await?;
-        let leader = client.leader(stream).await?;
-        if leader == client.server {
-            return Ok(client);
-        }
-        let (found, expected) = match &*leader {
-            "" => ("nobody leads".into(), "the leader"),
-            leader => (format!("{leader} leads"), "the leader; its node has to be named, too"),
-        };
-        Err(ClientError::Answer { node: client.node.clone(), found, expected })
     }
 
     /// The server that leads a stream, as this one knows; empty if it knows of none.

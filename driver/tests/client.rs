@@ -6,8 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::Answer;
+use jetwake::command::{Answer, Message};
 use jetwake::event::Request;
+use jetwake::ids::Sequence;
+use jetwake::time::Time;
 use jetwake::wire::ApiError;
 use jetwake_driver::client::publisher::{
     Published, Publisher, PublisherSettings, message_id_header,
@@ -27,11 +29,31 @@ struct Cluster {
     payloads: Vec<Bytes>,
     /// Publishes that reached a leader.
     publishes: u64,
+    /// Nodes that refuse every request, and the error.
+    refusing: BTreeMap<&'static str, ApiError>,
 }
+
+/// Longer than any test waits.
+const PATIENT: Duration = Duration::from_secs(60);
 
 type Shared = Arc<Mutex<Cluster>>;
 
 impl Cluster {
+    fn read(&self, first: Sequence) -> Answer {
+        let message = |(sequence, payload): (u64, &Bytes)| Message {
+            sequence: Sequence::new(sequence),
+            time: Time::from_nanos(0),
+            subject: Bytes::from_static(b"s.\xfe"),
+            header: Bytes::from_static(b"\xff"),
+            payload: payload.clone(),
+        };
+        let messages = (1..).zip(&self.payloads).map(message);
+        Answer::Messages {
+            messages: messages.filter(|it| it.sequence >= first).collect(),
+            next: None,
+        }
+    }
+
     fn store(&mut self, header: &Bytes, payload: &Bytes) -> Answer {
         let next = self.payloads.len() as u64 + 1;
         let sequence = *self.stored.entry(header.clone()).or_insert(next);
@@ -93,6 +115,10 @@ async fn node(
                 let mut cluster = cluster.lock().expect("no part panics");
                 let leads = cluster.leader == Some(name);
                 let answer = match &asked.request {
+                    _ if cluster.refusing.contains_key(name) => {
+                        Some(refusal(&cluster.refusing[name]))
+                    }
+                    Request::Read { first, .. } => Some(cluster.read(*first)),
                     Request::Info => {
                         let leader = cluster.leader.unwrap_or_default();
                         Some(json(format!("{{\"cluster\":{{\"leader\":\"{leader}\"}}}}")))
@@ -371,7 +397,52 @@ async fn nobody_leading_is_an_error_after_the_patience() {
     let text = error.to_string();
     assert!(text.contains("stream \"S\" within 100ms; last: node "), "{text}");
     let named = NodeAddress { name: Some("n9".into()), ..n1.address.clone() };
-    let error = Client::connect_to_leader(&[named], &access(), "S", patience).await;
+    let error = Client::connect_to_leader(&[named], &access(), "S", PATIENT).await;
     let error = error.expect_err("another name").to_string();
     assert!(error.contains("found server \"n1\", expected \"n9\""), "{error}");
+}
+
+#[tokio::test]
+async fn the_search_for_a_leader_ends_only_when_every_node_refuses() {
+    let cluster = Shared::default();
+    let (n1, n2) = (node("n1", &cluster, store_all).await, node("n2", &cluster, store_all).await);
+    let (nodes, access) = ([n1.address.clone(), n2.address.clone()], access());
+    let find = |patience| Client::connect_to_leader(&nodes, &access, "S", patience);
+    cluster.lock().unwrap().refusing.insert("n1", ApiError::STREAM_NOT_FOUND);
+    let electing = find(Duration::from_millis(300)).await;
+    assert!(matches!(electing, Err(ClientError::NoLeader { .. })), "{electing:?}");
+    cluster.lock().unwrap().leader = Some("n2");
+    assert_eq!(find(PATIENT).await.expect("n2 keeps the stream").server(), "n2");
+    for refusal in [ApiError::STREAM_NOT_FOUND, ApiError::new(403, 0, "not permitted")] {
+        cluster.lock().unwrap().refusing.insert("n2", refusal.clone());
+        let found = find(PATIENT).await;
+        assert!(matches!(&found, Err(ClientError::Refused(why)) if *why == refusal), "{found:?}");
+    }
+}
+
+#[tokio::test]
+async fn get_moves_past_a_node_that_refuses_and_fails_with_its_reason() {
+    let cluster = Shared::default();
+    let (n1, n2) = (node("n1", &cluster, store_all).await, node("n2", &cluster, store_all).await);
+    cluster.lock().unwrap().payloads.push("m".into());
+    cluster.lock().unwrap().refusing.insert("n1", ApiError::new(410, 0, "removed\n\x1b[2J"));
+    let get = async |more: &[&str]| {
+        let mut get = tokio::process::Command::new(env!("CARGO_BIN_EXE_jetwake"));
+        get.args(["get", "S", "--cluster", "test", "--insecure-plaintext", "--node"]);
+        let output = get.arg(format!("{},{}", n1.address, n2.address)).args(more).output().await;
+        output.expect("the program runs")
+    };
+    let reason = "node n1: removed\\n\\x1b[2J (0)\n";
+    let output = get(&["--format", "json"]).await;
+    assert_eq!(String::from_utf8_lossy(&output.stderr), format!("warning: {reason}"));
+    let message: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    let fields = ["payload", "subject_base64", "header_base64"].map(|name| &message[name]);
+    assert_eq!(fields, ["m", "cy7+", "/w=="]);
+
+    cluster.lock().unwrap().refusing.insert("n2", ApiError::STREAM_NOT_FOUND);
+    for flags in [&[][..], &["--follow"]] {
+        let output = get(flags).await;
+        assert_eq!(output.status.code(), Some(1));
+        assert_eq!(String::from_utf8_lossy(&output.stderr), format!("error: {reason}"));
+    }
 }

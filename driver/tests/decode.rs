@@ -54,10 +54,11 @@ fn unhex(text: &Value) -> Vec<u8> {
 fn answers(questions: &[Value]) -> Vec<Value> {
     let input: String = questions.iter().map(|question| format!("{question}\n")).collect();
     let output = decode(&[], &input);
-    assert!(output.status.success(), "{}", stderr(&output));
     let answers: Vec<Value> =
         stdout(&output).lines().map(|line| serde_json::from_str(line).expect(line)).collect();
     assert_eq!(answers.len(), questions.len());
+    let failed = answers.iter().any(|answer| answer["ok"] == false);
+    assert_eq!(output.status.code(), Some(i32::from(failed)), "{}", stderr(&output));
     answers
 }
 
@@ -275,7 +276,8 @@ fn what_is_not_a_question_is_answered_too() {
                  {\"kind\":\"vote_request\",\"hex\":\"0g\"}\n{\"kind\":\"none\",\"hex\":\"\"}\n\
                  {\"kind\":\"raft_snapshot\",\"hex\":\"\"}";
     let output = decode(&[], input);
-    assert!(output.status.success());
+    assert_eq!(output.status.code(), Some(1));
+    assert_eq!(stderr(&output), "error: 5 lines do not decode; the first is line 1\n");
     let errors = [
         "not a line with kind and hex",
         "a digit is missing",
@@ -440,6 +442,8 @@ fn a_message_that_is_none_fails() {
     let output = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", "00"], "");
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("vote_request: term at byte 0"), "{}", stderr(&output));
+    let output = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", "00", "--json"], "");
+    assert_eq!(output.status.code(), Some(1));
     let output = decode(&["--subject", "orders.new", "--hex", "00"], "");
     assert_eq!(output.status.code(), Some(1));
     assert!(stderr(&output).contains("orders.new: not a subject"), "{}", stderr(&output));
@@ -542,4 +546,60 @@ fn a_file_that_is_no_trace_is_named_with_its_line() {
     assert!(output.stdout.is_empty(), "the error stands alone: {output:?}");
     let output = decode(&["--trace", "/nowhere/at/all"], "");
     assert!(stderr(&output).contains("/nowhere/at/all"), "{}", stderr(&output));
+}
+
+/// Runs `decode --trace` and `replay` on a recording.
+fn decode_and_replay(recording: &[u8], flags: &[&str]) -> [Output; 2] {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    std::fs::write(&file, recording).expect("written");
+    [&["decode", "--trace"][..], &["replay"]].map(|command| {
+        let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
+        program.args(command).arg(file.path()).args(flags).output().expect("the program runs")
+    })
+}
+
+#[test]
+fn a_recording_reads_the_same_however_it_was_saved() {
+    let plain = std::fs::read_to_string(golden("trace.jsonl")).expect("the recording");
+    let expected = decode_and_replay(plain.as_bytes(), &[]);
+    assert!(expected.iter().all(|output| output.status.success()));
+    let windows = format!("\u{feff}  {}", plain.replace('\n', "\r\n\u{feff}\t"));
+    let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for recording in [windows.as_bytes(), &utf16] {
+        assert!(decode_and_replay(recording, &[]) == expected);
+    }
+}
+
+#[test]
+fn a_huge_line_gets_a_short_error() {
+    let huge = "a".repeat(100_000_000);
+    let quoted = json!({ "us": &huge[..500_000], "kind": &huge[..500_000], "hex": "" }).to_string();
+    for (line, error) in [(&huge, "the line is too long"), (&quoted, "aaa...aaa")] {
+        for output in decode_and_replay(line.as_bytes(), &[]) {
+            assert_eq!(output.status.code(), Some(1));
+            assert!(output.stderr.len() < 1000 && stderr(&output).contains(error));
+        }
+        let output = decode(&[], &format!("{line}\nnext\n"));
+        assert!(output.stdout.len() < 2000 && stdout(&output).contains(error));
+        assert_eq!(stdout(&output).lines().count(), 2);
+    }
+}
+
+#[test]
+fn control_characters_in_a_recording_are_escaped() {
+    let odd = "\x1b[1m\r\x7f\u{9b}";
+    let vote = format!("01{}{}", "00".repeat(23), hex(odd.as_bytes()));
+    let lines = [format!("$NRG.V.{odd}"), "$NRG.V.G".into()].map(|subject| {
+        json!({ "us": 1, "subject": subject, "reply": odd, "hex": vote }).to_string()
+    });
+    let [text, json] =
+        [&[][..], &["--json"]].map(|flags| decode_and_replay(lines.join("\n").as_bytes(), flags));
+    let explained = decode(&["--kind", "vote_request", "--hex", &vote], "");
+    for output in text.iter().chain(&json).chain([&explained]) {
+        assert!(output.status.success(), "{output:?}");
+        assert!(!stdout(output).replace('\n', "").contains(char::is_control), "{output:?}");
+    }
+    assert!(stdout(&text[0]).contains(r"32 bytes on $NRG.V.\x1b[1m\r\x7f\u{9b}"), "{text:?}");
+    let first = stdout(&json[0]).lines().next().expect("a line");
+    assert_eq!(serde_json::from_str::<Value>(first).expect("JSON")["reply"], odd);
 }

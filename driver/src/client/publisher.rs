@@ -17,7 +17,7 @@ use jetwake::wire::ApiError;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{Access, Client, ClientError, NodeAddress, refusal};
+use super::{Access, Client, ClientError, NodeAddress, leader, refusal};
 use crate::transport::NotTaken;
 use crate::transport::body::Answered;
 use crate::transport::published_bytes;
@@ -182,7 +182,7 @@ impl Publisher {
     /// nothing.
     ///
     /// # Errors
-    /// [`ClientError::NoLeader`]. All that is kept stays kept.
+    /// Those of [`Client::connect_to_leader`]. All that is kept stays kept.
     pub async fn outcomes(&mut self, outcomes: &mut Vec<Published>) -> Result<(), ClientError> {
         let (before, mut pause) = (outcomes.len(), BUSY_PAUSE);
         while !self.is_done() && outcomes.len() == before {
@@ -217,8 +217,8 @@ impl Publisher {
     }
 
     async fn find_leader(&mut self) -> Result<(), ClientError> {
-        let Self { nodes, access, stream, settings, .. } = self;
-        let client = Client::connect_to_leader(nodes, access, stream, settings.patience).await?;
+        let Self { nodes, access, stream, settings, leaders, .. } = self;
+        let client = leader::find(nodes, access, stream, settings.patience, *leaders > 0).await?;
         tracing::debug!(stream = self.stream, leader = client.server(), "publishing");
         self.client = Some(client);
         self.silent_since = Instant::now();

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::DecodeError;
 use super::paint::Paint;
+use crate::text::printable;
 
 /// What a message says.
 #[derive(Debug)]
@@ -122,7 +123,8 @@ fn explain_field(
     let elements: Vec<String> = match value {
         Value::Array(values) => values.iter().take(ELEMENTS).map(brief).collect(),
         Value::Object(values) => {
-            let element = |(key, value): (&String, &Value)| format!("{key}: {}", brief(value));
+            let element =
+                |(key, value): (&String, &Value)| format!("{}: {}", printable(key), brief(value));
             values.iter().take(ELEMENTS).map(element).collect()
         }
         _ => Vec::new(),
@@ -150,13 +152,8 @@ fn brief(value: &Value) -> String {
         Value::String(text) => text.clone(),
         value => value.to_string(),
     };
-    // What came from elsewhere must not steer the terminal.
-    let safe = |character: char| {
-        if character.is_control() { '\u{fffd}' } else { character }
-    };
-    let mut shown: String = text.chars().take(CHARACTERS).map(safe).collect();
-    if shown.len() < text.len() && text.chars().count() > CHARACTERS {
-        shown.push_str("...");
+    match text.char_indices().nth(CHARACTERS) {
+        Some((end, _)) => format!("{}...", printable(&text[..end])),
+        None => printable(&text).into_owned(),
     }
-    shown
 }

@@ -1,8 +1,9 @@
 //! JSON lines in, JSON lines out.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, BufRead, BufReader, Write};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -11,14 +12,22 @@ use serde_json::{Map, Value};
 
 use super::DecodeError;
 use super::fields::{Decoded, hex, unhex};
+use super::input::{BOM, Line, LineReader};
 use super::kinds::{self, Message};
 use super::limits::limits;
+use super::output::shorten;
+
+/// Maximum bytes of a line, unless it holds a large message in hex.
+const MAX_PLAIN_LINE: usize = 1 << 20;
+/// Maximum bytes of an error or a kind in the output; both can quote the input.
+const MAX_QUOTE: usize = 400;
 
 /// A line of input; what else it has is not looked at.
 #[derive(Deserialize)]
-struct Question {
+struct Question<'a> {
     kind: String,
-    hex: String,
+    #[serde(borrow)]
+    hex: Cow<'a, str>,
     group: Option<String>,
     /// Vectors have the group here.
     fields: Option<GroupField>,
@@ -32,7 +41,7 @@ struct GroupField {
 /// A line of output.
 #[derive(Serialize)]
 struct Answer<'a> {
-    kind: Option<&'a str>,
+    kind: Option<Cow<'a, str>>,
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     fields: Option<Map<String, Value>>,
@@ -42,25 +51,35 @@ struct Answer<'a> {
     error: Option<String>,
 }
 
-/// Answers every line with a line.
-pub(super) fn answer(mut input: impl BufRead, mut out: impl Write) -> Result<(), DecodeError> {
-    let mut line = Vec::new();
-    loop {
-        match read_line(&mut input, &mut line)? {
-            Line::End => return Ok(()),
+/// Answers every line with a line, and fails at the end if any line did not decode.
+pub(super) fn answer(input: impl BufRead, mut out: impl Write) -> Result<(), DecodeError> {
+    let (mut input, mut line) = (LineReader::new(input), Vec::new());
+    let (mut failed, mut first_failed) = (0_u64, None);
+    for number in 1_u64.. {
+        let ok = match read_line(&mut input, &mut line)? {
+            Line::End => break,
             Line::TooLong => write_answer(&mut out, None, Err(too_long()))?,
-            Line::Read if line.trim_ascii().is_empty() => {}
-            Line::Read => answer_line(&line, &mut out)?,
+            _ if line.trim_ascii().is_empty() => true,
+            _ => answer_line(&line, &mut out)?,
+        };
+        if !ok {
+            failed += 1;
+            first_failed.get_or_insert(number);
         }
     }
+    let Some(first) = first_failed else { return Ok(()) };
+    Err(DecodeError::Input(match failed {
+        1 => format!("line {first} does not decode"),
+        _ => format!("{failed} lines do not decode; the first is line {first}"),
+    }))
 }
 
-fn answer_line(line: &[u8], out: &mut impl Write) -> Result<(), DecodeError> {
-    let question: Question = match serde_json::from_slice(line) {
+fn answer_line(line: &[u8], out: &mut impl Write) -> io::Result<bool> {
+    let question: Question<'_> = match serde_json::from_slice(line) {
         Ok(question) => question,
         Err(error) => {
             let error = DecodeError::Input(format!("not a line with kind and hex: {error}"));
-            return Ok(write_answer(out, None, Err(error))?);
+            return write_answer(out, None, Err(error));
         }
     };
     let decoded = unhex(&question.hex).and_then(|bytes| {
@@ -68,15 +87,16 @@ fn answer_line(line: &[u8], out: &mut impl Write) -> Result<(), DecodeError> {
         let group = question.group.or_else(in_fields);
         kinds::decode(&question.kind, &Message { bytes, group })
     });
-    Ok(write_answer(out, Some(&question.kind), decoded)?)
+    write_answer(out, Some(&question.kind), decoded)
 }
 
-/// Writes what was found out.
+/// Writes the fields or the error, and returns whether the message decoded.
 pub(super) fn write_answer(
     out: &mut impl Write,
     kind: Option<&str>,
     decoded: Result<Decoded, DecodeError>,
-) -> io::Result<()> {
+) -> io::Result<bool> {
+    let kind = kind.map(|kind| shorten(kind, MAX_QUOTE));
     let answer = match decoded {
         Ok(decoded) => Answer {
             kind,
@@ -90,43 +110,36 @@ pub(super) fn write_answer(
             ok: false,
             fields: None,
             reencoded: None,
-            error: Some(error.to_string()),
+            error: Some(shorten(&error.to_string(), MAX_QUOTE).into_owned()),
         },
     };
     serde_json::to_writer(&mut *out, &answer)?;
-    out.write_all(b"\n")
-}
-
-/// What there was to read.
-enum Line {
-    Read,
-    TooLong,
-    End,
-}
-
-/// Bytes of a line at most: a message as hex, and what stands beside it.
-fn line_max() -> u64 {
-    2 * limits().peer_message.get() + 64 * 1024
+    out.write_all(b"\n")?;
+    Ok(answer.ok)
 }
 
 fn too_long() -> DecodeError {
-    DecodeError::Input(format!("a line is longer than {} bytes", line_max()))
+    let (plain, message) = (MAX_PLAIN_LINE >> 20, limits().peer_message.get() >> 20);
+    DecodeError::Input(format!(
+        "the line is too long: the limit is {plain} MiB, or a message of {message} MiB in hex"
+    ))
 }
 
-/// Reads a line of bounded length; the rest of a longer one is passed over.
-fn read_line(input: &mut impl BufRead, line: &mut Vec<u8>) -> io::Result<Line> {
-    line.clear();
-    let most = line_max();
-    let read = input.by_ref().take(most).read_until(b'\n', line)?;
-    if read == 0 {
-        return Ok(Line::End);
+/// Reads a line. Only one that starts like a large message in hex is read past [`MAX_PLAIN_LINE`].
+fn read_line(input: &mut LineReader<impl BufRead>, line: &mut Vec<u8>) -> io::Result<Line> {
+    let mut read = input.read(line, MAX_PLAIN_LINE)?;
+    // Concatenated files have a byte order mark at the start of each part.
+    if line.starts_with(BOM) {
+        line.drain(..BOM.len());
     }
-    if read as u64 == most && !line.ends_with(b"\n") {
-        line.clear();
-        input.skip_until(b'\n')?;
-        return Ok(Line::TooLong);
+    if read == Line::TooLong
+        && memchr::memmem::find(line, b"\"hex\"").is_some()
+        && line.iter().filter(|byte| byte.is_ascii_hexdigit()).count() > line.len() / 2
+    {
+        let max = 2 * limits().peer_message.get() + 64 * 1024;
+        read = input.extend(line, usize::try_from(max).unwrap_or(usize::MAX))?;
     }
-    Ok(Line::Read)
+    Ok(read)
 }
 
 /// A message of a recorded exchange.
@@ -143,7 +156,7 @@ pub(crate) struct Recorded {
 /// Reads a recorded exchange, line by line.
 pub(crate) struct RecordingReader<R> {
     path: String,
-    input: R,
+    input: LineReader<R>,
     line: Vec<u8>,
     number: u64,
 }
@@ -160,8 +173,8 @@ impl RecordingReader<BufReader<File>> {
 }
 
 impl<R: BufRead> RecordingReader<R> {
-    pub(crate) const fn new(path: String, input: R) -> Self {
-        Self { path, input, line: Vec::new(), number: 0 }
+    pub(crate) fn new(path: String, input: R) -> Self {
+        Self { path, input: LineReader::new(input), line: Vec::new(), number: 0 }
     }
 
     /// The line of the last message, counted from 1.
@@ -171,27 +184,28 @@ impl<R: BufRead> RecordingReader<R> {
 
     /// What is wrong with the last line.
     pub(crate) fn wrong(&self, why: &impl Display) -> DecodeError {
-        DecodeError::Input(format!("{}:{}: {why}", self.path, self.number))
+        let why = why.to_string();
+        DecodeError::Input(format!("{}:{}: {}", self.path, self.number, shorten(&why, MAX_QUOTE)))
     }
 
     /// The next message and its bytes; none at the end.
     pub(crate) fn next_message(&mut self) -> Result<Option<(Recorded, Bytes)>, DecodeError> {
-        loop {
+        let read = loop {
             self.number += 1;
             match read_line(&mut self.input, &mut self.line) {
                 Err(error) => return Err(DecodeError::File { path: self.path.clone(), error }),
                 Ok(Line::End) => return Ok(None),
                 Ok(Line::TooLong) => return Err(self.wrong(&too_long())),
-                Ok(Line::Read) if self.line.trim_ascii().is_empty() => {}
-                Ok(Line::Read) => break,
+                Ok(_) if self.line.trim_ascii().is_empty() => {}
+                Ok(read) => break read,
             }
-        }
+        };
         match serde_json::from_slice::<Recorded>(&self.line) {
             Ok(recorded) => {
                 let bytes = unhex(&recorded.hex).map_err(|why| self.wrong(&why))?;
                 Ok(Some((recorded, bytes)))
             }
-            Err(why) if why.is_eof() && self.number > 1 && !self.line.ends_with(b"\n") => {
+            Err(why) if why.is_eof() && self.number > 1 && read == Line::Unterminated => {
                 let at = format!("{}:{}", self.path, self.number);
                 tracing::warn!("{at}: ends in the middle of a line, as if the tap was killed");
                 Ok(None)

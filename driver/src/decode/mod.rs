@@ -13,10 +13,12 @@ mod entries;
 #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the tap looks at all of it"))]
 mod exchange;
 mod fields;
+mod input;
 mod json_kinds;
 mod kinds;
 mod limits;
 mod lines;
+mod output;
 mod paint;
 mod raft_kinds;
 mod story;
@@ -32,7 +34,11 @@ use jetwake::wire::WireError;
 use thiserror::Error;
 
 pub use fields::Decoded;
+#[doc(hidden)]
+pub use input::{BOM, Line, LineReader};
 pub use kinds::{KINDS, Kind, Message};
+#[doc(hidden)]
+pub use output::{JsonEscaper, shorten};
 
 #[cfg(feature = "nats")]
 pub(crate) use exchange::UNKNOWN;
@@ -49,7 +55,7 @@ pub(crate) use story::{head, json_of, line};
 ///
 /// Reads JSON lines {"kind":...,"hex":...} from stdin and answers each with its fields and the
 /// bytes that they encode to. With --subject or --kind and --hex it explains one message, with
-/// --trace a recorded exchange.
+/// --trace a recorded exchange. Exits 1 if a line of stdin, or the one message, does not decode.
 ///
 /// A message may have 64 MiB, and unpack to 512 MiB: more than a node takes.
 #[derive(Args, Debug)]
@@ -121,17 +127,18 @@ pub enum DecodeError {
 
 /// Runs the command. `colours` says whether whoever reads `out` sees colours.
 ///
-/// A message that does not decode is told as such and is no failure, unless it is the only one
-/// that was asked about.
+/// A line of `input` that does not decode is answered with the reason, and the command fails after
+/// the last line. A malformed message in a recorded exchange is described and is no failure.
 ///
 /// # Errors
 /// [`DecodeError`].
 pub fn run(
     arguments: &DecodeArguments,
     input: impl BufRead,
-    mut out: impl Write,
+    out: impl Write,
     colours: bool,
 ) -> Result<(), DecodeError> {
+    let mut out = JsonEscaper(out);
     let DecodeArguments { kinds, subject, kind, hex, trace, group, json } = arguments;
     for name in kind {
         if kinds::find(name).is_none() && name != exchange::UNKNOWN {
@@ -164,7 +171,10 @@ pub fn run(
         _ => return Err(DecodeError::Usage("--hex: expected --subject or one --kind".into())),
     };
     if *json {
-        return Ok(lines::write_answer(&mut out, Some(kind), kinds::decode(kind, &message))?);
+        return match lines::write_answer(&mut out, Some(kind), kinds::decode(kind, &message))? {
+            true => Ok(()),
+            false => Err(DecodeError::Input("the message does not decode".into())),
+        };
     }
     let mut decoded = kinds::decode(kind, &message)?;
     if kind == "append_entry" {

@@ -14,6 +14,7 @@ use super::fields::{Decoded, hex};
 use super::kinds::{self, Message};
 use super::lines::{Recorded, RecordingReader};
 use super::paint::Paint;
+use crate::text::printable;
 
 /// What is told; all if a list is empty.
 #[derive(Clone, Copy, Debug)]
@@ -151,18 +152,19 @@ fn tell_people(
     writeln!(out, "{}", line(recorded.us, said, paint))
 }
 
-/// A message in columns.
+/// A message in columns. Its texts come from the network, so control characters are escaped.
 pub(crate) fn line(us: u64, said: &Said, paint: &Paint) -> String {
     let number = |number: Option<u64>| number.map_or_else(String::new, |it| it.to_string());
-    let name = |name: &Option<String>| name.clone().unwrap_or_else(|| "?".to_owned());
+    let name = |name: &Option<String>| printable(name.as_deref().unwrap_or("?")).into_owned();
     let behind = said.gap.is_some_and(|gap| gap > 0);
     let time = format!("{:>5}.{:06}", us / 1_000_000, us % 1_000_000);
-    let group = format!("{:18}", said.group.as_deref().unwrap_or("?"));
+    let group = format!("{:18}", name(&said.group));
     let gap = format!("{:>6}", number(said.gap.filter(|_| behind)));
     let gap = if behind { paint.coloured(AnsiColor::Yellow, &gap) } else { gap };
+    let what = printable(&said.what);
     let what = match (colour(said), said.routine) {
-        (_, true) => paint.quiet(&said.what),
-        (colour, _) => paint.coloured(colour, &said.what),
+        (_, true) => paint.quiet(&what),
+        (colour, _) => paint.coloured(colour, &what),
     };
     format!(
         "{}  {group}  {:>8} {} {:8}  {:>6}  {:>8}  {gap}  {what}",

@@ -7,14 +7,17 @@ mod access;
 #[cfg(feature = "nats")]
 mod adopt;
 mod certify;
+mod completions;
 mod decode;
 mod demo;
 mod get;
 mod info;
+mod log;
 #[cfg(feature = "nats")]
 mod nats_access;
 mod node;
 mod peer;
+mod print;
 mod publish;
 mod replay;
 #[cfg(feature = "nats")]
@@ -23,21 +26,29 @@ mod sim;
 #[cfg(feature = "nats")]
 mod tap;
 
+use std::fmt::Display;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use jetwake_driver::decode::shorten;
+use jetwake_driver::text::printable;
+use jetwake_driver::transport::redact_urls;
+use rustix::fs::Mode;
 use tracing::level_filters::LevelFilter;
+
+use log::{LogArguments, LogFormat};
+
+/// Maximum bytes of the error that ends the program; it can quote input of any length.
+const MAX_ERROR_BYTES: usize = 16 * 1024;
 
 /// Replicated streams of messages, by the protocols that NATS JetStream clusters use among
 /// themselves.
 #[derive(Parser)]
 #[command(name = "jetwake", version, max_term_width = 100, after_help = FIRST_STEPS)]
 struct CommandLine {
-    /// How much to tell on stderr: off, error, warn, info, debug or trace. `node` and `adopt` tell at
-    /// info unless told otherwise, the others at warn.
-    #[arg(long, global = true, value_name = "LEVEL")]
-    log: Option<LevelFilter>,
+    #[command(flatten)]
+    log: LogArguments,
 
     #[command(subcommand)]
     command: Command,
@@ -50,11 +61,11 @@ Three nodes by hand, on one machine:
       --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
       --ca certs/ca.pem --certificate certs/n1.pem --key certs/n1.key
   (n2 and n3 likewise)
-  jetwake pub  ORDERS orders.new 'two of the blue ones' \\
-      --node 127.0.0.1:4101 --node 127.0.0.1:4102 --node 127.0.0.1:4103 \\
-      --ca certs/ca.pem --certificate certs/me.pem --key certs/me.key
-  jetwake get  ORDERS ...
-  jetwake info ORDERS ...";
+  export JETWAKE_NODES=n1=127.0.0.1:4101,n2=127.0.0.1:4102,n3=127.0.0.1:4103
+  export JETWAKE_CA=certs/ca.pem JETWAKE_CERTIFICATE=certs/me.pem JETWAKE_KEY=certs/me.key
+  jetwake pub  ORDERS orders.new 'two of the blue ones'
+  jetwake get  ORDERS
+  jetwake info ORDERS";
 
 #[derive(Subcommand)]
 enum Command {
@@ -74,6 +85,7 @@ enum Command {
     Tap(tap::TapArguments),
     #[cfg(feature = "nats")]
     Shadow(Box<shadow::ShadowArguments>),
+    Completions(completions::CompletionsArguments),
 }
 
 /// Why a command did not succeed.
@@ -92,19 +104,36 @@ impl<E: Into<anyhow::Error>> From<E> for Failure {
 
 /// Runs the program.
 pub(crate) fn main() -> ExitCode {
-    let CommandLine { log, command } = CommandLine::parse();
-    #[cfg(feature = "nats")]
-    let serves = matches!(command, Command::Node(_) | Command::Adopt(_));
-    #[cfg(not(feature = "nats"))]
-    let serves = matches!(command, Command::Node(_));
-    let usual = if serves { LevelFilter::INFO } else { LevelFilter::WARN };
-    tracing_subscriber::fmt()
-        .with_writer(std::io::stderr)
-        .with_ansi(std::io::stderr().is_terminal())
-        .with_target(false)
-        .with_max_level(log.unwrap_or(usual))
-        .init();
-    let done = match command {
+    let CommandLine { log, command } = match CommandLine::try_parse() {
+        Ok(parsed) => parsed,
+        Err(help) if !help.use_stderr() => help.exit(),
+        // The error quotes the argument, which may be a URL with a password.
+        Err(error) => {
+            tell(error.to_string().trim_end());
+            return ExitCode::from(2);
+        }
+    };
+    let (usual, stores_payloads) = match command {
+        Command::Node(_) => (LevelFilter::INFO, true),
+        #[cfg(feature = "nats")]
+        Command::Adopt(_) => (LevelFilter::INFO, true),
+        #[cfg(feature = "nats")]
+        Command::Shadow(_) | Command::Tap(_) => (LevelFilter::WARN, true),
+        _ => (LevelFilter::WARN, false),
+    };
+    if stores_payloads {
+        // The storage engine creates its files with the default mode.
+        rustix::process::umask(Mode::from_raw_mode(0o077));
+    }
+    let format = match log.install(usual) {
+        Ok(format) => format,
+        Err(failure) => return report(failure, LogFormat::Text),
+    };
+    run(command).map_or_else(|failure| report(failure, format), |()| ExitCode::SUCCESS)
+}
+
+fn run(command: Command) -> Result<(), Failure> {
+    match command {
         Command::Demo(arguments) => demo::run(arguments),
         Command::Node(arguments) => node::run(*arguments),
         Command::Pub(arguments) => publish::run(arguments),
@@ -121,31 +150,61 @@ pub(crate) fn main() -> ExitCode {
         Command::Tap(arguments) => tap::run(arguments),
         #[cfg(feature = "nats")]
         Command::Shadow(arguments) => shadow::run(*arguments),
-    };
-    match done {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(Failure::Usage(why)) => {
-            tell(&format!("error: {why}\n\nFor more information, try '--help'."));
-            ExitCode::from(2)
-        }
-        Err(Failure::Other(error)) => {
-            // Whoever reads our output has read enough; that is no failure.
-            if error.downcast_ref::<std::io::Error>().is_some_and(is_closed_pipe) {
-                return ExitCode::SUCCESS;
-            }
-            tell(&format!("error: {error:#}"));
-            ExitCode::FAILURE
-        }
+        Command::Completions(arguments) => completions::run(&arguments),
     }
+}
+
+/// Prints the error that ends the program, and returns the exit code.
+fn report(failure: Failure, format: LogFormat) -> ExitCode {
+    let (error, hint, code) = match failure {
+        Failure::Usage(why) => (why, "\n\nFor more information, try '--help'.", 2),
+        // The reader of the output has read enough, which is not a failure.
+        Failure::Other(error) if error.downcast_ref().is_some_and(is_closed_pipe) => {
+            return ExitCode::SUCCESS;
+        }
+        Failure::Other(error) => (format!("{error:#}"), "", 1),
+    };
+    let error = redact_urls(&error);
+    let error = shorten(&error, MAX_ERROR_BYTES);
+    if format == LogFormat::Json && LevelFilter::current() != LevelFilter::OFF {
+        tracing::error!("{error}");
+    } else {
+        tell(&format!("error: {error}{hint}"));
+    }
+    ExitCode::from(code)
 }
 
 fn is_closed_pipe(error: &std::io::Error) -> bool {
     error.kind() == std::io::ErrorKind::BrokenPipe
 }
 
-/// Says something on stderr; when even that is gone there is nobody left to tell.
+/// Prints lines on stderr, without control characters or credentials in URLs. A write error is
+/// ignored, because there is nowhere to report it.
 fn tell(text: &str) {
-    let _ = writeln!(std::io::stderr(), "{text}");
+    let text = redact_urls(text);
+    let lines: Vec<_> = text.split('\n').map(printable).collect();
+    let _ = writeln!(std::io::stderr(), "{}", lines.join("\n"));
+}
+
+/// Whether output is coloured: on a terminal, unless `NO_COLOR` is set or `TERM` is `dumb`.
+fn uses_colours(output: &impl IsTerminal) -> bool {
+    output.is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|value| value != "dumb")
+}
+
+/// Returns the flag's value if it was given, and otherwise parses an environment variable. An empty
+/// variable counts as unset.
+fn flag_or_variable<T, E: Display>(
+    flag: Option<T>,
+    name: &str,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, Failure> {
+    let value = std::env::var_os(name).filter(|value| flag.is_none() && !value.is_empty());
+    let Some(value) = value else { return Ok(flag) };
+    let invalid = |why: &dyn Display| Failure::Usage(format!("{name}={value:?}: {why}"));
+    let text = value.to_str().ok_or_else(|| invalid(&"expected UTF-8"))?;
+    parse(text.trim()).map(Some).map_err(|why| invalid(&why))
 }
 
 /// Runs a future on a runtime of one thread.

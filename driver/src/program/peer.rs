@@ -8,6 +8,7 @@ use jetwake::ids::PeerId;
 use jetwake::raft::Change;
 use jetwake::wire::ApiError;
 use jetwake_driver::client::{Client, ClientError};
+use jetwake_driver::text::printable;
 use tokio::time::timeout;
 
 use super::access::AccessArguments;
@@ -26,8 +27,8 @@ pub(super) struct PeerArguments {
 #[derive(Subcommand)]
 enum What {
     /// Add a server. Its node runs with `joins = true` in the stream's settings and the others in
-    /// `servers`; the other nodes need it among their peers: start them again with it first, one after
-    /// the other.
+    /// `servers`; the other nodes need it among their peers: add it to their settings first, and
+    /// send them SIGHUP.
     Add(ServerArguments),
     /// Remove a server, be it dead or alive.
     Remove(ServerArguments),
@@ -56,10 +57,15 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
     let (nodes, access) = access.load()?;
     block_on(async {
         let mut refused = false;
+        let mut names: Vec<String> = nodes.iter().filter_map(|node| node.name.clone()).collect();
+        names.push(server.clone());
         // Whoever leads does it; the others say that they do not lead, or hand it on.
         for node in &nodes {
+            let mut name = node.to_string();
             let asked = async {
                 let mut client = Client::connect(node, &access).await?;
+                name = printable(client.server()).into_owned();
+                names.push(name.clone());
                 client.change_members(&stream, change).await
             };
             match timeout(PATIENCE, asked).await {
@@ -69,14 +75,16 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
                 }
                 Ok(Err(ClientError::Refused(error))) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
                 }
-                Ok(Err(ClientError::Refused(error))) => {
+                Ok(Err(error @ ClientError::Refused(_))) => {
                     refused = true;
                     // Nodes know servers by their ids.
-                    let why = error.to_string().replace(&peer.to_string(), &server);
-                    tell(&format!("node {node}: {why}"));
+                    let why = names.iter().fold(error.to_string(), |why, name| {
+                        why.replace(&PeerId::from_name(name).to_string(), name)
+                    });
+                    tell(&format!("node {name}: {why}"));
                 }
                 Ok(Err(error)) => tell(&format!("warning: {error}")),
-                Err(_) => tell(&format!("node {node}: no answer within {PATIENCE:?}")),
+                Err(_) => tell(&format!("node {name}: no answer within {PATIENCE:?}")),
             }
         }
         Err(match refused {

@@ -1,6 +1,7 @@
 //! `jetwake pub`: publishes messages and waits until they are safe.
 
-use std::io::{BufRead, Write};
+use std::collections::VecDeque;
+use std::io::{Stdin, Write};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -9,10 +10,13 @@ use clap::Args;
 use jetwake::event::Request;
 use jetwake::subject::is_valid_publish;
 use jetwake::wire::ApiError;
+use jetwake_driver::client::ClientError;
 use jetwake_driver::client::publisher::{
-    Published, Publisher, PublisherSettings, message_id_header,
+    Published, Publisher, PublisherSettings, Stored, message_id_header,
 };
 use jetwake_driver::clock::Clock;
+use jetwake_driver::decode::{BOM, Line, LineReader, shorten};
+use jetwake_driver::text::printable;
 use tokio::sync::mpsc;
 
 use super::access::AccessArguments;
@@ -20,6 +24,8 @@ use super::{Failure, block_on, tell};
 
 /// Lines that are read ahead in one piece.
 const LINES: usize = 1024;
+/// Maximum bytes of a line. No node can be configured to store a larger message.
+const MAX_LINE_BYTES: usize = 64 << 20;
 /// Refusals that are told one by one.
 const TOLD: u64 = 10;
 
@@ -45,7 +51,8 @@ pub(super) struct PublishArguments {
     #[arg(long, requires = "message", conflicts_with_all = ["ids", "no_ids"])]
     id: Option<String>,
 
-    /// Every line of stdin begins with an id, up to a tab.
+    /// Every line of stdin begins with an id, up to a tab. Spaces around the id and blank lines are
+    /// ignored.
     #[arg(long, conflicts_with_all = ["message", "no_ids"])]
     ids: bool,
 
@@ -81,9 +88,12 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
     };
     let settings = PublisherSettings { patience, ..PublisherSettings::default() };
     let mut publishing = Publishing {
-        publisher: Publisher::new(nodes, access, stream, settings),
+        publisher: Publisher::new(nodes, access, &stream, settings),
+        stream,
         subject: subject.into(),
         ids,
+        numbers: VecDeque::new(),
+        first: 0,
         summary: Summary::default(),
     };
     block_on(async {
@@ -109,15 +119,20 @@ enum Ids {
 
 struct Publishing {
     publisher: Publisher,
+    stream: String,
     subject: Bytes,
     ids: Ids,
+    /// The line numbers of the publisher's messages from `first` on. The publisher's own numbers
+    /// leave out the lines that were skipped.
+    numbers: VecDeque<u64>,
+    first: u64,
     summary: Summary,
 }
 
 impl Publishing {
     async fn one(&mut self, message: String) -> anyhow::Result<()> {
         let request = self.request(message.into())?;
-        self.offer(request);
+        self.offer(1, request);
         self.await_outcomes().await
     }
 
@@ -136,13 +151,19 @@ impl Publishing {
                 }
             };
             let Some(batch) = batch else { break };
-            let batch = batch.context("stdin").unwrap_or_else(|why| {
-                wrong = Err(why);
-                Vec::new()
-            });
             for line in batch {
                 number += 1;
-                let request = match self.request(line) {
+                let request = match line {
+                    Input::TooLong => {
+                        let why = format!("the line is longer than {} MiB", MAX_LINE_BYTES >> 20);
+                        self.summary.refuse(number, &why);
+                        continue;
+                    }
+                    Input::Line(line) if self.is_blank(&line) => continue,
+                    Input::Line(line) => self.request(line),
+                    Input::Failed(error) => Err(error).context("stdin"),
+                };
+                let request = match request {
                     Ok(request) => request,
                     Err(why) => {
                         wrong = Err(why.context(format!("line {number}")));
@@ -152,14 +173,20 @@ impl Publishing {
                 while !self.publisher.has_room() {
                     self.outcomes().await?;
                 }
-                self.offer(request);
+                self.offer(number, request);
             }
         }
         self.await_outcomes().await?;
         wrong
     }
 
-    fn offer(&mut self, request: Request) {
+    /// Whether a line has neither id nor payload. Without `--ids` every line is a payload.
+    fn is_blank(&self, line: &[u8]) -> bool {
+        matches!(self.ids, Ids::OfLines) && without_bom(line).trim_ascii().is_empty()
+    }
+
+    fn offer(&mut self, number: u64, request: Request) {
+        self.numbers.push_back(number);
         // There is room: callers wait for it.
         let offered = self.publisher.offer(request);
         debug_assert!(offered.is_ok());
@@ -176,9 +203,18 @@ impl Publishing {
     async fn outcomes(&mut self) -> anyhow::Result<()> {
         let mut outcomes = Vec::new();
         let done = self.publisher.outcomes(&mut outcomes).await;
-        self.summary.add(&mut outcomes);
-        let oldest = self.publisher.oldest().unwrap_or_default() + 1;
-        done.with_context(|| format!("message {oldest} is not acknowledged"))
+        for Published { number, outcome } in outcomes {
+            self.summary.add(self.numbers[(number - self.first) as usize], outcome);
+        }
+        let oldest = self.publisher.oldest().unwrap_or(self.first + self.numbers.len() as u64);
+        self.numbers.drain(..(oldest - self.first) as usize);
+        self.first = oldest;
+        let line = self.numbers.front().unwrap_or(&1);
+        done.map_err(|error| match error {
+            ClientError::Refused(_) => anyhow::anyhow!("stream {:?}: {error}", self.stream),
+            error => error.into(),
+        })
+        .with_context(|| format!("message {line} is not acknowledged"))
     }
 
     fn request(&mut self, line: Bytes) -> anyhow::Result<Request> {
@@ -195,28 +231,47 @@ impl Publishing {
                 let tab = tab.ok_or_else(|| anyhow::anyhow!("found a line without a tab"))?;
                 let id = payload.split_to(tab);
                 payload = payload.slice(1..);
-                message_id_header(check_id(&id)?)
+                let id = without_bom(&id).trim_ascii();
+                // Treating a tab as indentation would turn the payload of a row with an empty id
+                // into an id, and drop later rows as its duplicates.
+                anyhow::ensure!(!id.is_empty(), "found no id before the first tab");
+                message_id_header(check_id(id)?)
             }
         };
         Ok(Request::Publish { subject: self.subject.clone(), header, payload })
     }
 }
 
+/// Concatenated files have a byte order mark at the start of each part.
+fn without_bom(id: &[u8]) -> &[u8] {
+    id.strip_prefix(BOM).unwrap_or(id)
+}
+
 /// An id must not end the header that it stands in.
 fn check_id(id: &[u8]) -> anyhow::Result<&str> {
     match std::str::from_utf8(id) {
         Ok(text) if !text.is_empty() && !text.contains(char::is_control) => Ok(text),
-        _ => anyhow::bail!("id {:?}: expected visible text", id.escape_ascii().to_string()),
+        _ => {
+            let id = id[..id.len().min(1024)].escape_ascii().to_string();
+            anyhow::bail!("id \"{}\": expected visible text in UTF-8", shorten(&id, 100))
+        }
     }
 }
 
-type LineBatch = Result<Vec<Bytes>, std::io::Error>;
+/// One line of stdin.
+enum Input {
+    Line(Bytes),
+    TooLong,
+    Failed(std::io::Error),
+}
+
+type LineBatch = Vec<Input>;
 
 /// Reads lines ahead on a thread of its own.
 fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
     let (sender, receiver) = mpsc::channel(4);
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
-        let mut stdin = std::io::BufReader::with_capacity(1 << 18, std::io::stdin());
+        let mut stdin = LineReader::new(std::io::stdin());
         loop {
             let (lines, last) = read_batch(&mut stdin);
             if sender.blocking_send(lines).is_err() || last {
@@ -229,23 +284,21 @@ fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
 
 /// The lines that are there, at least one, and whether they are the last. They do not wait for one that is
 /// still being written.
-fn read_batch(stdin: &mut std::io::BufReader<std::io::Stdin>) -> (LineBatch, bool) {
+fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     let mut lines = Vec::new();
-    while lines.len() < LINES
-        && (lines.is_empty() || memchr::memchr(b'\n', stdin.buffer()).is_some())
-    {
+    while lines.len() < LINES && (lines.is_empty() || stdin.has_line()) {
         let mut line = Vec::new();
-        match stdin.read_until(b'\n', &mut line) {
-            Err(error) => return (Err(error), true),
-            Ok(0) => return (Ok(lines), true),
-            Ok(_) => {
-                let end = [&b"\r\n"[..], b"\n"].into_iter().find(|end| line.ends_with(end));
-                line.truncate(line.len() - end.map_or(0, <[u8]>::len));
-                lines.push(line.into());
+        match stdin.read(&mut line, MAX_LINE_BYTES) {
+            Ok(Line::Complete | Line::Unterminated) => lines.push(Input::Line(line.into())),
+            Ok(Line::TooLong) => lines.push(Input::TooLong),
+            Ok(Line::End) => return (lines, true),
+            Err(error) => {
+                lines.push(Input::Failed(error));
+                return (lines, true);
             }
         }
     }
-    (Ok(lines), false)
+    (lines, false)
 }
 
 /// What became of the messages so far.
@@ -258,24 +311,22 @@ struct Summary {
 }
 
 impl Summary {
-    fn add(&mut self, outcomes: &mut Vec<Published>) {
-        for published in outcomes.drain(..) {
-            match published.outcome {
-                Ok(stored) => {
-                    let sequence = stored.sequence;
-                    let (first, last) = self.sequences.unwrap_or((sequence, sequence));
-                    self.sequences = Some((first.min(sequence), last.max(sequence)));
-                    self.stored += 1;
-                    self.duplicates += u64::from(stored.duplicate);
-                }
-                Err(error) => {
-                    self.refused += 1;
-                    if self.refused <= TOLD {
-                        let number = published.number + 1;
-                        tell(&format!("message {number} refused: {}", refusal(&error)));
-                    }
-                }
+    fn add(&mut self, number: u64, outcome: Result<Stored, ApiError>) {
+        match outcome {
+            Ok(Stored { sequence, duplicate }) => {
+                let (first, last) = self.sequences.unwrap_or((sequence, sequence));
+                self.sequences = Some((first.min(sequence), last.max(sequence)));
+                self.stored += 1;
+                self.duplicates += u64::from(duplicate);
             }
+            Err(error) => self.refuse(number, &refusal(&error)),
+        }
+    }
+
+    fn refuse(&mut self, number: u64, why: &str) {
+        self.refused += 1;
+        if self.refused <= TOLD {
+            tell(&format!("message {number} refused: {}", printable(why)));
         }
     }
 

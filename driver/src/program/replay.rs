@@ -2,7 +2,7 @@
 //! a cluster said to a member that observes.
 
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Cursor, IsTerminal, Read, Write, stdout};
+use std::io::{BufRead, BufReader, BufWriter, Cursor, Read, Write, stdout};
 use std::path::PathBuf;
 
 use anyhow::{Context, anyhow};
@@ -11,7 +11,7 @@ use jetwake::trace::{MAGIC, Reader, Replay};
 use jetwake_driver::decode::DecodeError;
 use jetwake_driver::replay::{ReplayOptions, run as replay};
 
-use super::Failure;
+use super::{Failure, uses_colours};
 
 /// Bytes read at once.
 const PIECE: usize = 1 << 20;
@@ -77,7 +77,7 @@ fn replay_recording(
     json: bool,
 ) -> Result<(), Failure> {
     let out = stdout();
-    let colours = out.is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty());
+    let colours = uses_colours(&out);
     let mut out = BufWriter::new(out.lock());
     let replayed = replay(name, input, ReplayOptions { groups, json, colours }, &mut out);
     // What was told before a failure is worth having.

@@ -5,11 +5,13 @@ use std::path::PathBuf;
 
 use clap::Args;
 use jetwake::ids::Sequence;
+use jetwake_driver::decode::JsonEscaper;
 use jetwake_driver::shadow::{self, News, ShadowError, ShadowOptions};
+use jetwake_driver::text::printable;
 use serde_json::json;
 
-use super::get::{Format, print};
 use super::nats_access::NatsArguments;
+use super::print::{Format, Printer};
 use super::{Failure, block_on};
 
 /// Compare what the servers of a cluster have of a stream, and keep a copy of it here.
@@ -80,19 +82,21 @@ interest) is refused, as reading it would take them.";
 /// Runs the command.
 pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
     let ShadowArguments { stream, dir, once, again, json, print: first, format, nats } = arguments;
-    let mut out = stdout().lock();
     if let (Some(first), Some(dir)) = (first, &dir) {
-        let take = |message: &_| print(&mut out, message, format).map(|()| true);
+        let mut out = Printer::new(format);
+        let take = |message: &_| out.print(message).map(|()| true);
         let read = shadow::read_copy(dir, &stream, Sequence::new(first), take);
-        return block_on(async { read.await.map_err(failure) });
+        block_on(async { read.await.map_err(failure) })?;
+        return Ok(out.flush()?);
     }
     let Some(access) = nats.access() else {
         return Err(Failure::Usage("--server: missing, expected a URL".into()));
     };
+    let mut out = JsonEscaper(stdout().lock());
     let tell = |news: &News| {
         match json {
             true => writeln!(out, "{}", json!(news))?,
-            false => writeln!(out, "{news}")?,
+            false => writeln!(out, "{}", printable(&news.to_string()))?,
         }
         out.flush()
     };

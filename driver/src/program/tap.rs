@@ -8,16 +8,18 @@ use clap::Args;
 use jetwake_driver::tap::{Show, TapError, TapOptions, run as tap};
 
 use super::nats_access::NatsArguments;
-use super::{Failure, block_on};
+use super::{Failure, block_on, uses_colours};
 
 /// Watch the raft and catchup traffic of a cluster of nats-servers, live.
 ///
 /// Shows each group's leader, term, log and who is behind; elections and why there were any;
 /// catchups with how far and how fast they are. On a terminal as a table that is made anew with the
-/// story below it, elsewhere the story, a line as it happens. It only listens and publishes nothing.
+/// story below it, elsewhere the story, a line as it happens. It only listens, unless --group
+/// names a stream.
 ///
 /// The user has to be one of the system account, and may be allowed as little as to subscribe to
-/// $NRG.>, $JSC.> and $SYS.SERVER.*.STATSZ.
+/// $NRG.>, $JSC.> and $SYS.SERVER.*.STATSZ. To look up a stream by name, it also publishes one
+/// request to $SYS.REQ.SERVER.PING.JSZ and subscribes to _INBOX.>.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct TapArguments {
@@ -28,7 +30,8 @@ pub(super) struct TapArguments {
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 
-    /// Show only this group (may be repeated); a recording has all of them.
+    /// Show only this group, or the group of this stream (may be repeated); a recording has all of
+    /// them. Fails if the group sends nothing within 15 s.
     #[arg(long)]
     group: Vec<String>,
 
@@ -56,7 +59,7 @@ pub(super) fn run(arguments: TapArguments) -> Result<(), Failure> {
     };
     let show = match stdout().is_terminal() {
         _ if json => Show::Json,
-        true => Show::Live { colours: std::env::var_os("NO_COLOR").is_none_or(|it| it.is_empty()) },
+        true => Show::Live { colours: uses_colours(&stdout()) },
         false => Show::Story,
     };
     let time = time.map_or(Duration::MAX, Into::into);

@@ -15,8 +15,9 @@ use jetwake::time::Time;
 use serde_json::{Value, json};
 
 use crate::decode::{
-    DecodeError, Exchange, Heard, Paint, RecordingReader, Said, head, json_of, line,
+    DecodeError, Exchange, Heard, JsonEscaper, Paint, RecordingReader, Said, head, json_of, line,
 };
+use crate::text::printable;
 use group::{Finding, Group};
 use rules::Broken;
 
@@ -42,8 +43,9 @@ pub fn run(
     name: String,
     input: impl BufRead,
     options: ReplayOptions<'_>,
-    mut out: impl Write,
+    out: impl Write,
 ) -> Result<u64, DecodeError> {
+    let mut out = JsonEscaper(out);
     let mut recording = RecordingReader::new(name, input);
     let mut replay = Replay::new(options);
     replay.play(&mut recording, &mut out)?;
@@ -200,7 +202,7 @@ impl<'a> Replay<'a> {
             writeln!(
                 out,
                 "{name:20} {:>10} {:>6} {:>9} {:>10} {:>10} {:>10} {:>12} {:>12}",
-                group.leader.as_deref().unwrap_or("-"),
+                printable(group.leader.as_deref().unwrap_or("-")),
                 group.term,
                 group.elections,
                 group.first,

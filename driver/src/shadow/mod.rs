@@ -27,6 +27,7 @@ use serde::Serialize;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
+use crate::text::printable;
 use crate::transport::nats::{NatsAccess, NatsError};
 use copy::Copy;
 use follow::Follower;
@@ -106,7 +107,7 @@ pub enum ShadowError {
     #[error(transparent)]
     Nats(#[from] NatsError),
     /// The user may not do what is needed.
-    #[error("the server refuses what is needed for it: {0}")]
+    #[error("the server refuses what is needed for it: {}", printable(.0))]
     Permission(String),
     /// JetStream does not serve this user.
     #[error("no JetStream answers: this user's account has none, or its servers are not there")]
@@ -120,7 +121,7 @@ pub enum ShadowError {
     )]
     Consumed(String),
     /// The servers do not hand out what they have.
-    #[error("the stream cannot be read: {0}")]
+    #[error("the stream cannot be read: {}", printable(.0))]
     Unread(String),
     /// The folder is not there, or has something else in it.
     #[error("{}: has no copy of a stream", .0.display())]

@@ -1,10 +1,11 @@
 //! `jetwake tap`: what a cluster's groups and catchups say, as it happens.
 //!
-//! It listens to `$NRG.>`, `$JSC.>` and the servers' status messages, and publishes nothing. Of what the
-//! leaders of a busy cluster append, it takes a sample, unless it records.
-//! `watch.rs` knows from that how the cluster stands, `view.rs` shows it, `record.rs` keeps the
+//! It listens to `$NRG.>`, `$JSC.>` and the servers' status messages. It publishes only to look up the
+//! group of a stream (`filter.rs`). Of what the leaders of a busy cluster append, it takes a sample, unless
+//! it records. `watch.rs` knows from that how the cluster stands, `view.rs` shows it, `record.rs` keeps the
 //! messages for `jetwake decode --trace` and `jetwake replay`.
 
+mod filter;
 mod record;
 mod view;
 mod watch;
@@ -22,7 +23,10 @@ use thiserror::Error;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
+use crate::decode::JsonEscaper;
+use crate::text::printable;
 use crate::transport::nats::{NatsAccess, NatsError};
+use filter::{GroupFilter, LOOKUP_REQUEST, LOOKUP_SUBJECT};
 use record::Recording;
 use view::View;
 use watch::Watch;
@@ -72,7 +76,7 @@ pub struct TapOptions {
     pub show: Show,
     /// Where to keep all messages, for `jetwake decode --trace` and `jetwake replay`.
     pub record: Option<PathBuf>,
-    /// Only these groups; all if there are none.
+    /// Only these groups, or the groups of these streams; all if there are none.
     pub groups: Vec<String>,
 }
 
@@ -84,7 +88,7 @@ pub enum TapError {
     #[error(transparent)]
     Nats(#[from] NatsError),
     /// The server does not let this user listen.
-    #[error("the server does not let this user listen: {0}")]
+    #[error("the server does not let this user listen: {}", printable(.0))]
     Permission(String),
     /// The connection ended for good.
     #[error("the connection to the server ended")]
@@ -109,6 +113,17 @@ pub enum TapError {
     /// The output failed.
     #[error(transparent)]
     Io(#[from] io::Error),
+    /// A name in [`TapOptions::groups`] matches no group that sent anything.
+    #[error(
+        "no such group: {name:?} is not a group or a replicated stream that was active within {:.1} s",
+        .waited.as_secs_f64()
+    )]
+    NoGroup {
+        /// The name.
+        name: String,
+        /// How long the tap listened.
+        waited: Duration,
+    },
 }
 
 /// Listens until `stop` comes true.
@@ -121,13 +136,18 @@ pub async fn run(
     out: &mut impl Write,
     stop: impl Future<Output = ()>,
 ) -> Result<(), TapError> {
+    let out = &mut JsonEscaper(out);
     let (sender, events) = mpsc::unbounded_channel();
     let tell = move |event: &Event| drop(sender.send(event.clone()));
     let client = access.connect("jetwake tap", tell).await?;
     let recording = options.record.map(Recording::create).transpose()?;
-    let hearing = Hearing::start(client, recording.is_some()).await?;
+    let mut hearing = Hearing::start(client, recording.is_some()).await?;
+    let filter = GroupFilter::new(options.groups);
+    if filter.needs_lookup() {
+        hearing.look_up_streams().await?;
+    }
     let began = Instant::now();
-    let view = View::new(options.show, options.groups);
+    let view = View::new(options.show, filter);
     let mut tap = Tap { watch: Watch::default(), view, recording, began, hearing, events };
     let listened = tap.listen(out, stop).await;
     let ended = tap.view.end(out, &tap.watch, tap.began.elapsed());
@@ -135,7 +155,8 @@ pub async fn run(
         recording.flush()?;
     }
     listened?;
-    Ok(ended?)
+    ended?;
+    tap.check_groups()
 }
 
 /// What is listened to now.
@@ -152,6 +173,8 @@ struct Hearing {
     /// Whether all is to be heard, however much it is.
     all: bool,
     appended: usize,
+    /// The inbox for the responses to the stream lookup, if there was one.
+    inbox: Option<String>,
 }
 
 async fn subscribe(client: &Client, subjects: &[&str]) -> Result<Vec<Subscriber>, TapError> {
@@ -162,9 +185,24 @@ async fn subscribe(client: &Client, subjects: &[&str]) -> Result<Vec<Subscriber>
 impl Hearing {
     async fn start(client: Client, all: bool) -> Result<Self, TapError> {
         let others = subscribe(&client, if all { &ALL } else { &OTHERS }).await?;
-        let mut hearing = Self { client, leaders: None, others, all, appended: 0 };
+        let mut hearing = Self { client, leaders: None, others, all, appended: 0, inbox: None };
         hearing.go_on().await?;
         Ok(hearing)
+    }
+
+    /// Asks all servers for the groups of their streams.
+    async fn look_up_streams(&mut self) -> Result<(), TapError> {
+        let inbox = self.inbox.insert(self.client.new_inbox());
+        self.others.extend(subscribe(&self.client, &[inbox]).await?);
+        let request = LOOKUP_REQUEST.into();
+        let sent = self.client.publish_with_reply(LOOKUP_SUBJECT, inbox.clone(), request);
+        sent.await.map_err(|_| TapError::Ended)
+    }
+
+    /// Whether a server's error is about the stream lookup.
+    fn concerns_lookup(&self, error: &str) -> bool {
+        let inbox = self.inbox.as_ref();
+        inbox.is_some_and(|inbox| error.contains(inbox) || error.contains(LOOKUP_SUBJECT))
     }
 
     fn subscribers(&mut self) -> impl Iterator<Item = &mut Subscriber> {
@@ -242,6 +280,10 @@ impl Tap {
 
     fn hear(&mut self, out: &mut impl Write, message: &Message) -> Result<(), TapError> {
         let us = self.now();
+        if self.hearing.inbox.as_deref() == Some(&*message.subject) {
+            self.view.filter.learn(&message.payload);
+            return Ok(());
+        }
         if message.subject.starts_with("$SYS.") {
             self.watch.hear_status(&message.payload);
             return Ok(());
@@ -265,6 +307,9 @@ impl Tap {
     /// Something became of the connection.
     fn happened(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
         let news = match event {
+            Event::ServerError(ServerError::Other(why)) if self.hearing.concerns_lookup(&why) => {
+                format!("cannot look up streams by name: {why}")
+            }
             Event::ServerError(ServerError::Other(why)) if why.contains("ermissions") => {
                 return Err(TapError::Permission(why));
             }
@@ -290,14 +335,23 @@ impl Tap {
         if let Some(recording) = &mut self.recording {
             recording.flush()?;
         }
-        let counts = &self.watch.counts;
-        if counts.messages == 0 && elapsed > SILENCE {
-            return Err(match self.watch.servers() {
-                0 => TapError::NotSystem,
-                _ if !self.watch.has_jetstream() => TapError::NoJetStream,
-                _ => return Ok(self.view.beat(out, &self.watch, elapsed)?),
-            });
+        if elapsed > SILENCE {
+            match (self.watch.counts.messages, self.watch.servers()) {
+                (0, 0) => return Err(TapError::NotSystem),
+                (0, _) if !self.watch.has_jetstream() => return Err(TapError::NoJetStream),
+                _ => self.check_groups()?,
+            }
         }
         Ok(self.view.beat(out, &self.watch, elapsed)?)
+    }
+
+    /// Fails if a selected group has sent nothing. A live group sends heartbeats or vote requests.
+    fn check_groups(&self) -> Result<(), TapError> {
+        match self.view.filter.unmatched(|group| self.watch.groups.get(group).is_some()) {
+            Some(name) => {
+                Err(TapError::NoGroup { name: name.into(), waited: self.began.elapsed() })
+            }
+            None => Ok(()),
+        }
     }
 }

@@ -7,8 +7,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::Show;
+use super::filter::GroupFilter;
 use super::watch::{Catchup, Group, Watch};
 use crate::decode::{Paint, Said, head, json_of, line};
+use crate::text::printable;
 
 /// Lines of the story that a live view has.
 const LINES: usize = 16;
@@ -20,7 +22,7 @@ const ANEW: &str = "\x1b[H\x1b[J";
 /// The view.
 pub(super) struct View {
     show: Show,
-    groups: Vec<String>,
+    pub(super) filter: GroupFilter,
     paint: Paint,
     lines: VecDeque<String>,
     beats: u32,
@@ -28,18 +30,14 @@ pub(super) struct View {
 }
 
 impl View {
-    pub(super) fn new(show: Show, groups: Vec<String>) -> Self {
+    pub(super) fn new(show: Show, filter: GroupFilter) -> Self {
         let paint = Paint::new(matches!(show, Show::Live { colours: true }));
-        Self { show, groups, paint, lines: VecDeque::new(), beats: 0, begun: false }
-    }
-
-    fn takes(&self, group: Option<&String>) -> bool {
-        self.groups.is_empty() || group.is_some_and(|group| self.groups.contains(group))
+        Self { show, filter, paint, lines: VecDeque::new(), beats: 0, begun: false }
     }
 
     /// A message of the story.
     pub(super) fn story(&mut self, out: &mut impl Write, us: u64, said: &Said) -> io::Result<()> {
-        if !self.takes(said.group.as_ref()) {
+        if !self.filter.includes(said.group.as_ref()) {
             return Ok(());
         }
         match self.show {
@@ -56,6 +54,7 @@ impl View {
         match self.show {
             Show::Json => writeln!(out, "{}", json!({"story": {"us": us, "what": news}})),
             Show::Story | Show::Live { .. } => {
+                let news = printable(news);
                 let line = format!("{:>5}.{:06}  -- {news}", us / 1_000_000, us % 1_000_000);
                 self.tell(out, line)
             }
@@ -125,7 +124,7 @@ impl View {
         let groups: serde_json::Map<String, Value> = watch
             .groups
             .iter()
-            .filter(|(name, _)| self.takes(Some(name)))
+            .filter(|(name, _)| self.filter.includes(Some(name)))
             .map(|(name, group)| (name.clone(), json!(group)))
             .collect();
         let catchups: Vec<_> = watch.catchups.iter().map(|(_, catchup)| catchup).collect();
@@ -155,15 +154,17 @@ impl View {
             "group", "leader", "term", "last", "committed", "entries/s"
         );
         writeln!(out, "{}", self.paint.quiet(&head))?;
-        for (name, group) in watch.groups.iter().filter(|(name, _)| self.takes(Some(name))) {
-            writeln!(out, "{}", group_line(name, group, watch))?;
+        for (name, group) in
+            watch.groups.iter().filter(|(name, _)| self.filter.includes(Some(name)))
+        {
+            writeln!(out, "{}", printable(&group_line(name, group, watch)))?;
         }
         let mut catchups = watch.catchups.iter().peekable();
         if catchups.peek().is_some() {
             writeln!(out)?;
         }
         for (_, catchup) in catchups {
-            writeln!(out, "{}", catchup_line(catchup, watch))?;
+            writeln!(out, "{}", printable(&catchup_line(catchup, watch)))?;
         }
         Ok(())
     }

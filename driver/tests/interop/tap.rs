@@ -241,6 +241,26 @@ async fn it_tells_of_every_vote_while_leaders_append_much() {
 }
 
 #[tokio::test]
+async fn a_group_is_selected_by_its_stream_or_reported_as_missing() {
+    let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
+    let client = bed.client_of_all().await;
+    let config = json!({"name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3});
+    let group = bed.create(&client, config).await;
+    bed.settled(&group).await;
+    let by_name = TapOptions { groups: vec!["ORDERS".into()], ..options(Show::Json) };
+    let tap = Tap::start(access(bed.urls(), "sys"), by_name);
+    tap.until("the stream's group", |output| output.contains(&group)).await;
+    assert!(!tap.stop().await.contains("_meta_"));
+
+    let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_jetwake"));
+    program.args(["tap", "--group", "orders", "--for", "1s", "--server", &bed.url(0)]);
+    let output = program.args(["--user", "sys", "--password", "sys"]).output().await;
+    let output = output.expect("the program runs");
+    assert_eq!(output.status.code(), Some(1));
+    assert!(output.stderr.starts_with(b"error: no such group: \"orders\""), "{output:?}");
+}
+
+#[tokio::test]
 async fn a_reader_that_has_read_enough_is_no_failure() {
     let Some(bed) = Bed::start(&Plan::of(Release::Newest, 1)).await else { return };
     let server = ["--server", &bed.url(0), "--user", "sys", "--password", "sys"];

@@ -1,0 +1,151 @@
+//! Reads lines of limited length from text as editors and shells save it.
+
+use std::io::{self, BufRead, BufReader, ErrorKind, Read};
+
+/// The byte order mark in UTF-8.
+pub const BOM: &[u8] = "\u{feff}".as_bytes();
+/// Bytes that are read ahead.
+const BUFFER_BYTES: usize = 256 * 1024;
+/// Maximum bytes discarded from one line. Past it the input is assumed to have no line ends.
+const MAX_SKIPPED_BYTES: u64 = 1 << 30;
+
+/// The result of reading a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Line {
+    /// A line that ended with LF or CRLF, which is removed.
+    Complete,
+    /// A last line without a line end.
+    Unterminated,
+    /// The start of a line that exceeds the limit.
+    TooLong,
+    /// The end of the input.
+    End,
+}
+
+/// A reader of lines. A leading byte order mark is removed, and selects UTF-16 if it is one of
+/// UTF-16. All other input passes through unchanged, whether or not it is valid UTF-8.
+#[derive(Debug)]
+pub struct LineReader<R> {
+    input: BufReader<Transcoder<R>>,
+    started: bool,
+    /// Whether the rest of a line that was too long is still unread.
+    mid_line: bool,
+}
+
+impl<R: Read> LineReader<R> {
+    /// Wraps an input without reading from it.
+    pub fn new(input: R) -> Self {
+        let input = Transcoder { input, encoding: None, raw: Vec::new(), ready: Vec::new() };
+        let input = BufReader::with_capacity(BUFFER_BYTES, input);
+        Self { input, started: false, mid_line: false }
+    }
+
+    /// Whether the next line can be read without blocking.
+    pub fn has_line(&self) -> bool {
+        !self.mid_line && memchr::memchr(b'\n', self.input.buffer()).is_some()
+    }
+
+    /// Replaces `line` by the next line, of at most `max` bytes including its line end. The rest of
+    /// a longer line is discarded by the next call.
+    ///
+    /// # Errors
+    /// The input fails, is invalid UTF-16, or has no line end within 1 GiB.
+    pub fn read(&mut self, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
+        line.clear();
+        if self.mid_line {
+            let skipped = self.input.by_ref().take(MAX_SKIPPED_BYTES).skip_until(b'\n')?;
+            if skipped as u64 == MAX_SKIPPED_BYTES {
+                return Err(io::Error::new(ErrorKind::InvalidData, "no line end within 1 GiB"));
+            }
+        }
+        self.extend(line, max)
+    }
+
+    /// Continues a line that was [`Line::TooLong`], under a higher limit.
+    pub(super) fn extend(&mut self, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
+        let room = max.saturating_sub(line.len()) as u64;
+        let read = self.input.by_ref().take(room).read_until(b'\n', line)?;
+        if !std::mem::replace(&mut self.started, true) && line.starts_with(BOM) {
+            line.drain(..BOM.len());
+        }
+        let complete = line.pop_if(|byte| *byte == b'\n').is_some();
+        self.mid_line = !complete && read as u64 == room;
+        Ok(if complete {
+            line.pop_if(|byte| *byte == b'\r');
+            Line::Complete
+        } else if self.mid_line {
+            Line::TooLong
+        } else if line.is_empty() {
+            Line::End
+        } else {
+            Line::Unterminated
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Encoding {
+    Bytes,
+    Utf16(fn([u8; 2]) -> u16),
+}
+
+/// Converts input that starts with a UTF-16 byte order mark to UTF-8.
+#[derive(Debug)]
+struct Transcoder<R> {
+    input: R,
+    encoding: Option<Encoding>,
+    /// Input that is not converted yet.
+    raw: Vec<u8>,
+    /// Output that is not returned yet.
+    ready: Vec<u8>,
+}
+
+impl<R: Read> Transcoder<R> {
+    /// Moves the complete characters of `raw` to `ready`.
+    fn convert(&mut self) -> io::Result<()> {
+        self.encoding = self.encoding.or(match self.raw[..] {
+            [0xff | 0xfe] => None,
+            [0xff, 0xfe, ..] => Some(Encoding::Utf16(u16::from_le_bytes)),
+            [0xfe, 0xff, ..] => Some(Encoding::Utf16(u16::from_be_bytes)),
+            _ => Some(Encoding::Bytes),
+        });
+        match self.encoding {
+            None => {}
+            Some(Encoding::Bytes) => self.ready.append(&mut self.raw),
+            Some(Encoding::Utf16(unit)) => {
+                let mut units: Vec<u16> =
+                    self.raw.as_chunks().0.iter().copied().map(unit).collect();
+                // A high surrogate waits for the second half of its pair.
+                units.pop_if(|last| (0xd800..0xdc00).contains(last));
+                self.ready = String::from_utf16(&units).map_err(|_| invalid_utf16())?.into();
+                self.raw.drain(..2 * units.len());
+            }
+        }
+        Ok(())
+    }
+}
+
+fn invalid_utf16() -> io::Error {
+    io::Error::new(ErrorKind::InvalidData, "invalid UTF-16 after a UTF-16 byte order mark")
+}
+
+impl<R: Read> Read for Transcoder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.ready.is_empty() {
+            let read = self.input.read(buffer)?;
+            match self.encoding {
+                Some(Encoding::Bytes) => return Ok(read),
+                _ if read > 0 => {
+                    self.raw.extend_from_slice(&buffer[..read]);
+                    self.convert()?;
+                }
+                _ if self.raw.is_empty() => return Ok(0),
+                Some(Encoding::Utf16(_)) => return Err(invalid_utf16()),
+                None => self.ready.append(&mut self.raw),
+            }
+        }
+        let length = self.ready.as_slice().read(buffer)?;
+        self.ready.drain(..length);
+        Ok(length)
+    }
+}
