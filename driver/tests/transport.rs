@@ -10,16 +10,16 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use jetwake::command::{Answer, Destination};
 use jetwake::event::Request;
-use jetwake::ids::PeerId;
+use jetwake::ids::{PeerId, Sequence};
 use jetwake::subject::Subject;
 use jetwake_driver::client::{Access, Client, NodeAddress};
 use jetwake_driver::clock::Clock;
 use jetwake_driver::transport::body::{Hello, Role, decode_one};
-use jetwake_driver::transport::certificates::Authority;
+use jetwake_driver::transport::certificates::{Authority, CertificateError};
 use jetwake_driver::transport::frame::{self, Kind};
 use jetwake_driver::transport::tls::{Security, TlsFiles};
 use jetwake_driver::transport::{
-    Bounds, Inbound, Transport, TransportError, TransportSettings, Way,
+    Bounds, Inbound, Rights, Transport, TransportError, TransportSettings, Way,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -401,19 +401,212 @@ async fn certificates_of_another_authority_are_refused() {
         // The client's side of TLS ends first; what the node thinks of it shows at the next step.
         Ok(mut client) => client.info("S").await.expect_err("foreign").to_string(),
     };
-    assert!(error.contains("fatal alert"), "{error}");
+    assert!(error.contains("this side's certificate is from another certificate auth"), "{error}");
+    let secured = Access { security: security(&foreign[1]), ..access() };
+    let error = Client::connect(&address_of(&first), &secured).await.expect_err("foreign");
+    let error = error.to_string();
+    assert!(error.contains("other side's certificate is from another certificate auth"), "{error}");
     Client::connect(&address_of(&first), &access()).await.expect_err("plain TCP");
 }
 
+fn authority(dir: &tempfile::TempDir) -> Authority {
+    Authority::open(dir.path(), Clock::start().now(), 90).expect("an authority")
+}
+
 #[tokio::test]
-async fn a_peer_is_who_its_certificate_says() {
-    let (_dir, files) = certificates(["n1", "n3"]);
+async fn no_other_certificate_passes_as_a_servers() {
+    type Issue = fn(&Authority) -> Result<TlsFiles, CertificateError>;
+    let impostors: [Issue; 7] = [
+        |ca| ca.certify_server("n3", &[]),
+        |ca| ca.certify_server("n3", &["n2".into()]),
+        |ca| ca.certify_server("n3.example.com", &["n2".into()]),
+        |ca| ca.certify_server("N2", &[]),
+        |ca| ca.certify_client("n2"),
+        |ca| ca.certify_client("N2"),
+        |ca| ca.certify_client_with("n2", Rights::Publisher),
+    ];
+    for (case, issue) in impostors.into_iter().enumerate() {
+        let (dir, files) = certificates(["n1"]);
+        let (mut n1, mut n2, _ports) = two();
+        n1.security = security(&files[0]);
+        n2.security = security(&issue(&authority(&dir)).expect("a certificate"));
+        let (first, mut inbound) = start(&n1).await;
+        let (second, _from_second) = start(&n2).await;
+        reaches("refused", 3, || first.counters().connections_refused.get()).await;
+        assert_eq!(first.counters().connections_accepted.get(), 0, "case {case} dialed in");
+        assert!(inbound.try_recv().is_err(), "case {case} was dialed as n2");
+        let named = NodeAddress { name: Some("n2".into()), ..address_of(&second) };
+        let access = Access { security: n1.security, ..access() };
+        let error = Client::connect(&named, &access).await.expect_err("an impostor").to_string();
+        assert!(error.contains("certificate"), "case {case}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_restricted_certificate_is_denied_other_requests() {
+    let (dir, files) = certificates(["n1"]);
+    let settings = TransportSettings { security: security(&files[0]), ..settings("n1", &[]) };
+    let (transport, mut inbound) = start(&settings).await;
+    let publish = |header: &str| Request::Publish {
+        subject: "s".into(),
+        header: format!("NATS/1.0\r\nNats-Msg-Id: Nats-Rollup\r\n{header}\r\n\r\n").into(),
+        payload: Bytes::new(),
+    };
+    let (sequence, peer) = (Sequence::new(1), PeerId::from_name("n2"));
+    let levels = [Rights::ReadOnly, Rights::Publisher, Rights::Full];
+    // Each request with the lowest level that allows it.
+    let requests = [
+        (0, Request::Info),
+        (0, Request::Read { first: sequence, most: 1, bytes: jetwake::ids::ByteCount::MAX }),
+        (1, publish("Nats-Expected-Stream: S\r\nColor: blue")),
+        (2, publish("Nats-Rollup: all")),
+        (2, publish("Nats-Schedule: @hourly")),
+        (2, publish("Nats-Scheduler: s")),
+        (2, Request::Delete { sequence, no_erase: false }),
+        (2, Request::Purge { filter: Bytes::new(), before: sequence, keep: 0 }),
+        (2, Request::StepDown { to: None }),
+        (2, Request::AddPeer { peer }),
+        (2, Request::RemovePeer { peer }),
+        (2, Request::Forward { payload: Bytes::new() }),
+        (2, Request::Observe { observer: true }),
+        (2, Request::Campaign),
+        (2, Request::Snapshot),
+    ];
+    tokio::spawn(async move {
+        while let Some(Inbound::Requests { client, requests }) = inbound.recv().await {
+            for request in requests {
+                client.answer(request.id, request.weight, &Answer::Json("{}".into()));
+            }
+        }
+    });
+    for (level, rights) in levels.into_iter().enumerate() {
+        let files = authority(&dir).certify_client_with(&format!("c{level}"), rights);
+        let access = Access { security: security(&files.expect("a certificate")), ..access() };
+        let mut client = Client::connect(&address_of(&transport), &access).await.expect("admitted");
+        for (needed, request) in &requests {
+            let error = client.request_json("S", request).await.err().map(|it| it.to_string());
+            let denial = format!("permission denied: a {rights} certificate may not ");
+            let denied = error.map(|error| error.starts_with(&denial));
+            assert_eq!(denied, (level < *needed).then_some(true), "{rights}: {request:?}");
+        }
+    }
+
+    // The marker alone admits no certificate.
+    let (foreign, _) = certificates([]);
+    let forged = authority(&foreign).certify_client_with("c", Rights::ReadOnly).expect("issued");
+    let forged = security(&TlsFiles { ca: files[0].ca.clone(), ..forged });
+    let access = Access { security: forged, ..access() };
+    Client::connect(&address_of(&transport), &access).await.expect_err("another CA");
+}
+
+#[tokio::test]
+async fn peers_change_without_disturbing_the_others() {
+    let (n1, n2, _ports) = two();
+    let (mut first, mut inbound) = start(&n1).await;
+    let (second, _from_second) = start(&n2).await;
+    assert!(matches!(next(&mut inbound).await, Inbound::Connected(_)));
+    assert_eq!((first.changed_peers(), first.changed_peers()), (Some(vec!["n2".into()]), None));
+
+    let n3 = settings("n3", &[("n1", &n1.listen)]);
+    let ((old, mut from_old), (new, _from_new)) = (start(&n3).await, start(&n3).await);
+    let (reloader, id) = (first.reloader(), PeerId::from_name("n3"));
+    let add = |n3: &Transport| {
+        let added = [("n3".into(), n3.address().to_string())];
+        reloader.set_peers(n1.peers.clone().into_iter().chain(added).collect());
+    };
+    add(&old);
+    assert!(matches!(next(&mut inbound).await, Inbound::Connected(peer) if peer == id));
+    assert!(matches!(next(&mut from_old).await, Inbound::Connected(_)));
+    assert_eq!(first.changed_peers(), Some(vec!["n2".into(), "n3".into()]));
+
+    add(&new);
+    assert!(matches!(next(&mut inbound).await, Inbound::Disconnected(peer) if peer == id));
+    assert!(matches!(next(&mut inbound).await, Inbound::Connected(peer) if peer == id));
+    first.send(&Destination::Subscribers, &Subject::from_static("s"), None, &Bytes::new());
+    reaches("messages at the new address", 1, || new.counters().messages_received.get()).await;
+
+    reloader.set_peers(n1.peers.clone());
+    assert!(matches!(next(&mut inbound).await, Inbound::Disconnected(peer) if peer == id));
+    let refused = first.counters().connections_refused.get();
+    reaches("refused", refused + 1, || first.counters().connections_refused.get()).await;
+    assert_eq!(second.counters().connections_accepted.get(), 1, "n2 was dialed again");
+}
+
+#[tokio::test]
+async fn a_reload_closes_the_connections_of_revoked_certificates_only() {
+    let (dir, files) = certificates(["n1", "n2"]);
     let (mut n1, mut n2, _ports) = two();
-    // Signed by the right authority, but for another name than the one it goes by.
     (n1.security, n2.security) = (security(&files[0]), security(&files[1]));
     let (first, mut inbound) = start(&n1).await;
-    let (_second, _from_second) = start(&n2).await;
-    reaches("refused", 2, || first.counters().connections_refused.get()).await;
-    assert_eq!(first.counters().connections_accepted.get(), 0);
-    assert!(inbound.try_recv().is_err(), "n3 was taken for n2");
+    let (_second, mut from_second) = start(&n2).await;
+    assert!(matches!(next(&mut inbound).await, Inbound::Connected(_)));
+    assert!(matches!(next(&mut from_second).await, Inbound::Connected(_)));
+    let (address, mut clients) = (address_of(&first), Vec::new());
+    // The second certificate of alice replaces the files of her first.
+    for (name, rights) in
+        [("alice", Rights::Full), ("alice", Rights::Full), ("bob", Rights::ReadOnly)]
+    {
+        let files = authority(&dir).certify_client_with(name, rights).expect("a certificate");
+        let access = Access { security: security(&files), ..access() };
+        clients.push((Client::connect(&address, &access).await.expect("admitted"), access));
+    }
+    let revoke = |name| {
+        let count = authority(&dir).revoke(name).expect("a known name");
+        first.reloader().set_security(security(&files[0]));
+        count
+    };
+
+    let expires = first.certificate_expires();
+    authority(&dir).certify_server("n1", &["127.0.0.1".into()]).expect("a renewal");
+    assert_eq!(revoke("alice"), 2);
+    assert!(first.certificate_expires() > expires, "the renewed certificate is not in use");
+    let denial = clients[2].0.snapshot("S").await.expect_err("bob only reads").to_string();
+    assert!(denial.contains("permission denied"), "bob was disconnected: {denial}");
+    assert!(inbound.try_recv().is_err() && from_second.try_recv().is_err(), "n2 was disconnected");
+
+    assert_eq!((revoke("bob"), revoke("n2")), (1, 1));
+    assert!(matches!(next(&mut inbound).await, Inbound::Disconnected(_)));
+    assert!(matches!(next(&mut from_second).await, Inbound::Disconnected(_)));
+    for (client, access) in &mut clients {
+        timeout(PATIENCE, client.info("S")).await.expect("an end").expect_err("it is closed");
+        let error = Client::connect(&address, access).await.expect_err("revoked").to_string();
+        assert!(error.contains("this side's certificate is revoked"), "{error}");
+    }
+    let error = Security::load(&files[1]).expect_err("revoked").to_string();
+    assert!(error.contains("n2.pem: expected a valid certificate: it is revoked"), "{error}");
+}
+
+#[test]
+fn an_expired_certificate_or_ca_is_refused_until_it_is_renewed() {
+    for (age, days, expired) in [(10, 5, "n1.pem"), (4000, 5, "n1.pem"), (3700, 3690, "ca.pem")] {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let then = Clock::start().now().as_nanos() - age * 86_400_000_000_000;
+        let open = |days| Authority::open(dir.path(), jetwake::time::Time::from_nanos(then), days);
+        open(days).expect("a CA");
+        let days = if expired == "ca.pem" { 5000 } else { days };
+        let files = open(days).expect("a CA").certify_server("n1", &[]).expect("a certificate");
+        let error = Security::load(&files).expect_err("expired").to_string();
+        let expected = format!("{expired}: expected a valid certificate: it expired at ");
+        assert!(error.contains(&expected), "{error}");
+        authority(&dir).certify_server("n1", &[]).expect("a renewal");
+        security(&files);
+    }
+}
+
+#[test]
+fn pem_files_work_however_they_were_saved() {
+    let (dir, files) = certificates(["n1", "n2"]);
+    authority(&dir).revoke("n2").expect("a known name");
+    for name in ["ca.pem", "ca.key", "n1.pem", "n1.key"] {
+        let path = dir.path().join(name);
+        let pem = std::fs::read_to_string(&path).expect("a file");
+        std::fs::write(path, format!("\u{feff}  {}", pem.replace('\n', " \r\n\t")))
+            .expect("a file");
+    }
+    security(&files[0]);
+    authority(&dir).certify_client("alice").expect("the CA signs");
+    assert!(Security::load(&files[1]).expect_err("revoked").to_string().contains("revoked"));
+    std::fs::write(&files[0].key, vec![b'A'; 5 << 20]).expect("a file");
+    let error = Security::load(&files[0]).expect_err("too large").to_string();
+    assert!(error.ends_with("the file is larger than 4 MiB"), "{error}");
 }

@@ -125,7 +125,7 @@ pub async fn role(client: &Client, wish: &Wish) -> Result<Role, AdoptError> {
     }
     let me = PeerId::from_name(&wish.server);
     // Whoever speaks to the leader of the meta group in another name is added to it, as a member that never answers.
-    if !members.is_empty() && !members.contains(&me.to_string()) {
+    if !members.is_empty() && !members.contains_key(&me.to_string()) {
         return Err(AdoptError::NotAMember(wish.server.clone()));
     }
     let assigned = assignments::read(client, me).await?;
@@ -133,7 +133,12 @@ pub async fn role(client: &Client, wish: &Wish) -> Result<Role, AdoptError> {
     let known = alive.iter().chain(&wish.others).chain([&wish.server]);
     let known: BTreeMap<_, _> =
         known.map(|name| (PeerId::from_name(name), name.as_str())).collect();
-    let name_of = |id: &PeerId| known.get(id).map_or_else(|| id.to_string(), |name| (*name).into());
+    // The meta leader knows the names of dead servers too, unless it has restarted since.
+    let listed = |id: &PeerId| members.values().find(|name| PeerId::from_name(name) == *id);
+    let name_of = |id: &PeerId| {
+        let name = known.get(id).copied().or_else(|| listed(id).map(String::as_str));
+        name.map_or_else(|| id.to_string(), String::from)
+    };
     let peers = &stream.group.peers;
     let members: Vec<String> = peers.iter().map(name_of).collect();
     if !peers.contains(&me) {

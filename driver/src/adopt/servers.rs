@@ -57,6 +57,8 @@ struct MetaGroup {
 #[derive(Deserialize)]
 struct Replica {
     peer: String,
+    #[serde(default)]
+    name: String,
 }
 
 /// The servers of a cluster.
@@ -64,8 +66,8 @@ struct Replica {
 pub(super) struct Cluster {
     /// The names of those that run.
     pub(super) alive: BTreeSet<String>,
-    /// The ids of all members of the meta group but its leader; none if no leader told.
-    pub(super) members: BTreeSet<String>,
+    /// The ids and names of all members of the meta group but its leader; none if no leader told.
+    pub(super) members: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
@@ -90,7 +92,9 @@ pub(super) async fn cluster(client: &Client) -> Result<Cluster, AdoptError> {
     while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
         cluster.alive.extend(server_in(&answer).map(|server| server.name));
         if let Ok(Leads { statsz }) = serde_json::from_slice(&answer.payload) {
-            cluster.members.extend(statsz.jetstream.meta.replicas.into_iter().map(|one| one.peer));
+            cluster
+                .members
+                .extend(statsz.jetstream.meta.replicas.into_iter().map(|one| (one.peer, one.name)));
         }
     }
     match cluster.alive.is_empty() {

@@ -6,6 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
 use std::io;
+use std::io::Write;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -126,7 +127,13 @@ impl Nodes {
         }
         for (node, server) in SERVERS.iter().enumerate() {
             let file = self.config_file(node);
-            fs::write(&file, self.config(server)).map_err(|why| file_error(&file, why))?;
+            // The NATS server's URL in it may contain a password.
+            let mut options = fs::File::options();
+            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+            let opened = options.write(true).create(true).truncate(true).open(&file);
+            opened
+                .and_then(|mut opened| opened.write_all(self.config(server).as_bytes()))
+                .map_err(|why| file_error(&file, why))?;
         }
         (0..SERVERS.len()).try_for_each(|node| self.start(node))
     }

@@ -8,8 +8,9 @@ use jetwake_driver::transport::nats::NatsAccess;
 /// A NATS server, and what proves who we are.
 #[derive(Args)]
 pub(super) struct NatsArguments {
-    /// The URL of a NATS server, such as nats://127.0.0.1:4222 or tls://HOST:PORT; repeat it for
-    /// others of the same cluster.
+    /// The URL of a NATS server, such as nats://127.0.0.1:4222 or tls://HOST:PORT; repeat it, or
+    /// separate URLs by commas, for others of the same cluster. USER:PASSWORD@ or TOKEN@ before the
+    /// host is used to log in.
     #[arg(long = "server", value_name = "URL", help_heading = "NATS server")]
     servers: Vec<String>,
 
@@ -21,12 +22,13 @@ pub(super) struct NatsArguments {
     #[arg(long, value_name = "FILE", help_heading = "NATS server")]
     nkey: Option<PathBuf>,
 
-    /// A user's name.
-    #[arg(long, help_heading = "NATS server", requires = "password")]
+    /// A user's name [env: JETWAKE_NATS_USER].
+    #[arg(long, help_heading = "NATS server")]
     user: Option<String>,
 
-    /// The user's password.
-    #[arg(long, help_heading = "NATS server", requires = "user")]
+    /// The user's password. Other users of this machine can see a flag, so prefer the variable
+    /// [env: JETWAKE_NATS_PASSWORD].
+    #[arg(long, help_heading = "NATS server", allow_hyphen_values = true)]
     password: Option<String>,
 
     /// Certificates of authorities to trust, in PEM, beside those of the system.

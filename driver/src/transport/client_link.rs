@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use super::asker::{Asker, ClientRequest, published_bytes};
 use super::body::{Answered, Asked, decode_requests};
 use super::connection::{ConnectionError, FrameReader};
-use super::counters::{Count, Counters};
+use super::counters::{Counters, Drops};
 use super::frame::{FrameError, Kind};
 use super::outbox::{Lane, NotTaken, Outbox};
 use super::rights::Rights;
@@ -33,7 +33,7 @@ pub struct ClientLink {
     room: Room,
     bounds: Arc<Bounds>,
     rights: Rights,
-    denied: Arc<Count>,
+    drops: Arc<Drops>,
     /// Only the first denied request of a connection is logged.
     first_denial: Once,
 }
@@ -48,13 +48,13 @@ impl ClientLink {
         // What is open is bounded, and so are the answers to it.
         let outbox = Outbox::new(usize::MAX);
         outbox.open(largest);
-        let (rights, denied, first_denial) = (Rights::Full, Arc::default(), Once::new());
-        Self { name, address, outbox, room: Room::default(), bounds, rights, denied, first_denial }
+        let (rights, drops, first_denial) = (Rights::Full, Arc::default(), Once::new());
+        Self { name, address, outbox, room: Room::default(), bounds, rights, drops, first_denial }
     }
 
-    /// Limits the client to `rights`, and counts its other requests in `denied`.
-    pub(super) fn with_rights(self, rights: Rights, denied: Arc<Count>) -> Self {
-        Self { rights, denied, ..self }
+    /// Limits the client to `rights`, and counts its other requests in `drops`.
+    pub(super) fn with_rights(self, rights: Rights, drops: Arc<Drops>) -> Self {
+        Self { rights, drops, ..self }
     }
 
     /// Reads requests and writes answers until the client goes.
@@ -132,13 +132,14 @@ impl ClientLink {
     }
 
     fn deny(&self, id: u64, why: &str) {
-        self.denied.add(1);
+        self.drops.requests_denied.add(1);
         self.first_denial.call_once(|| {
             tracing::warn!(client = self.name, address = %self.address, "{why}");
         });
-        let json = serde_json::json!({ "error": { "code": 403, "description": why } });
+        let json = serde_json::json!({ "error": { "code": 403, "description": why } }).to_string();
+        self.drops.count_refusal(json.as_bytes());
         self.room.take(1, 0);
-        self.answer(id, 0, &Answer::Json(json.to_string().into()));
+        self.answer(id, 0, &Answer::Json(json.into()));
     }
 
     fn weight(&self, request: &Request) -> usize {
@@ -167,6 +168,9 @@ impl Asker for ClientLink {
         };
         let answer = told.as_ref().unwrap_or(answer);
         let sent = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
+        if sent.is_err() {
+            self.drops.answers.add(1);
+        }
         if sent == Err(NotTaken::TooLarge) {
             let answer = &Answer::Json(Bytes::from_static(TOO_LARGE));
             // A client that does not even take this much has asked for silence.
@@ -207,6 +211,19 @@ mod tests {
             pieces.push(requests.len());
         }
         assert_eq!(pieces, [2, 2, 1]);
+    }
+
+    #[test]
+    fn denied_requests_are_counted_and_take_no_room() {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let link = ClientLink::new("c".into(), address, 1_000, Arc::default());
+        let link = Arc::new(link.with_rights(Rights::ReadOnly, Arc::default()));
+        let asked = |request| Asked { id: 0, stream: Bytes::from_static(b"S"), request };
+        link.open(
+            &mut [Request::Snapshot, Request::Info, Request::Campaign].map(asked).into_iter(),
+        );
+        assert_eq!(link.drops.requests_denied.get(), 2);
+        assert!(link.room.wait(|open, _| open == 1).now_or_never().is_some());
     }
 
     /// Red when a client that asks whether the node is there, and reads no answer, takes all its memory.

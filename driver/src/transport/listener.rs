@@ -234,7 +234,7 @@ impl Accepted {
                 tracing::debug!(client = hello.name, %address, "accepted");
                 let bounds = Arc::clone(&shared.bounds);
                 let link = ClientLink::new(hello.name, address, hello.largest, bounds);
-                let link = link.with_rights(rights, Arc::clone(&shared.denied));
+                let link = link.with_rights(rights, Arc::clone(&shared.drops));
                 Arc::new(link).serve(frames, writer, &shared.inbound, &shared.counters).await
             }
         }

@@ -47,6 +47,7 @@ pub use asker::{Asker, ClientRequest};
 pub use client_link::ClientLink;
 pub use connection::ConnectionError;
 pub(crate) use connection::FrameReader;
+pub(crate) use counters::Drops;
 pub use counters::{Count, Counters};
 pub use interest::Interest;
 pub use outbox::{Lane, NotTaken, Outbox};
@@ -203,7 +204,7 @@ struct Shared {
     /// The names of all peers, including those reached through a NATS server.
     peer_names: watch::Sender<Vec<String>>,
     dials_peers: bool,
-    denied: Arc<Count>,
+    drops: Arc<Drops>,
     inbound: mpsc::Sender<Inbound>,
     counters: Arc<Counters>,
 }
@@ -242,7 +243,7 @@ impl Transport {
             peers: watch::Sender::default(),
             peer_names: watch::Sender::default(),
             dials_peers: way == Way::Direct,
-            denied: Arc::default(),
+            drops: Arc::default(),
             security: watch::Sender::new(security),
             bounds: Arc::new(bounds),
             seed,
@@ -299,9 +300,15 @@ impl Transport {
         &self.shared.counters
     }
 
-    /// The number of requests that a client's certificate did not allow.
-    pub fn requests_denied(&self) -> u64 {
-        self.shared.denied.get()
+    /// Further counts of refused requests and dropped messages.
+    #[allow(dead_code, reason = "not exported yet")]
+    pub(crate) fn drops(&self) -> &Arc<Drops> {
+        &self.shared.drops
+    }
+
+    /// The time at which the current certificate or its CA expires; none without TLS.
+    pub fn certificate_expires(&self) -> Option<jetwake::time::Time> {
+        self.shared.security.borrow().expires()
     }
 
     /// Puts a message into the send queue of each peer that it is for. It may get lost, as
@@ -387,6 +394,7 @@ impl Transport {
             Err(NotTaken::Closed) => counters.messages_unconnected.add(1),
             Err(NotTaken::Full) => counters.messages_over_bound.add(1),
             Err(NotTaken::TooLarge) => {
+                self.shared.drops.messages_unsendable.add(1);
                 let subject = envelope.subject.escape_ascii();
                 tracing::error!(peer = peer.name, %subject, "message dropped: larger than the peer takes");
             }

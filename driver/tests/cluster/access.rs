@@ -1,1 +1,65 @@
-//! access
+//! Certificates as an operator uses them: rights, names, expiry and revocation.
+
+use std::process::Output;
+
+use super::rig::{Cluster, eventually, jetwake};
+
+fn stderr(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
+impl Cluster {
+    /// Runs `jetwake certify`, and returns its error if it fails.
+    fn run_certify(&self, arguments: &str) -> Result<(), String> {
+        let mut certify = jetwake();
+        certify.args(["certify", "--dir"]).arg(self.path("certs")).args(arguments.split(' '));
+        let output = certify.output().expect("the program runs");
+        if output.status.success() { Ok(()) } else { Err(stderr(&output)) }
+    }
+}
+
+#[test]
+fn certify_refuses_names_that_collide() {
+    let cluster = Cluster::stopped();
+    let cases = [
+        ("--client n2", "n2.pem is a server certificate"),
+        ("--read-only N2", "n2.pem is a server certificate"),
+        ("N2", "n2.pem is a server certificate"),
+        ("n9 me", "me.pem is a client certificate"),
+        ("--publisher me", "add --revoke me"),
+        ("n9 --client N9", "collides with the server name \"n9\""),
+        ("n9 CA", "the files of the certificate authority"),
+        ("n9 --revoke nobody", "there is no certificate of this name"),
+    ];
+    for (arguments, expected) in cases {
+        let error = cluster.run_certify(arguments).expect_err(arguments);
+        assert!(error.contains(expected), "{arguments}: {error}");
+        assert!(!cluster.path("certs/n9.pem").exists(), "{arguments} wrote files");
+    }
+}
+
+#[test]
+fn a_restricted_client_learns_why_it_is_denied() {
+    let cluster = Cluster::start();
+    let publish = ["pub", "ORDERS", "orders.new", "one"];
+    cluster.run_certify("--revoke me --publisher me").expect("a new kind");
+    cluster.output(&publish, None).expect("a publisher publishes");
+    let error = cluster.output(&["peer", "remove", "ORDERS", "n3"], None).expect_err("denied");
+    assert!(error.contains("a publisher certificate may not change a stream's members"), "{error}");
+
+    cluster.run_certify("--revoke me --read-only me").expect("a new kind");
+    let error = cluster.output(&publish, None).expect_err("denied");
+    assert!(error.contains("a read-only certificate may not publish"), "{error}");
+    eventually("the message", || (cluster.payloads(0) == ["one"]).then_some(()));
+}
+
+#[test]
+fn a_node_warns_of_a_certificate_that_expires_within_30_days() {
+    let mut cluster = Cluster::stopped();
+    for (node, days) in [29, 31].into_iter().enumerate() {
+        cluster.run_certify(&format!("n{} --days {days}", node + 1)).expect("a renewal");
+        cluster.run_logged(node, &[]);
+    }
+    assert!(cluster.log(0).contains("n1.pem expires within 29 days"), "{}", cluster.log(0));
+    assert!(!cluster.log(1).contains("expires"), "{}", cluster.log(1));
+}

@@ -115,7 +115,7 @@ async fn nodes_speak_tls_and_show_certificates() {
     works(&bed, &format!("{user}, {ca}, {shown}")).await;
 
     let unknown = says(&bed, &format!("{user}, {shown}"));
-    assert!(unknown.contains("UnknownIssuer"), "{unknown}");
+    assert!(unknown.contains("from another certificate authority"), "{unknown}");
     let nothing_shown = says(&bed, &format!("{user}, {ca}"));
     assert!(nothing_shown.to_lowercase().contains("certificate"), "{nothing_shown}");
     let wrong = says(&bed, &format!("user = \"app\", password = \"wrong\", {ca}, {shown}"));
@@ -123,6 +123,64 @@ async fn nodes_speak_tls_and_show_certificates() {
     let half = format!("{user}, {ca}, certificate = {}", file("app.pem"));
     let half = refused(&Settings { ways: &both(&bed, &half), streams: STREAMS });
     assert!(half.contains("certificate and key: expected both"), "{half}");
+}
+
+/// Runs `jetwake shadow` for a missing stream, and returns all that it printed.
+async fn shadow(arguments: &[&str], variables: &[(&str, &str)]) -> String {
+    let mut program = tokio::process::Command::new(env!("CARGO_BIN_EXE_jetwake"));
+    program.args(["shadow", "--once", "--stream", "MISSING", "--log", "trace"]).args(arguments);
+    let output = program.envs(variables.iter().copied()).output().await.expect("it runs");
+    String::from_utf8([output.stdout, output.stderr].concat()).expect("text")
+}
+
+#[tokio::test]
+async fn credentials_from_a_url_or_the_environment_are_used_and_not_printed() {
+    let users = "accounts { APP { users: [{ user: app, password: \"s3cr@t\" }] } }\n";
+    let token = "authorization { token: \"s3cr@t\" }\n";
+    let (user, password) = (("JETWAKE_NATS_USER", "app"), ("JETWAKE_NATS_PASSWORD", "s3cr@t"));
+    let cases = [
+        (users, "app:s3cr%40t@", &[][..], true),
+        (users, "app:s3cr@t@", &[("JETWAKE_NATS_USER", "other")], true),
+        (users, "app@", &[password], true),
+        (users, "", &[user, password], true),
+        (users, "app:s3cr%40t-wrong@", &[user, password], false),
+        (token, "s3cr%40t@", &[], true),
+        (token, "s3cr-wrong@", &[], false),
+    ];
+    for cases in cases.chunk_by(|a, b| a.0 == b.0) {
+        let plan = Plan { accounts: Some(cases[0].0.into()), ..plain(Release::Newest) };
+        let Some(bed) = Bed::start(&plan).await else { return };
+        for (_, credentials, variables, admitted) in cases {
+            let url = bed.url(0).replace("://", &format!("://{credentials}"));
+            let said = shadow(&["--server", &format!("{url},{url}")], variables).await;
+            assert_eq!(said.contains("connected successfully"), *admitted, "{credentials}: {said}");
+            assert!(!said.contains("s3cr"), "{said}");
+        }
+    }
+    assert!(!shadow(&["--help"], &[password]).await.contains("s3cr"));
+}
+
+#[tokio::test]
+async fn a_server_ca_adds_to_the_roots_of_the_system() {
+    let dirs = [(); 2].map(|()| tempfile::tempdir().expect("a temporary directory"));
+    dirs.iter().for_each(|dir| certify(dir.path()));
+    let plan = Plan { tls: Some(dirs[0].path().to_owned()), ..plain(Release::Newest) };
+    let Some(bed) = Bed::start(&plan).await else { return };
+    // A copy as an editor on Windows saves it.
+    let saved = |dir: usize, name: &str| {
+        let path = dirs[dir].path().join(name);
+        let pem = std::fs::read_to_string(&path).expect("a file").replace('\n', "\r\n  ");
+        let copy = format!("{}.txt", path.display());
+        std::fs::write(&copy, format!("\u{feff}{pem}")).expect("a file");
+        copy
+    };
+    let url = bed.url(0).replace("://", "://app:app@");
+    let (ca, certificate, key) = (saved(1, "ca.pem"), saved(0, "app.pem"), saved(0, "app.key"));
+    let flags = ["--server-ca", &ca, "--server-certificate", &certificate, "--server-key", &key];
+    let system = dirs[0].path().join("ca.pem").display().to_string();
+    let flags = [&flags[..], &["--server", &url]].concat();
+    let said = shadow(&flags, &[("SSL_CERT_FILE", &system)]).await;
+    assert!(said.contains("connected successfully"), "{said}");
 }
 
 #[tokio::test]

@@ -10,6 +10,11 @@ use jetwake::limits::Limits;
 use serde::Deserialize;
 use thiserror::Error;
 
+use super::tls;
+use super::urls::{Urls, UserInfo};
+use crate::transport::pem;
+use crate::transport::tls::TlsError;
+
 /// The first pause before a lost server is tried again; it doubles up to the largest.
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
 /// The largest such pause.
@@ -22,12 +27,14 @@ const AROUND_MESSAGE: u64 = 66 * 1024;
 pub(super) const SUBSCRIPTION: usize = 8 * 1024;
 
 /// Where a NATS server is, and what proves who we are. At most one kind of proof is used: the
-/// first that is given, in the order of the fields.
+/// first that is given, in the order of the fields, then the credentials in a URL, then the
+/// environment variables `JETWAKE_NATS_USER` and `JETWAKE_NATS_PASSWORD`.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NatsAccess {
     /// URLs of one server or of several of one cluster, such as `nats://127.0.0.1:4222`. `tls://`
-    /// asks for TLS.
+    /// asks for TLS. An entry may be a comma-separated list, and a URL may contain
+    /// `user:password@` or `token@`.
     pub servers: Vec<String>,
     /// A file of credentials, as `nsc` writes them.
     pub credentials: Option<PathBuf>,
@@ -35,7 +42,7 @@ pub struct NatsAccess {
     pub nkey: Option<PathBuf>,
     /// A user's name.
     pub user: Option<String>,
-    /// The user's password.
+    /// The user's password; `JETWAKE_NATS_PASSWORD` if there is none.
     pub password: Option<String>,
     /// Certificates of authorities that are trusted beside those of the system.
     pub ca: Option<PathBuf>,
@@ -56,7 +63,7 @@ pub struct NatsAccess {
 /// Passwords are not for logs.
 impl fmt::Debug for NatsAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NatsAccess").field("servers", &self.servers).finish_non_exhaustive()
+        f.debug_struct("NatsAccess").field("servers", &self.shown_servers()).finish_non_exhaustive()
     }
 }
 
@@ -76,7 +83,7 @@ pub enum NatsError {
     #[error("nats: {0}")]
     Settings(&'static str),
     /// The server is not there, or does not let us in.
-    #[error("NATS server {servers}: {why}")]
+    #[error("NATS server {servers}: {why}{}", hint(.why))]
     Connect {
         /// Where it should be.
         servers: String,
@@ -116,6 +123,21 @@ pub enum NatsError {
         /// What happened.
         why: String,
     },
+    /// A certificate or key cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+/// Explains a certificate from another CA. async-nats exposes the TLS error only as text.
+fn hint(error: &async_nats::ConnectError) -> &'static str {
+    let text = error.to_string();
+    if text.contains("UnknownIssuer") || text.contains("BadSignature") {
+        ": the server's certificate is from another certificate authority (CA); see --server-ca"
+    } else if text.contains("UnknownCA") {
+        ": the client certificate is from another certificate authority (CA) than the server trusts"
+    } else {
+        ""
+    }
 }
 
 impl NatsAccess {
@@ -123,6 +145,14 @@ impl NatsAccess {
     pub fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let Self { credentials, nkey, ca, certificate, key, .. } = self;
         [credentials, nkey, ca, certificate, key].into_iter().flatten()
+    }
+
+    /// The servers' URLs without credentials, for errors and logs.
+    pub(super) fn shown_servers(&self) -> String {
+        let Ok(Urls { servers, .. }) = Urls::parse(&self.servers) else {
+            return "(invalid)".into();
+        };
+        servers.iter().map(|server| server.as_url_str()).collect::<Vec<_>>().join(", ")
     }
 
     /// Connects, and stays connected: a connection that is lost is made again, with all
@@ -137,8 +167,9 @@ impl NatsAccess {
         name: &str,
         happened: impl Fn(&Event) + Send + Sync + 'static,
     ) -> Result<Client, NatsError> {
+        let Urls { servers, user_info } = Urls::parse(&self.servers)?;
         let options = self
-            .options()?
+            .options(user_info)?
             .name(name)
             .no_echo()
             .ping_interval(PING)
@@ -154,9 +185,9 @@ impl NatsAccess {
                 std::future::ready(())
             });
         options
-            .connect(&self.servers[..])
+            .connect(servers)
             .await
-            .map_err(|why| NatsError::Connect { servers: self.servers.join(", "), why })
+            .map_err(|why| NatsError::Connect { servers: self.shown_servers(), why })
     }
 
     /// Bounds what a leader appends by what the server takes: what is in the log and does not get to the
@@ -170,7 +201,7 @@ impl NatsAccess {
         let found = client.max_payload() as u64;
         let most = found.saturating_sub(AROUND_MESSAGE);
         if most == 0 {
-            return Err(NatsError::SmallMessages { servers: self.servers.join(", "), found });
+            return Err(NatsError::SmallMessages { servers: self.shown_servers(), found });
         }
         let most = ByteCount::new(most);
         if limits.message > most {
@@ -183,10 +214,7 @@ impl NatsAccess {
         })
     }
 
-    fn options(&self) -> Result<ConnectOptions, NatsError> {
-        if self.servers.is_empty() {
-            return Err(NatsError::Settings("servers: missing, expected a URL"));
-        }
+    fn options(&self, in_url: Option<UserInfo>) -> Result<ConnectOptions, NatsError> {
         let is_prefix = |text: &str| {
             text.split('.').all(|token| {
                 !token.is_empty()
@@ -207,23 +235,46 @@ impl NatsAccess {
                 .map_err(|why| NatsError::File { path: file.clone(), why })?;
         } else if let Some(file) = &self.nkey {
             options = options.nkey(read(file)?.trim().to_owned());
-        } else if let Some(user) = &self.user {
-            options =
-                options.user_and_password(user.clone(), self.password.clone().unwrap_or_default());
+        } else {
+            options = self.log_in(options, in_url);
         }
-        if let Some(ca) = &self.ca {
-            options = options.add_root_certificates(ca.clone()).require_tls(true);
+        let own = match (self.certificate.clone(), self.key.clone()) {
+            (Some(certificate), Some(key)) => Some(tls::Files { certificate, key }),
+            (None, None) => None,
+            _ => return Err(NatsError::Settings("certificate and key: expected both, or neither")),
+        };
+        if self.ca.is_some() || own.is_some() {
+            options = options.tls_client_config(tls::config(self.ca.as_deref(), own)?);
         }
-        match (&self.certificate, &self.key) {
-            (Some(certificate), Some(key)) => {
-                Ok(options.add_client_certificate(certificate.clone(), key.clone()))
+        Ok(options.require_tls(self.ca.is_some()))
+    }
+
+    /// Adds a user and password, or a token: from the fields, else the URL, else the environment.
+    fn log_in(&self, options: ConnectOptions, in_url: Option<UserInfo>) -> ConnectOptions {
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let in_environment = variable("JETWAKE_NATS_USER")
+            .map(|name| UserInfo { name, password: variable("JETWAKE_NATS_PASSWORD") });
+        let given = self.user.clone().map(|name| UserInfo { name, password: None });
+        let may_be_token = given.is_none() && in_url.is_some();
+        // A password without a user in the environment is for any user.
+        let for_any = variable("JETWAKE_NATS_PASSWORD").filter(|_| in_environment.is_none());
+        let sources: Vec<_> = [given, in_url, in_environment].into_iter().flatten().collect();
+        let Some(UserInfo { name, .. }) = sources.first() else {
+            if self.password.is_some() {
+                tracing::warn!("the NATS password is not used, because there is no user");
             }
-            (None, None) => Ok(options),
-            _ => Err(NatsError::Settings("certificate and key: expected both, or neither")),
+            return options;
+        };
+        // One user's password is never sent for another.
+        let mut own = sources.iter().filter(|source| source.name == *name);
+        let password = self.password.clone().or_else(|| own.find_map(|it| it.password.clone()));
+        match password.or(for_any) {
+            None if may_be_token => options.token(name.clone()),
+            password => options.user_and_password(name.clone(), password.unwrap_or_default()),
         }
     }
 }
 
 fn read(file: &Path) -> Result<String, NatsError> {
-    std::fs::read_to_string(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
+    pem::read(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
 }

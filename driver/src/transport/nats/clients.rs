@@ -27,6 +27,7 @@ use super::BATCH;
 use super::access::{NatsAccess, NatsError};
 use super::api::{self, Asked, Shape};
 use super::turns::{Late, Standings, Turn};
+use crate::transport::Drops;
 use crate::transport::asker::{Asker, ClientRequest, published_bytes};
 use crate::transport::room::Room;
 use crate::transport::{Bounds, Inbound, Shared};
@@ -72,7 +73,8 @@ impl ClientsLink {
     ) -> Result<Self, NatsError> {
         let Service { access, streams, api: answers } = service;
         let name = format!("{} for clients", shared.hello.name);
-        let client = access.connect(&name, tell).await?;
+        let drops = Arc::clone(&shared.drops);
+        let client = access.connect(&name, move |event| tell(event, &drops)).await?;
         let prefix = api::prefix(access.domain.as_deref());
         if answers {
             check_no_jetstream(&client, &access, &prefix).await?;
@@ -82,7 +84,9 @@ impl ClientsLink {
         let bounds = Arc::clone(&shared.bounds);
         let (open, room) = (Mutex::default(), Room::default());
         let cluster = shared.hello.cluster.clone();
-        let clients = Clients { streams, standings, cluster, prefix, orders, open, room, bounds };
+        let drops = Arc::clone(&shared.drops);
+        let clients =
+            Clients { streams, standings, cluster, prefix, orders, open, room, bounds, drops };
         let clients = Arc::new(clients);
         if answers {
             let listened = format!("{}>", clients.prefix);
@@ -109,7 +113,10 @@ impl ClientsLink {
 }
 
 /// Says what became of the connection.
-fn tell(event: &Event) {
+fn tell(event: &Event, drops: &Drops) {
+    if let Event::SlowConsumer(_) = event {
+        drops.client_messages.add(1);
+    }
     match event {
         Event::Connected => tracing::info!("connected to the NATS server of clients"),
         Event::Disconnected => tracing::warn!("lost the NATS server of clients"),
@@ -118,7 +125,7 @@ fn tell(event: &Event) {
 }
 
 fn ended(access: &NatsAccess, why: &dyn std::fmt::Display) -> NatsError {
-    NatsError::Ended { servers: access.servers.join(", "), why: why.to_string() }
+    NatsError::Ended { servers: access.shown_servers(), why: why.to_string() }
 }
 
 /// Two that answer the same request would contradict each other.
@@ -136,7 +143,7 @@ async fn check_no_jetstream(
         Some(error) if error.is(&ApiError::BAD_REQUEST) => Ok(()),
         Some(error) if not_enabled.iter().any(|one| one.is(&error)) => Ok(()),
         found => {
-            let servers = access.servers.join(", ");
+            let servers = access.shown_servers();
             let found = found.map_or_else(|| "it is enabled".into(), |error| error.to_string());
             Err(NatsError::HasJetStream { servers, api: format!("{prefix}>"), found })
         }
@@ -156,6 +163,7 @@ struct Clients {
     open: Mutex<Slab<Open>>,
     room: Room,
     bounds: Arc<Bounds>,
+    drops: Arc<Drops>,
 }
 
 /// A request that the node has not answered yet.
@@ -344,6 +352,7 @@ impl Clients {
             }
             (Asked::List(part), _) => return Some(self.list(reply, &part)),
         };
+        self.drops.count_refusal(&answer);
         self.say(reply, answer, Shape::AsItIs);
         nothing
     }
@@ -474,11 +483,12 @@ impl Worker {
     async fn answer(&self, to: async_nats::Subject, answer: Bytes, shape: &Shape) {
         if self.client.connection_state() != State::Connected {
             // Once it is back, who asked has given up.
-            return;
+            return self.clients.drops.answers.add(1);
         }
         let most = self.client.max_payload();
         let answer = if answer.len() > most { shape.too_large() } else { answer };
         if let Err(why) = self.client.publish(to, answer).await {
+            self.clients.drops.answers.add(1);
             tracing::error!("an answer was dropped: {why}");
         }
     }

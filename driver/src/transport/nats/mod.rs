@@ -9,7 +9,9 @@
 mod access;
 mod api;
 mod clients;
+mod tls;
 mod turns;
+mod urls;
 
 use std::collections::BTreeMap;
 use std::str::Utf8Error;
@@ -31,7 +33,7 @@ pub(crate) use clients::header_block;
 pub use clients::{ServedStream, Service};
 
 use super::body::PeerMessage;
-use super::counters::Counters;
+use super::counters::{Counters, Drops};
 use super::{Inbound, Shared};
 
 /// Messages of one subscription that are handed on together at most.
@@ -74,6 +76,7 @@ impl NatsLink {
             inbound: shared.inbound.clone(),
             waiting: Arc::clone(&waiting),
             counters: Arc::clone(&shared.counters),
+            drops: Arc::clone(&shared.drops),
             listening: BTreeMap::new(),
             listeners: JoinSet::new(),
         };
@@ -141,6 +144,7 @@ struct Worker {
     inbound: mpsc::Sender<Inbound>,
     waiting: Arc<AtomicUsize>,
     counters: Arc<Counters>,
+    drops: Arc<Drops>,
     listening: BTreeMap<Subject, AbortHandle>,
     listeners: JoinSet<()>,
 }
@@ -173,6 +177,7 @@ impl Worker {
         let to = self.names.outside(subject);
         let reply = reply.map(|reply| self.names.outside(reply)).transpose();
         let (Ok(to), Ok(reply)) = (to, reply) else {
+            self.drops.messages_unsendable.add(1);
             return tracing::error!(%subject, "message dropped: a subject is no text");
         };
         let published = match reply {
@@ -184,7 +189,10 @@ impl Worker {
                 self.counters.messages_sent.add(1);
                 self.counters.bytes_sent.add(length as u64);
             }
-            Err(why) => tracing::error!(%subject, length, "message dropped: {why}"),
+            Err(why) => {
+                self.drops.messages_unsendable.add(1);
+                tracing::error!(%subject, length, "message dropped: {why}");
+            }
         }
     }
 
