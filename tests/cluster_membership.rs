@@ -645,16 +645,17 @@ fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
 /// the longer log, and lacks what only the one who goes has.
 #[test]
 fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
-    let setup = Setup { timers: quick_timers(), founders: 1, ..Setup::stream(2) };
-    let mut cluster = Cluster::new(21, setup);
+    let mut cluster = Cluster::new(21, Setup { timers: quick_timers(), ..Setup::stream(3) });
+    lead(&mut cluster, N1);
+    cluster.crash(N2);
     load(&mut cluster);
-    cluster.wait_for_leader(GROUP);
     cluster.run_for(seconds(1));
     cluster.snapshot(N1, GROUP);
     cluster.run_for(milliseconds(300));
     // No catchup of a stream gets anywhere for now.
     cluster.network_mut().muted.push("$JSC.".into());
-    cluster.change_members(GROUP, Change::Add(N2));
+    cluster.restart(N2);
+    cluster.change_members(GROUP, Change::Remove(N3));
     cluster.run_for(seconds(1));
     assert_members(&cluster, &[N1, N2]);
     cluster.disk_mut(N1).slowness = 10_000;
@@ -665,6 +666,7 @@ fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
     cluster.crash(N1);
     cluster.crash(N2);
     cluster.heal();
+    cluster.isolate(N3);
     cluster.run_for(seconds(1));
     assert_eq!(status(&cluster, N1).members, peers(&[N1, N2]), "it has lost the record");
     cluster.run_for(seconds(5));
