@@ -5,7 +5,10 @@
 //! a client share a frame, and its writes share a sync. Nothing waits for anything inside a
 //! turn; sockets and disk work between turns, or beside them.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod monitoring;
+mod names;
+mod requests;
+
 use std::future::Future;
 use std::pin::pin;
 use std::sync::Arc;
@@ -13,16 +16,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Command, Report, Role};
-use jetwake::config::GroupKind;
 use jetwake::event::{Event, Opened, Request};
-use jetwake::ids::{GroupId, PeerId, RequestId};
+use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Node;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
-use slab::Slab;
 use thiserror::Error;
 use tokio::sync::mpsc;
 
+use self::monitoring::Monitoring;
+use self::names::Names;
+use self::requests::{OpenRequests, Publish};
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::refusals::Refusals;
@@ -123,6 +127,7 @@ pub struct Runtime<S> {
     requests: OpenRequests,
     names: Names,
     refusals: Refusals,
+    monitoring: Option<Monitoring>,
 }
 
 impl<S: Storage> Runtime<S> {
@@ -148,6 +153,7 @@ impl<S: Storage> Runtime<S> {
             requests: OpenRequests::default(),
             names,
             refusals: Refusals::default(),
+            monitoring: None,
         };
         let now = runtime.clock.now();
         for event in told {
@@ -156,7 +162,7 @@ impl<S: Storage> Runtime<S> {
         for (group, disk) in (0..).map(GroupId).zip(opened) {
             runtime.handle(now, Event::Opened { group, disk });
         }
-        runtime.perform();
+        runtime.perform(now);
         runtime
     }
 
@@ -179,6 +185,7 @@ impl<S: Storage> Runtime<S> {
                 return Err(RuntimeError::Disk);
             }
             let deadline = self.node.deadline().map(|(when, _)| self.clock.until(when));
+            let mut probe = None;
             tokio::select! {
                 biased;
                 () = &mut stop => break,
@@ -192,6 +199,7 @@ impl<S: Storage> Runtime<S> {
                         return Err(RuntimeError::Transport);
                     }
                 }
+                next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = tokio::time::sleep(deadline.unwrap_or(REST).min(REST)) => {}
             }
             while batches.len() < BATCHES_A_TURN
@@ -200,6 +208,10 @@ impl<S: Storage> Runtime<S> {
                 batches.push(batch);
             }
             self.turn(&mut events, &mut batches);
+            // Under load the select above never reaches the probes.
+            if let Some(probe) = probe.or_else(|| self.monitoring.as_mut()?.waiting()) {
+                self.answer_probe(probe);
+            }
             // Sockets get their turn, and gather what the next one takes.
             tokio::task::yield_now().await;
         }
@@ -215,7 +227,7 @@ impl<S: Storage> Runtime<S> {
             let request = Request::StepDown { to: None };
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
         }
-        self.perform();
+        self.perform(now);
         // Peers that do not read must not keep it from stopping.
         let _ = tokio::time::timeout(LAST_WORDS, self.transport.flushed()).await;
     }
@@ -231,7 +243,7 @@ impl<S: Storage> Runtime<S> {
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
         }
-        self.perform();
+        self.perform(now);
     }
 
     fn handle(&mut self, now: Time, event: Event) {
@@ -271,14 +283,25 @@ impl<S: Storage> Runtime<S> {
     fn ask(&mut self, now: Time, client: &Arc<dyn Asker>, request: ClientRequest) {
         let ClientRequest { id, stream, request, weight } = request;
         if let Some(group) = self.names.group(&stream) {
-            let id = self.requests.open(Arc::clone(client), id, weight);
-            self.handle(now, Event::Request { id, group, request });
-        } else {
-            client.answer(id, weight, &Answer::Json(Bytes::from_static(STREAM_NOT_FOUND)));
+            let publish = matches!(request, Request::Publish { .. })
+                .then_some(Publish { group, received: now });
+            let id = self.requests.open(Arc::clone(client), id, weight, publish);
+            return self.handle(now, Event::Request { id, group, request });
+        }
+        let answer = Answer::Json(match request {
+            Request::Info if stream.is_empty() => {
+                let streams: Vec<_> = self.names.streams().collect();
+                serde_json::json!({ "streams": streams }).to_string().into()
+            }
+            _ => Bytes::from_static(STREAM_NOT_FOUND),
+        });
+        client.answer(id, weight, &answer);
+        if let Some(monitoring) = &mut self.monitoring {
+            monitoring.answered(now, None, &answer);
         }
     }
 
-    fn perform(&mut self) {
+    fn perform(&mut self, now: Time) {
         while let Some(command) = self.node.poll() {
             if let Some(observer) = &mut self.observer {
                 observer.command(&command);
@@ -287,7 +310,13 @@ impl<S: Storage> Runtime<S> {
                 Command::Send { to, subject, reply, payload } => {
                     self.transport.send(&to, &subject, reply.as_ref(), &payload);
                 }
-                Command::Answer { id, answer } => self.requests.answer(id, &answer),
+                Command::Answer { id, answer } => {
+                    if let Some(publish) = self.requests.answer(id, &answer)
+                        && let Some(monitoring) = &mut self.monitoring
+                    {
+                        monitoring.answered(now, publish, &answer);
+                    }
+                }
                 Command::Subscribe(subject) => {
                     self.transport.listen(&subject);
                     self.interest.add(subject);
@@ -304,7 +333,7 @@ impl<S: Storage> Runtime<S> {
                     }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
-                        match self.refusals.tell(self.clock.now()) {
+                        match self.refusals.tell(now) {
                             None => continue,
                             Some(0) => {}
                             Some(more) => tracing::warn!("{more} more messages refused"),
@@ -332,149 +361,10 @@ impl<S: Storage> Runtime<S> {
 const STREAM_NOT_FOUND: &[u8] =
     br#"{"error":{"code":404,"err_code":10059,"description":"stream not found"}}"#;
 
-/// The requests that the node has not answered yet, by slot; a slot is used again, and the
-/// number that the node sees tells its uses apart.
-#[derive(Default)]
-struct OpenRequests {
-    slots: Slab<OpenRequest>,
-    uses: u32,
-}
-
-struct OpenRequest {
-    number: RequestId,
-    client: Arc<dyn Asker>,
-    id: u64,
-    weight: usize,
-}
-
-impl OpenRequests {
-    fn open(&mut self, client: Arc<dyn Asker>, id: u64, weight: usize) -> RequestId {
-        self.uses = self.uses.wrapping_add(1);
-        let slot = self.slots.vacant_entry();
-        let number = RequestId::new(u64::from(self.uses) << 32 | slot.key() as u64 & SLOT);
-        slot.insert(OpenRequest { number, client, id, weight });
-        number
-    }
-
-    fn answer(&mut self, number: RequestId, answer: &Answer) {
-        let slot = usize::try_from(number.get() & SLOT).unwrap_or(usize::MAX);
-        if self.slots.get(slot).is_some_and(|open| open.number == number) {
-            let open = self.slots.remove(slot);
-            open.client.answer(open.id, open.weight, answer);
-        } else if number != OWN_REQUEST {
-            tracing::error!("request {number} was answered twice, or never asked");
-        }
-    }
-}
-
-/// The part of a request's number that is its slot.
-const SLOT: u64 = u32::MAX as u64;
-
-/// What people call the things that the core numbers.
-struct Names {
-    streams: BTreeMap<String, GroupId>,
-    groups: Vec<String>,
-    /// The groups that others began, which this server joins.
-    joined: BTreeSet<GroupId>,
-    servers: BTreeMap<PeerId, String>,
-}
-
-impl Names {
-    fn new(node: &Node) -> Self {
-        let own = &node.config().name;
-        let mut names = Self {
-            streams: BTreeMap::new(),
-            groups: Vec::new(),
-            joined: BTreeSet::new(),
-            // One that joins is no member of its group's configuration.
-            servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
-        };
-        for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
-            let name = match &group.kind {
-                GroupKind::Stream(stream) => {
-                    names.streams.insert(stream.name.clone(), id);
-                    stream.name.clone()
-                }
-                GroupKind::Plain | GroupKind::Consumer(_) | GroupKind::Meta(_) => {
-                    group.name.as_str().to_owned()
-                }
-            };
-            names.groups.push(name);
-            if !group.members.contains(own) {
-                names.joined.insert(id);
-            }
-            for member in &group.members {
-                names.servers.insert(PeerId::from_name(member), member.clone());
-            }
-        }
-        names
-    }
-
-    fn group(&self, stream: &[u8]) -> Option<GroupId> {
-        self.streams.get(std::str::from_utf8(stream).ok()?).copied()
-    }
-
-    fn stream(&self, group: GroupId) -> Option<&str> {
-        let name = self.groups.get(usize::try_from(group.0).ok()?)?;
-        (self.streams.get(name) == Some(&group)).then_some(name)
-    }
-
-    fn server(&self, id: Option<PeerId>) -> String {
-        id.map_or_else(
-            || "nobody".into(),
-            |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
-        )
-    }
-
-    /// Writes a report of the node into the log.
-    fn tell(&self, group: Option<GroupId>, report: &Report) {
-        let joined = group.is_some_and(|group| self.joined.contains(&group));
-        let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
-        let group = group.map_or("", String::as_str);
-        match report {
-            Report::Role { role, term, leader } => {
-                let leader = self.server(*leader);
-                tracing::info!(group, ?role, %term, leader, "role");
-            }
-            Report::Refused { from, why } => {
-                tracing::warn!(group, from = self.server(*from), "message refused: {why}");
-            }
-            Report::Catchup(phase) => tracing::info!(group, "catchup: {phase}"),
-            Report::Snapshot { index, installed: true } => {
-                tracing::info!(group, %index, "snapshot of the leader installed");
-            }
-            Report::Snapshot { index, installed: false } => {
-                tracing::info!(group, %index, "snapshot taken");
-            }
-            Report::Members { members, committed } => {
-                let members: Vec<_> = members.iter().map(|id| self.server(Some(*id))).collect();
-                tracing::info!(group, committed, "members: {}", members.join(", "));
-            }
-            Report::Impaired(impairment) if joined && impairment.is_of_empty_disk() => {
-                tracing::info!(group, "new here: takes the group's records from the others");
-            }
-            Report::Repaired { last } if joined => {
-                tracing::info!(group, %last, "has the group's records");
-            }
-            Report::Impaired(impairment) => tracing::error!(group, "impaired: {impairment}"),
-            Report::Repaired { last } => tracing::warn!(group, %last, "repaired from the others"),
-            Report::Damaged(damaged) => tracing::error!(group, "damaged: {}", damaged.damage()),
-            Report::Differs { first, last, wrong } if wrong.is_empty() => {
-                tracing::error!(group, %first, %last, "replicas differ, and there is no majority");
-            }
-            Report::Differs { first, last, wrong } => {
-                let wrong: Vec<_> = wrong.iter().map(|id| self.server(Some(*id))).collect();
-                let wrong = wrong.join(", ");
-                tracing::error!(group, %first, %last, "replicas differ: {wrong} fetch them anew");
-            }
-            Report::StoodAside(why) => tracing::error!(group, "stands aside: {why}"),
-            other => tracing::info!(group, "{other:?}"),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use jetwake::config::Config;
     use jetwake::limits::{Limits, Timers};
 

@@ -133,6 +133,8 @@ pub struct Raft {
     observer: bool,
     /// Whether this node has been a member at any time since construction. False while it joins.
     was_member: bool,
+    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    self_managed: bool,
     /// Whether this member should be the first leader of a new group.
     preferred: bool,
     /// The group's bootstrap history, as known at startup.
@@ -212,6 +214,7 @@ impl Raft {
             others: Arc::from([]),
             others_ever: Arc::from([]),
             was_member: false,
+            self_managed: false,
             membership: Membership::new(members),
             reported_members: (None, false),
             subjects,
@@ -460,6 +463,16 @@ impl Raft {
         self.snapshots.current.as_ref().map_or(0, |snapshot| snapshot.body.bytes())
     }
 
+    /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
+    pub(crate) const fn set_self_managed(&mut self) {
+        self.self_managed = true;
+    }
+
+    /// Whether the configuration or the log has ever named this server as a member.
+    pub(crate) const fn was_member(&self) -> bool {
+        self.was_member
+    }
+
     /// Records `now` as the last time with a known leader, if there is one.
     pub fn note_leader(&mut self, now: Time) {
         if self.leader().is_some() {
@@ -469,6 +482,7 @@ impl Raft {
 
     fn members_changed(&mut self) {
         self.was_member |= self.members().contains(&self.me);
+        self.recovery.members_changed();
         self.others = self.members().iter().filter(|peer| *peer != self.me).collect();
         self.others_ever = self.membership.ever().filter(|peer| *peer != self.me).collect();
         self.update_recipients();

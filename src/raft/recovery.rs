@@ -9,7 +9,10 @@
 //!    acknowledged, or the entire log of a leader whose term is at least that high, as of a time
 //!    after this member started.
 //!
-//! The design documents explain why this is sufficient. The loss is recorded on disk before
+//! In a self-managed group, a server that the leader's whole log does not name as a member needs
+//! the terms of a majority only, so that it can replace a member that is down.
+//!
+//! `docs/design/recovery.md` explains why this suffices. The loss is recorded on disk before
 //! anything is discarded, and stays recorded until the member is intact, so a crash restarts the
 //! recovery.
 
@@ -47,8 +50,9 @@ pub(super) enum Repair {
     /// treat its log as complete.
     Probing(TermProbe),
     /// The member fetches a leader's records. It has not voted or acknowledged in any term after
-    /// `promised`.
-    Fetching { promised: Term, leader_end: Option<LeaderLogEnd> },
+    /// `promised`. If `by_majority`, not all members reported their term, which is enough only if
+    /// the members stay the same up to the end of the leader's log.
+    Fetching { promised: Term, leader_end: Option<LeaderLogEnd>, by_majority: bool },
 }
 
 /// The end of a leader's log at a time after this member started. It cannot be stale, because the
@@ -80,6 +84,13 @@ impl RecoveryState {
         match self {
             Self::Blank(probe) | Self::Impaired(_, Repair::Probing(probe)) => Some(probe),
             _ => None,
+        }
+    }
+
+    /// Terms from a majority of the previous members prove nothing, so the probe starts again.
+    pub(super) fn members_changed(&mut self) {
+        if let Self::Impaired(_, repair @ Repair::Fetching { by_majority: true, .. }) = self {
+            *repair = Repair::Probing(TermProbe::default());
         }
     }
 
@@ -154,7 +165,9 @@ impl Raft {
             Standing::Unknown if empty => RecoveryState::Blank(TermProbe::default()),
             Standing::Impaired(impairment) => {
                 let repair = match impairment.lost {
-                    Loss::Records { promised } => Repair::Fetching { promised, leader_end: None },
+                    Loss::Records { promised } => {
+                        Repair::Fetching { promised, leader_end: None, by_majority: false }
+                    }
                     Loss::Votes | Loss::Everything => Repair::Probing(TermProbe::default()),
                 };
                 RecoveryState::Impaired(impairment, repair)
@@ -223,8 +236,14 @@ impl Raft {
         probe.retry_at = context.now + context.timers.heartbeat;
         let silent = |peer: &PeerId| !probe.responses.contains_key(peer);
         let silent: Arc<[PeerId]> = self.others.iter().copied().filter(silent).collect();
-        if silent.is_empty() {
-            return self.finish_probe(context);
+        let majority = self.others.len() - silent.len() >= self.members().quorum();
+        let lost_all = matches!(
+            &self.recovery,
+            RecoveryState::Impaired(Impairment { lost: Loss::Everything, .. }, _)
+        );
+        let joins = self.self_managed && lost_all && self.is_new() && self.leader().is_some();
+        if silent.is_empty() || joins && majority {
+            return self.finish_probe(context, !silent.is_empty());
         }
         let request = VoteRequest {
             term: Term::ZERO,
@@ -254,7 +273,7 @@ impl Raft {
         probe.responses.insert(peer, response.term);
         let answered = |peer: &PeerId| probe.responses.contains_key(peer);
         if self.others.iter().all(answered) {
-            self.finish_probe(context);
+            self.finish_probe(context, false);
         }
     }
 
@@ -275,8 +294,9 @@ impl Raft {
         self.probe_terms(context);
     }
 
-    /// Ends the probe once every other member has reported its term.
-    fn finish_probe(&mut self, context: &mut Context<'_>) {
+    /// Ends the probe once every other member has reported its term or, if `by_majority`, a
+    /// majority of the members.
+    fn finish_probe(&mut self, context: &mut Context<'_>, by_majority: bool) {
         let Some(probe) = self.recovery.probe() else { return };
         let highest = probe.responses.values().copied().max().unwrap_or_default();
         // The probed peers are the members according to the local records, which may be stale. So
@@ -294,7 +314,7 @@ impl Raft {
         }
         match &mut self.recovery {
             RecoveryState::Impaired(Impairment { lost: Loss::Everything, .. }, repair) => {
-                *repair = Repair::Fetching { promised, leader_end: None };
+                *repair = Repair::Fetching { promised, leader_end: None, by_majority };
                 self.try_finish_recovery(context);
             }
             // The group is new, or no records were lost.
@@ -349,7 +369,8 @@ impl Raft {
 
     /// Whether this member still has to learn where a leader's log ends.
     pub(super) fn awaits_leader_end(&self) -> bool {
-        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
+        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end, .. }) =
+            &self.recovery
         else {
             return false;
         };
@@ -375,7 +396,8 @@ impl Raft {
 
     /// Finishes the recovery if every record that this member may have acknowledged is durable.
     pub(super) fn try_finish_recovery(&mut self, context: &mut Context<'_>) {
-        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end }) = &self.recovery
+        let RecoveryState::Impaired(_, Repair::Fetching { promised, leader_end, by_majority }) =
+            &self.recovery
         else {
             return;
         };
@@ -383,7 +405,7 @@ impl Raft {
             return;
         }
         let durable = self.log.durable();
-        let newer = self.log.term(durable).is_some_and(|term| term > *promised);
+        let newer = !by_majority && self.log.term(durable).is_some_and(|term| term > *promised);
         let reached = leader_end.is_some_and(|leader_end| leader_end.end.index <= durable);
         if newer || reached && !self.awaits_leader_end() {
             self.finish_recovery(context);
