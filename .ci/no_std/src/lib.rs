@@ -1,5 +1,5 @@
-//! A program without the standard library that drives the core: it builds only while neither the
-//! core nor anything below it draws in `std`, whose panic handler would collide with this one.
+//! A `no_std` library that drives the core. It builds only if neither the core nor its dependencies
+//! link `std`, whose panic handler would conflict with the one defined here.
 #![no_std]
 
 extern crate alloc;
@@ -14,10 +14,10 @@ use jetwake::event::Event;
 use jetwake::node::Node;
 use jetwake::time::Time;
 
-/// An allocator that has nothing: the library is linked, never run.
+/// An allocator that always fails. The library is linked but never run.
 struct Nothing;
 
-// SAFETY: a null pointer is how an allocator refuses, and nothing is ever handed out to free.
+// SAFETY: a null pointer signals allocation failure, so there is never anything to free.
 unsafe impl GlobalAlloc for Nothing {
     unsafe fn alloc(&self, _layout: Layout) -> *mut u8 {
         core::ptr::null_mut()
@@ -36,8 +36,8 @@ fn panic(_info: &PanicInfo<'_>) -> ! {
     }
 }
 
-/// Goes once around the loop of the contract, so that all of it is linked. Gives the time of the
-/// next deadline in nanoseconds, or zero.
+/// Calls `handle`, `poll` and `deadline`, so that all three are linked. Returns the next deadline
+/// in nanoseconds, or zero if there is none.
 #[unsafe(no_mangle)]
 pub extern "C" fn jetwake_drive_once(now: u64) -> u64 {
     let config = Config {
