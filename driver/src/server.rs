@@ -1,7 +1,25 @@
 //! Puts a node together: settings, disk, sockets, core.
+//!
+//! A server that can reload its peers and certificates, as `jetwake node` does on SIGHUP:
+//!
+//! ```no_run
+//! use jetwake_driver::server::Server;
+//! use jetwake_driver::settings::ServerConfig;
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let path = "n1.toml".as_ref();
+//! let server = Server::start_with(&ServerConfig::read(path)?, None).await?;
+//! let reloader = server.reloader();
+//! // At any time, also from another thread while the server runs:
+//! let need_restart = reloader.reload(&ServerConfig::read(path)?)?;
+//! server.run(std::future::pending()).await?;
+//! # Ok(())
+//! # }
+//! ```
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 #[cfg(feature = "nats")]
 use jetwake::config::Config;
@@ -14,17 +32,18 @@ use tokio::sync::mpsc;
 
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError};
+use crate::monitor::Monitor;
 use crate::open_files;
 use crate::randomness;
 use crate::runtime::{Observer, Runtime, RuntimeError};
-use crate::settings::Settings;
+use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
 #[cfg(feature = "nats")]
 use crate::transport::Way;
 use crate::transport::tls::{Security, TlsError};
-use crate::transport::{Inbound, Transport, TransportError, TransportSettings};
+use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
 
-/// Why a node cannot start.
+/// Why a node cannot start, or cannot reload its settings.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
@@ -69,6 +88,7 @@ pub struct Server {
     /// Weak, as the loop has to learn when the disk is gone.
     happened: mpsc::WeakUnboundedSender<Event>,
     address: SocketAddr,
+    reloader: Reloader,
 }
 
 impl Server {
@@ -78,6 +98,18 @@ impl Server {
     /// # Errors
     /// [`StartError`] names the field, file or address that stands in the way.
     pub async fn start(settings: &Settings, trace: Option<&Path>) -> Result<Self, StartError> {
+        Self::start_with(&settings.clone().into(), trace).await
+    }
+
+    /// Like [`start`](Self::start), with the options that only [`ServerConfig`] has.
+    ///
+    /// # Errors
+    /// [`StartError`] names the field, file or address that prevents the start.
+    pub async fn start_with(
+        server: &ServerConfig,
+        trace: Option<&Path>,
+    ) -> Result<Self, StartError> {
+        let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
         let security = match &settings.tls {
             Some(files) => Security::load(files)?,
@@ -92,7 +124,7 @@ impl Server {
                 Config { limits: limits.map_err(TransportError::from)?, ..config }
             }
         };
-        let node = Node::new(config)?;
+        let node = Node::new(config).map_err(|error| settings.name_field(error))?;
         let observer = match trace {
             Some(path) => {
                 let trace = TraceFile::create(path, node.config())
@@ -109,7 +141,13 @@ impl Server {
         let weak = happened.downgrade();
         // Once the loop has ended nobody wants to know any more.
         let report = move |event| drop(happened.send(event));
+        // Before the disk is opened, so that health checks get a 503 while the node reads it.
+        let start_monitor = |address| Monitor::start(address, &settings.dir);
+        let monitor = server.http.as_deref().map(start_monitor).transpose()?;
         let (disk, opened) = Disk::open(&settings.dir, &names, report)?;
+        if let Some(monitor) = &monitor {
+            disk.monitor(monitor);
+        }
         let (transport, inbound) = Transport::start(transport).await?;
         #[cfg(feature = "nats")]
         let mut transport = transport;
@@ -118,14 +156,25 @@ impl Server {
             transport.serve_nats_clients(service.clone()).await?;
         }
         let address = transport.address();
+        let reloader =
+            Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
         let told = settings.assigned();
-        let runtime = Runtime::new(node, Clock::start(), transport, disk, told, opened, observer);
-        Ok(Self { runtime, inbound, disk: disk_events, happened: weak, address })
+        let mut runtime =
+            Runtime::new(node, Clock::start(), transport, disk, told, opened, observer);
+        if let Some(monitor) = monitor {
+            runtime.monitor(monitor);
+        }
+        Ok(Self { runtime, inbound, disk: disk_events, happened: weak, address, reloader })
     }
 
     /// Where it listens.
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns a handle that applies new settings while the server runs.
+    pub fn reloader(&self) -> Reloader {
+        self.reloader.clone()
     }
 
     /// Tells the node, while it runs, what its peers say that they can.
@@ -145,6 +194,41 @@ impl Server {
     /// [`RuntimeError`] if a part that the node cannot do without is gone.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
+    }
+}
+
+/// Applies new peers and certificates to a running [`Server`].
+#[derive(Clone)]
+pub struct Reloader {
+    started: Arc<ServerConfig>,
+    transport: transport::Reloader,
+}
+
+impl Reloader {
+    /// Applies the peers of `config`, and reads its certificate files again. Leadership and the
+    /// members of groups do not change. Blocks while it reads the files.
+    ///
+    /// Returns the names of the other settings that differ from those at the start, such as
+    /// `listen` or `timers.heartbeat`. They take effect only at a restart.
+    ///
+    /// # Errors
+    /// The certificates cannot be used, or `config` is another server's. Nothing has changed.
+    pub fn reload(&self, config: &ServerConfig) -> Result<Vec<String>, StartError> {
+        let (old, new) = (&self.started.settings, &config.settings);
+        if new.name != old.name {
+            let why = format!("found {:?}, but this server runs as {:?}", new.name, old.name);
+            return Err(ConfigError { field: "name".into(), why }.into());
+        }
+        let security = new.tls.as_ref().map(Security::load).transpose()?;
+        // Switching between TLS and plain TCP would cut the node off from its peers.
+        if let Some(security) = security.filter(|_| old.tls.is_some()) {
+            self.transport.set_security(security);
+        }
+        // Peers behind a NATS server have no addresses to dial.
+        if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
+            self.transport.set_peers(new.peers.clone());
+        }
+        Ok(self.started.needing_restart(config))
     }
 }
 

@@ -1,11 +1,19 @@
-//! What a node is told from outside: a file in TOML, flags, or both, flags first.
+//! A node's settings: a file in TOML, flags, or both. Flags take precedence.
 //!
-//! Both are read into the same [`Given`]; [`Settings`] is what came of it, complete and checked.
-//! Every error names the file or flag, the field, what was found and what was expected.
+//! [`ServerConfig`] reads every option of a file. [`Given`] holds raw settings with the basic stream
+//! options, and [`Settings`] is their validated form. Every error names the file or flag, the field,
+//! what was found and what was expected.
 
 mod bounds;
+mod error;
+mod file;
+mod groups;
 #[cfg(feature = "nats")]
 mod nats_clients;
+mod paths;
+mod server_config;
+mod stream;
+mod units;
 mod way;
 
 use std::collections::BTreeMap;
@@ -16,11 +24,9 @@ use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::limits::{Limits, Timers};
-use jetwake::stream::check_config;
-use jetwake::subject::{Subject, collide, is_valid_filter};
-use jetwake::wire::{StreamConfig, SubjectTransform};
+use jetwake::subject::Subject;
+use jetwake::wire::SubjectTransform;
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 
 use crate::client::has_port;
 use crate::runtime::OWN_REQUEST;
@@ -29,44 +35,23 @@ use crate::transport::nats::{NatsAccess, Service};
 use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, TransportSettings, Way};
 
+pub use error::SettingsError;
+use error::wrong;
+#[doc(hidden)]
+pub use paths::resolve_path;
+pub use server_config::ServerConfig;
+use stream::Stream;
 pub use way::GivenTransport;
 
 /// The cluster's name unless one is given.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
 
-/// Settings that cannot work.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum SettingsError {
-    /// The file cannot be read.
-    #[error("config file {}: {why}", .path.display())]
-    Unreadable {
-        /// The file.
-        path: PathBuf,
-        /// What the operating system said.
-        why: std::io::Error,
-    },
-    /// The file is not the TOML that was expected.
-    #[error("config file {}: {why}", .path.display())]
-    File {
-        /// The file.
-        path: PathBuf,
-        /// Where, and what was wrong.
-        why: toml::de::Error,
-    },
-    /// A field is missing or cannot work.
-    #[error("{field}: {why}")]
-    Field {
-        /// The field, as it is called in the file; the flag is called likewise.
-        field: String,
-        /// What was found and what was expected.
-        why: String,
-    },
-}
+/// Maximum bytes of a name, address or path.
+const MAX_TEXT_BYTES: usize = 1024;
 
-fn wrong<T>(field: impl Into<String>, why: impl Into<String>) -> Result<T, SettingsError> {
-    Err(SettingsError::Field { field: field.into(), why: why.into() })
-}
+/// The error for an option that [`Given`] has no field for.
+const NOT_IN_GIVEN: &str =
+    "`Given` cannot hold this option: read the file with `ServerConfig::read`";
 
 /// Settings as they are given, with gaps.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
@@ -164,27 +149,18 @@ impl From<Span> for String {
 }
 
 impl Given {
-    /// Reads a file. Relative paths in it start at its folder.
+    /// Reads a file. Relative paths in it start at its directory.
     ///
     /// # Errors
-    /// [`SettingsError`] names the file, and the line.
+    /// [`SettingsError`] names the file and the line, or an option that only
+    /// [`ServerConfig::read`] can read.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let text = std::fs::read_to_string(path)
-            .map_err(|why| SettingsError::Unreadable { path: path.to_owned(), why })?;
-        let mut given: Self = toml::from_str(&text)
-            .map_err(|why| SettingsError::File { path: path.to_owned(), why })?;
-        let folder = path.parent().unwrap_or_else(|| Path::new(""));
-        let tls = given.tls.iter_mut();
-        let tls = tls.flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
-        for path in tls.chain(&mut given.dir) {
-            *path = folder.join(&*path);
+        let file = file::File::read(path)?;
+        if file.http.is_some() {
+            return wrong("http", NOT_IN_GIVEN);
         }
-        #[cfg(feature = "nats")]
-        for path in given.nats.iter_mut().chain(&mut given.nats_clients).flat_map(NatsAccess::paths)
-        {
-            *path = folder.join(&*path);
-        }
-        Ok(given)
+        let streams = file.streams.into_iter().map(Stream::into_given).collect::<Result<_, _>>()?;
+        Ok(Self { streams, ..file.given })
     }
 
     /// Fills the gaps from another source. Peers, timers and limits are joined one by one; streams
@@ -263,33 +239,33 @@ impl TryFrom<Given> for Settings {
     type Error = SettingsError;
 
     fn try_from(mut given: Given) -> Result<Self, SettingsError> {
-        let streams = std::mem::take(&mut given.streams);
-        #[cfg(feature = "nats")]
-        let access = given.nats_clients.take();
-        #[cfg(feature = "nats")]
-        let all = streams.iter().map(|one| (one.name.clone(), one.subjects.clone())).collect();
-        let mut settings = given.without_streams()?;
-        let servers: Vec<String> =
-            std::iter::once(&settings.name).chain(settings.peers.keys()).cloned().collect();
-        settings.groups = groups(streams, &servers, &settings.name)?;
-        #[cfg(feature = "nats")]
-        if let Some(access) = access {
-            settings.nats_clients = Some(nats_clients::service(access, all, &settings)?);
-        }
-        Ok(settings)
+        let streams = given.take_streams();
+        given.with_streams(&streams)
     }
 }
 
 impl Given {
+    /// Validates the settings, with these streams in place of its own.
+    fn with_streams(self, streams: &[Stream]) -> Result<Settings, SettingsError> {
+        #[cfg(feature = "nats")]
+        let access = self.nats_clients.clone();
+        let mut settings = self.without_streams()?;
+        settings.groups = groups::groups(streams, &settings)?;
+        #[cfg(feature = "nats")]
+        if let Some(access) = access {
+            settings.nats_clients = Some(nats_clients::service(access, streams, &settings)?);
+        }
+        Ok(settings)
+    }
+
     /// The settings of a node whose groups are known from elsewhere.
     ///
     /// # Errors
     /// [`SettingsError`] names the field.
     pub fn without_streams(self) -> Result<Settings, SettingsError> {
         let given = self;
-        let missing = |field: &str, what: &str| SettingsError::Field {
-            field: field.into(),
-            why: format!("missing, expected {what}"),
+        let missing = |field: &str, what: &str| {
+            SettingsError::field(field, format!("missing, expected {what}"))
         };
         let name = given.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
         let listen = given
@@ -303,12 +279,20 @@ impl Given {
         let servers: Vec<String> = std::iter::once(&name).chain(peers.keys()).cloned().collect();
         let tls = security(given.tls.clone(), given.insecure_plaintext, &servers)?;
         let way = way::settle(&given)?;
+        for (peer, address) in &peers {
+            check_text("peers", peer)?;
+            check_address(&format!("peers.{peer}"), address)?;
+        }
         if way == Way::Direct {
             can_be_dialed(&peers)?;
         }
         distinct(&servers)?;
+        let cluster = given.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
+        check_text("name", &name)?;
+        check_text("cluster", &cluster)?;
+        check_address("listen", &listen)?;
         Ok(Settings {
-            cluster: given.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into()),
+            cluster,
             seed: given.seed,
             limits: bounds::limits(given.limits)?,
             timers: bounds::timers(&given.timers)?,
@@ -351,12 +335,12 @@ impl Settings {
 
     /// What the core is told before its disk.
     pub fn assigned(&self) -> Vec<Event> {
-        let mut told = Vec::new();
+        let mut told = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
         for (group, config) in (0..).map(GroupId).zip(&self.groups) {
             match (self.catchups.get(&config.name), &config.kind) {
                 (Some(sync), _) => told.push(Event::Assigned { group, sync: sync.clone() }),
-                // Its members are ours, and each may have been given other settings than before.
-                (None, GroupKind::Stream(_)) => told.push(Event::ConfigurationLogged { group }),
+                // Its members are jetwake nodes, each with its own settings.
+                (None, GroupKind::Stream(_)) => told.push(Event::SelfManaged { group }),
                 _ => {}
             }
             if self.observes {
@@ -442,104 +426,23 @@ fn distinct(servers: &[String]) -> Result<(), SettingsError> {
     Ok(())
 }
 
-fn groups(
-    streams: Vec<GivenStream>,
-    servers: &[String],
-    name: &str,
-) -> Result<Vec<GroupConfig>, SettingsError> {
-    if streams.is_empty() {
-        return wrong("stream", "missing, expected at least one stream");
+/// Refuses a name, address or path that later errors and log lines could not print safely.
+fn check_text(field: &str, text: &str) -> Result<(), SettingsError> {
+    if text.len() > MAX_TEXT_BYTES {
+        wrong(field, format!("found {} bytes, expected at most {MAX_TEXT_BYTES}", text.len()))
+    } else if text.contains(char::is_control) {
+        wrong(field, format!("found {text:?}, expected no control characters"))
+    } else {
+        Ok(())
     }
-    tell_apart(&streams)?;
-    let mut sorted = servers.to_vec();
-    sorted.sort();
-    let mut groups = Vec::new();
-    for (place, stream) in streams.into_iter().enumerate() {
-        let field = |field: &str| format!("stream[{place}].{field}");
-        if let Some(other) = stream.servers.iter().find(|server| !servers.contains(server)) {
-            return wrong(field("servers"), format!("{other:?} is not among the peers"));
-        }
-        let members = if stream.servers.is_empty() { sorted.clone() } else { stream.servers };
-        let keeps = members.iter().any(|member| member == name);
-        if keeps && stream.joins {
-            return wrong(field("joins"), "the server is among those that keep the stream already");
-        }
-        if !keeps && !stream.joins {
-            continue;
-        }
-        let mut config = StreamConfig::new(stream.name, stream.subjects);
-        config.subject_transform = stream.subject_transform;
-        config.num_replicas = i64::try_from(members.len()).unwrap_or(i64::MAX);
-        config.allow_atomic = stream.allow_atomic;
-        for (name, given, bound) in [
-            ("max_msgs", stream.max_msgs, &mut config.max_msgs),
-            ("max_bytes", stream.max_bytes, &mut config.max_bytes),
-            ("max_msgs_per_subject", stream.max_msgs_per_subject, &mut config.max_msgs_per_subject),
-        ] {
-            match given {
-                Some(given) if given < 1 => {
-                    return wrong(field(name), format!("found {given}, expected at least 1"));
-                }
-                Some(given) => *bound = given,
-                None => {}
-            }
-        }
-        if let Some(size) = stream.max_msg_size {
-            config.max_msg_size = size;
-        }
-        if let Some(window) = stream.duplicate_window {
-            config.duplicate_window = i64::try_from(window.0.as_nanos()).unwrap_or(i64::MAX);
-        }
-        check_config(&config)
-            .map_err(|found| SettingsError::Field { field: field(&found.field), why: found.why })?;
-        groups.push(GroupConfig {
-            name: group_name(&config.name, &field("name"))?,
-            members,
-            kind: GroupKind::Stream(config),
-        });
-    }
-    Ok(groups)
 }
 
-/// Streams have names of their own, and no subject that another takes too: a NATS client's message would
-/// be stored as often as it is taken.
-fn tell_apart(streams: &[GivenStream]) -> Result<(), SettingsError> {
-    let mut taken: Vec<(&str, &str)> = Vec::new();
-    for (place, GivenStream { name, subjects, .. }) in streams.iter().enumerate() {
-        if streams[..place].iter().any(|before| before.name == *name) {
-            return wrong(format!("stream[{place}].name"), format!("{name:?} is there twice"));
-        }
-        for subject in subjects {
-            if !is_valid_filter(subject.as_bytes()) {
-                return wrong(
-                    format!("stream[{place}].subjects"),
-                    format!("{subject:?} is no subject"),
-                );
-            }
-            let meets = |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
-            if let Some((stream, other)) = taken.iter().find(meets) {
-                let why = format!(
-                    "{subject:?} meets {other:?} of stream {stream:?}, expected subjects that have \
-                     no message in common"
-                );
-                return wrong(format!("stream[{place}].subjects"), why);
-            }
-            taken.push((name, subject));
-        }
+/// Like [`check_text`], and refuses a URL with credentials.
+fn check_address(field: &str, address: &str) -> Result<(), SettingsError> {
+    if address.contains('@') {
+        return wrong(field, "found a URL with credentials, expected HOST:PORT");
     }
-    Ok(())
-}
-
-/// A group's name, the same on every server without asking: it follows from the stream's name alone.
-/// Upstream's tell how many replicas there were at first; here that may be set anew at any start.
-fn group_name(stream: &str, field: &str) -> Result<GroupName, SettingsError> {
-    let checked = GroupName::new(stream).map_err(|error| SettingsError::Field {
-        field: field.to_owned(),
-        why: error.to_string(),
-    })?;
-    let digits = PeerId::from_name(checked.as_str());
-    GroupName::new(format!("S-{digits}"))
-        .map_err(|error| SettingsError::Field { field: field.to_owned(), why: error.to_string() })
+    check_text(field, address)
 }
 
 #[cfg(test)]
@@ -660,8 +563,8 @@ mod tests {
                 "mesage = 2048",
                 "limits.mesage: unknown, expected one of account_bytes, append",
             ),
-            ("message = 2048", "message = -1", "limits: "),
-            ("message = 2048", "message = '2k'", "limits.message: found \"2k\", expected a number"),
+            ("message = 2048", "message = -1", "limits.message: found -1, expected 0 or more"),
+            ("message = 2048", "message = '2x'", "limits.message: found \"2x\", expected a whole"),
             ("\"5s\"", "5", "limits.batch_time: found 5, expected a duration"),
             ("127.0.0.1:4103", "there", "peers.n3: found \"there\", expected HOST:PORT"),
             ("partition(8,1)", "shard(8,1)", "stream[0].subject_transform: "),

@@ -97,7 +97,7 @@ fn usage_errors_exit_2_and_say_what_was_expected() {
         (&["node", "--timer", "heartbeat=soon"], "found \"soon\", expected a duration"),
         (&node, "tls: missing, expected ca, certificate and key"),
         (&plain(&["--peer", "n2=foo"]), "peers.n2: found \"foo\", expected HOST:PORT"),
-        (&["node", "--limit", "message=much"], "found \"much\", expected a number, or a duration"),
+        (&plain(&["--limit", "message=much"]), "limits.message: found \"much\", expected a whole"),
         (&plain(&["--limit", "batch_time=5"]), "limits.batch_time: found 5, expected a duration"),
         (&["pub", "S"], "<SUBJECT>"),
         (
@@ -129,7 +129,7 @@ fn every_command_has_help() {
 #[test]
 fn the_settings_that_the_help_shows_run() {
     let help = String::from_utf8(output(&["node", "--help"]).stdout).expect("text");
-    let (_, example) = help.split_once("start at its folder):\n").expect("an example");
+    let (_, example) = help.split_once("is the home directory:\n").expect("an example");
     let dir = tempfile::tempdir().expect("a temporary folder");
     let file = dir.path().join("n1.toml");
     std::fs::write(&file, example).expect("a file in it");

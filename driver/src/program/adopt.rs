@@ -1,28 +1,29 @@
 //! `jetwake adopt`: takes over the role of a dead replica of a nats-server's stream.
 
 use std::collections::BTreeMap;
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use clap::Args;
 use jetwake::config::GroupKind;
 use jetwake_driver::adopt::{self, Role, Wish};
 use jetwake_driver::server::Server;
-use jetwake_driver::settings::{Given, Settings, Span};
+use jetwake_driver::settings::{Given, ServerConfig, Settings, Span};
 use jetwake_driver::transport::Way;
 use jetwake_driver::transport::nats::{NatsAccess, ServedStream, Service};
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::access::TlsArguments;
 use super::nats_access::NatsArguments;
-use super::node::{stop_signal, timer};
+use super::node::{announce, flag_path, reload_on, stop_signal, timer};
 use super::{Failure, block_on, tell};
 
 /// Take over the role of a dead replica of a stream of nats-servers, until its server is back.
 ///
 /// The node runs under the dead server's name: it follows, acknowledges and votes in its place, for
 /// one stream. It begins with an empty folder, is brought up to date by the others, and
-/// promises nothing before. It stops as soon as the server is heard again.
+/// promises nothing before. It stops as soon as the server is heard again. On SIGHUP it reloads
+/// its certificates.
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct AdoptArguments {
@@ -73,6 +74,10 @@ pub(super) struct AdoptArguments {
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     listen: String,
 
+    /// Serve /healthz and /metrics over plain HTTP at this address.
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+
     /// An interval, as for `jetwake node`; the servers have the same unless they were changed.
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
@@ -103,7 +108,8 @@ What was acknowledged with this node in the quorum is on its disk and on the oth
 dead server. Let that server come back while the other replicas run, and before they have to do without \
 each other.";
 
-pub(super) fn run(arguments: AdoptArguments) -> Result<(), Failure> {
+pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
+    arguments.dir = flag_path("dir", &arguments.dir)?;
     let (may_lead, until_stdin_closes) = (arguments.may_lead, arguments.until_stdin_closes);
     let mut wish = Wish {
         stream: arguments.stream,
@@ -121,7 +127,12 @@ pub(super) fn run(arguments: AdoptArguments) -> Result<(), Failure> {
     wish.resumes &= used;
     let access = arguments.nats.access();
     let insecure_plaintext = arguments.tls.insecure_plaintext;
-    let access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
+    let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
+    let mut tls = arguments.tls.files()?;
+    let files = tls.iter_mut().flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
+    for path in files.chain(access.paths()).chain(&mut arguments.clients_creds) {
+        *path = flag_path("file", path)?;
+    }
     let clients =
         (arguments.clients_creds.is_some() || arguments.clients_user.is_some()).then(|| {
             NatsAccess {
@@ -136,12 +147,13 @@ pub(super) fn run(arguments: AdoptArguments) -> Result<(), Failure> {
         name: Some(wish.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
-        tls: arguments.tls.files()?,
+        tls,
         insecure_plaintext,
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
         ..Given::default()
     };
     block_on(async {
+        let hangup = signal(SignalKind::hangup())?;
         let client = access.connect("jetwake adopt", |_| {}).await?;
         let role = adopt::role(&client, &wish).await?;
         let members = role.group.members.join(", ");
@@ -154,11 +166,11 @@ pub(super) fn run(arguments: AdoptArguments) -> Result<(), Failure> {
         settings.nats_clients = service;
         settings.observes = !may_lead;
         let stop = stop_signal(until_stdin_closes)?;
-        let server = Server::start(&settings, None).await?;
-        let mut out = std::io::stdout();
-        writeln!(out, "listening on {}", server.address())
-            .and_then(|()| out.flush())
-            .context("stdout")?;
+        let mut config = ServerConfig::from(settings);
+        config.http = arguments.http;
+        let server = Server::start_with(&config, None).await?;
+        tokio::spawn(reload_on(hangup, server.reloader(), move || Ok(config.clone())));
+        announce(&server)?;
         let (mut returned, reads_binary) = (Ok(()), server.announcer());
         let ended = async {
             tokio::select! {

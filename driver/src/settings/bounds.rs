@@ -4,8 +4,35 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use jetwake::limits::{Limits, Timers};
+use serde::Deserialize;
+use serde_json::{Value, json};
 
-use super::{SettingsError, Span, wrong};
+use super::{SettingsError, Span, units, wrong};
+
+/// The limits that count items. The other numeric limits are sizes in bytes.
+const COUNTS: [&str; 18] = [
+    "append_entry_entries",
+    "append_entries_in_flight",
+    "read_messages",
+    "stream_catchup_messages",
+    "stream_catchup_acks",
+    "dedupe_ids",
+    "publishes_in_flight",
+    "info_requests",
+    "batches",
+    "node_batches",
+    "batch_messages",
+    "members",
+    "changes_waiting",
+    "meta_requests",
+    "consumer_steps",
+    "consumer_pending",
+    "json_depth",
+    "deleted",
+];
+
+/// The limits that accept -1 for no limit. They limit disk space; the others protect memory.
+const OPTIONAL: [&str; 3] = ["account_bytes", "stored_bytes", "snapshot_file"];
 
 pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsError> {
     let mut timers = Timers::default();
@@ -50,43 +77,37 @@ pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsE
 }
 
 pub(super) fn limits(given: toml::Table) -> Result<Limits, SettingsError> {
-    let fault = |error: &dyn std::fmt::Display| SettingsError::Field {
-        field: "limits".into(),
-        why: error.to_string().trim_end().to_owned(),
-    };
-    let known = toml::Table::try_from(Limits::default()).map_err(|error| fault(&error))?;
-    if let Some(name) = given.keys().find(|name| !known.contains_key(*name)) {
-        let names: Vec<_> = known.keys().map(String::as_str).collect();
-        return wrong(
-            format!("limits.{name}"),
-            format!("unknown, expected one of {}", names.join(", ")),
-        );
+    let mut limits = json!(Limits::default());
+    let mut parsed = Limits::default();
+    for (name, value) in given {
+        let error = |why: String| SettingsError::field(format!("limits.{name}"), why);
+        let Some(slot) = limits.get_mut(&name) else {
+            let names = limits.as_object().into_iter().flat_map(|limits| limits.keys().cloned());
+            let names: Vec<_> = names.collect();
+            return Err(error(format!("unknown, expected one of {}", names.join(", "))));
+        };
+        *slot = limit(&name, &json!(value), slot.is_object()).map_err(error)?;
+        // After each limit, so that a value out of range is reported by name.
+        parsed = Limits::deserialize(&limits).map_err(|why| error(why.to_string()))?;
     }
-    let read = |(name, given): (String, toml::Value)| {
-        limit(&name, given, &known).map(|value| (name, value))
-    };
-    let given: toml::Table = given.into_iter().map(read).collect::<Result<_, _>>()?;
-    given.try_into().map_err(|error: toml::de::Error| fault(&error))
+    Ok(parsed)
 }
 
-/// A limit as the core reads it: a time is given as for a timer.
-fn limit(
-    name: &str,
-    given: toml::Value,
-    known: &toml::Table,
-) -> Result<toml::Value, SettingsError> {
-    let is_time = known.get(name).is_some_and(toml::Value::is_table);
-    let time = given.as_str().and_then(|text| text.parse::<Span>().ok());
-    let found = serde_json::json!(given);
-    match (is_time, time) {
-        (true, Some(Span(time))) => toml::Value::try_from(time).map_err(|error| {
-            SettingsError::Field { field: format!("limits.{name}"), why: error.to_string() }
-        }),
-        (true, None) => wrong(
-            format!("limits.{name}"),
-            format!("found {found}, expected a duration such as \"5s\""),
-        ),
-        (false, _) if given.is_integer() => Ok(given),
-        (false, _) => wrong(format!("limits.{name}"), format!("found {found}, expected a number")),
+/// Converts a limit with its unit to the form that the core deserializes.
+fn limit(name: &str, value: &Value, is_duration: bool) -> Result<Value, String> {
+    if is_duration {
+        return match value.as_str().and_then(|text| text.parse().ok()) {
+            Some(Span(duration)) => Ok(json!(duration)),
+            None => Err(format!("found {value}, expected a duration such as \"5s\"")),
+        };
+    }
+    let number = if COUNTS.contains(&name) { units::count(value) } else { units::size(value) }?;
+    match number {
+        0.. => Ok(number.into()),
+        -1 if OPTIONAL.contains(&name) => Ok(i64::MAX.into()),
+        _ => Err(format!(
+            "found {number}, expected 0 or more; only {} accept -1 for no limit",
+            OPTIONAL.join(", ")
+        )),
     }
 }

@@ -2,8 +2,9 @@
 
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::subject::collide;
+use jetwake::wire::StreamConfig;
 
-use super::{Settings, SettingsError, wrong};
+use super::{Settings, SettingsError, Stream, wrong};
 use crate::transport::Way;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
@@ -11,10 +12,10 @@ use crate::transport::nats::{NatsAccess, ServedStream, Service};
 /// answers.
 const RESERVED: [&str; 5] = ["$JS.>", "$JSC.>", "$NRG.>", "$SYS.>", "_INBOX.>"];
 
-/// What is served; `all` are the names and subjects of the cluster's streams.
+/// What is served; `all` are the cluster's streams.
 pub(super) fn service(
     access: NatsAccess,
-    all: Vec<(String, Vec<String>)>,
+    all: &[Stream],
     settings: &Settings,
 ) -> Result<Service, SettingsError> {
     if access.servers.is_empty() {
@@ -31,7 +32,8 @@ pub(super) fn service(
         Way::Direct => None,
     };
     let mut streams = Vec::new();
-    for (name, subjects) in all {
+    for stream in all {
+        let StreamConfig { name, subjects, .. } = stream.unchecked()?;
         let is_it = |group: &GroupConfig| matches!(&group.kind, GroupKind::Stream(stream) if stream.name == name);
         let kept = settings.groups.iter().any(is_it);
         for subject in &subjects {

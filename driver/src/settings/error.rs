@@ -1,0 +1,70 @@
+//! Errors in settings. Their text is short, printable and free of passwords, whatever the input.
+
+use std::fmt::Display;
+use std::path::PathBuf;
+
+use thiserror::Error;
+
+use crate::text::printable;
+use crate::transport::redact_urls;
+
+/// Maximum characters of an error text. The list of all limits fits.
+const MAX_CHARS: usize = 1000;
+/// Characters that are kept at each end of a longer text.
+const KEPT_CHARS: usize = 100;
+
+/// Settings that cannot work.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum SettingsError {
+    /// The file cannot be read.
+    #[error("config file {}: {why}", sanitize(.path.display()))]
+    Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// What the operating system said.
+        why: std::io::Error,
+    },
+    /// The file is not the TOML or JSON that was expected.
+    #[error("config file {}: {}", sanitize(.path.display()), .why.message())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// Where, and what was wrong.
+        why: toml::de::Error,
+    },
+    /// A field is missing or cannot work.
+    #[error("{field}: {why}")]
+    Field {
+        /// The field, as it is called in the file; the flag is called likewise.
+        field: String,
+        /// What was found and what was expected.
+        why: String,
+    },
+}
+
+impl SettingsError {
+    pub(super) fn field(field: impl Display, why: impl Display) -> Self {
+        Self::Field { field: sanitize(field), why: sanitize(why) }
+    }
+
+    pub(super) fn file(path: impl Into<PathBuf>, why: impl Display) -> Self {
+        Self::File { path: path.into(), why: serde::de::Error::custom(sanitize(why)) }
+    }
+}
+
+pub(super) fn wrong<T>(field: impl Display, why: impl Display) -> Result<T, SettingsError> {
+    Err(SettingsError::field(field, why))
+}
+
+/// Hides the credentials of URLs, drops the middle of a long text and escapes control characters.
+fn sanitize(text: impl Display) -> String {
+    let text = redact_urls(&text.to_string());
+    let text = printable(&text);
+    let length = text.chars().count();
+    if length <= MAX_CHARS {
+        return text.into_owned();
+    }
+    let (head, tail) = (text.chars().take(KEPT_CHARS), text.chars().skip(length - KEPT_CHARS));
+    head.chain("[...]".chars()).chain(tail).collect()
+}
