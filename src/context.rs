@@ -31,3 +31,10 @@ pub struct Context<'a> {
     /// What the node's streams, and those of this group's account, had before the event.
     pub stored: Stored,
 }
+
+impl Context<'_> {
+    /// The wall-clock time of the event: for message timestamps and everything compared with them, never for timers.
+    pub(crate) fn wall_time(&self) -> Time {
+        self.pace.wall.at(self.now)
+    }
+}

@@ -13,6 +13,7 @@ use crate::ids::{
     ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::subject::Subject;
+use crate::time::Duration;
 
 mod disk;
 
@@ -211,6 +212,13 @@ pub enum Event {
     /// The names of the cluster's servers. Responses then show these names instead of peer ids,
     /// also for servers that joined a group later. Send it again when the servers change.
     ServersNamed(Vec<String>),
+    /// The wall clock is behind the time that the driver passes to the node, because it was set back and that time
+    /// never runs back. Until the next such event, the node subtracts the difference for message timestamps and for
+    /// everything that it compares with them. Timers are not affected.
+    WallClockBehind {
+        /// The whole difference, not the change since the last event. Zero when a node starts.
+        by: Duration,
+    },
 }
 
 /// What the machine of a plain group tells its group, in the order in which it happened.

@@ -61,7 +61,7 @@ use crate::raft::{self, Health, ProposeError};
 use crate::random::Random;
 use crate::stream::OpenBatches;
 use crate::subject::Subject;
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::usage::{AccountNumber, Usage};
 use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 
@@ -256,6 +256,7 @@ impl Node {
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.server_told(peer, *server),
+            Event::WallClockBehind { by } => self.wall_clock_behind(by),
         }
         self.settle();
     }
@@ -291,6 +292,14 @@ impl Node {
         self.peers.extend(names_of_peers(&self.config));
         let names = names.into_iter().chain([self.config.name.clone()]);
         self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
+    }
+
+    /// Moves the deadlines of all groups that depend on message timestamps.
+    fn wall_clock_behind(&mut self, by: Duration) {
+        self.pace.wall.behind = by;
+        for group in (0..).map(GroupId).take(self.groups.len()) {
+            self.with(group, |group, cx| group.wall_clock_changed(cx));
+        }
     }
 
     /// What a server tells of itself is for the meta group, if it is a member.

@@ -3,12 +3,14 @@
 
 use core::time::Duration;
 
-use crate::time::Time;
+use crate::time::{Time, WallClock};
 
-/// The turns of a node's streams.
+/// The turns of a node's streams. It also carries node-wide state to the groups, because
+/// [`Context`](crate::context::Context) is exhaustive and cannot get new fields.
 #[derive(Debug, Default)]
 pub struct Pace {
     next: Time,
+    pub(crate) wall: WallClock,
 }
 
 impl Pace {

@@ -11,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// Message timestamps are these moments, and the core's timers run by them. So a driver measures them with a monotonic
 /// clock; where the wall clock is set they follow it no faster than timers bear, or jump ahead, which may cost a
 /// leader its leadership. A [`Node`](crate::node::Node) that is handed an earlier time than before carries on with the
-/// later one.
+/// later one. A driver reports a wall clock that was set far back with
+/// [`Event::WallClockBehind`](crate::event::Event::WallClockBehind).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -54,5 +55,24 @@ impl Add<Duration> for Time {
 impl fmt::Display for Time {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:09}s", self.0 / 1_000_000_000, self.0 % 1_000_000_000)
+    }
+}
+
+/// Converts between the time of timers, which never runs back, and the time of message timestamps, which may.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct WallClock {
+    /// How far timestamps are behind timers.
+    pub(crate) behind: Duration,
+}
+
+impl WallClock {
+    /// The wall-clock time at this time of the timers.
+    pub(crate) fn at(self, time: Time) -> Time {
+        Time::ZERO + time.since(Time::ZERO + self.behind)
+    }
+
+    /// The time of the timers at which the wall clock reaches this timestamp.
+    pub(crate) fn reaches(self, timestamp: i64) -> Time {
+        Time(u64::try_from(timestamp).unwrap_or(0)) + self.behind
     }
 }

@@ -1,22 +1,27 @@
-//! The one clock: a monotonic one, which follows the wall's.
+//! The node's clock: a monotonic clock that follows the wall clock.
 //!
-//! One time serves the core's timers and the timestamps of messages. So it never runs back, and it runs no more wrong
-//! than the timers bear: the simulator plays clocks that are a fifth too fast or too slow. A wall clock that was set
-//! is followed at such a pace. It would take hours to follow one that is far ahead, as after a start without a
-//! network, or when the machine slept; if it stays there, the time jumps. That costs a leader its leadership, once,
-//! and nobody else anything.
+//! The core's timers need a time that never runs back and whose rate is about right: the simulator tests clocks that
+//! are a fifth too fast or too slow. The clock therefore slews towards the wall clock by at most an eighth. That would
+//! take hours for a large difference, so the clock steps when such a difference has lasted for a minute:
+//!
+//! * If the wall clock is ahead, as after a start without a network or a suspend, the time jumps forward. A leader may
+//!   lose its leadership once.
+//! * If it is behind, the time runs on, and [`Clock::correction`] reports the difference, which the core subtracts
+//!   from message timestamps.
 
+use std::cmp::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use jetwake::event::Event;
 use jetwake::time::Time;
 
 /// From one look at the wall clock to the next.
 const LOOK: Duration = Duration::from_secs(1);
 /// What is gained or lost between two looks at most.
 const STEP: Duration = Duration::from_millis(125);
-/// How far the wall clock may be ahead and still be followed at that pace.
+/// How far the wall clock may be ahead or behind and still be followed at that pace.
 const FAR: Duration = Duration::from_mins(1);
-/// How long it has to be further ahead: leaders end messages by this time, and a clock may be wrong for a moment.
+/// How long it has to be further off: leaders expire messages by this time, and a clock may be wrong for a moment.
 const STAYS: Duration = Duration::from_mins(1);
 
 /// Reads the time as the core wants it: since the Unix epoch, never running back.
@@ -27,15 +32,19 @@ pub struct Clock {
     showed: Time,
     /// The nanoseconds that it gains until the next look, or loses below zero.
     gains: i64,
-    /// Since when the wall clock is far ahead.
-    far: Option<Instant>,
+    /// Since when the wall clock is far off, and in which direction.
+    far: Option<(Instant, Ordering)>,
+    /// How far the core believes the wall clock to be behind this clock.
+    behind: Duration,
+    /// A new value for `behind` that the core has not received yet.
+    correction: Option<Duration>,
 }
 
 impl Clock {
     /// Starts the clock.
     pub fn start() -> Self {
         let (looked, showed) = read();
-        Self { looked, showed, gains: 0, far: None }
+        Self { looked, showed, gains: 0, far: None, behind: Duration::ZERO, correction: None }
     }
 
     /// The time.
@@ -50,6 +59,14 @@ impl Clock {
             self.follow(moment, wall);
         }
         self.at(moment)
+    }
+
+    /// The event that reports a step of the wall clock, once per step. Call it after [`look`](Self::look), and pass
+    /// the event to the node before any other. If it is never called, the clock only slews towards a wall clock that
+    /// is behind.
+    pub fn correction(&mut self) -> Option<Event> {
+        self.behind = self.correction.take()?;
+        Some(Event::WallClockBehind { by: self.behind })
     }
 
     /// How long it is until then; zero if that has passed.
@@ -67,13 +84,19 @@ impl Clock {
     fn follow(&mut self, moment: Instant, wall: Time) {
         self.showed = self.at(moment);
         self.looked = moment;
-        let far = wall.since(self.showed) > FAR;
-        self.far = far.then(|| self.far.unwrap_or(moment));
-        if self.far.is_some_and(|since| moment.saturating_duration_since(since) >= STAYS) {
-            self.showed = wall;
+        let target = wall + self.behind;
+        let side = target.cmp(&self.showed);
+        let far = target.since(self.showed).max(self.showed.since(target)) > FAR;
+        let before = self.far.filter(|(_, before)| *before == side);
+        self.far = far.then(|| before.unwrap_or((moment, side)));
+        self.correction = None;
+        if self.far.is_some_and(|(since, _)| moment.saturating_duration_since(since) >= STAYS) {
+            // A forward step uses up `behind` first, which spares the timers.
+            self.showed = self.showed.max(wall);
+            self.correction = Some(self.showed.since(wall)).filter(|new| *new != self.behind);
         }
         let step = |apart: Duration| apart.min(STEP).as_nanos() as i64;
-        self.gains = step(wall.since(self.showed)) - step(self.showed.since(wall));
+        self.gains = step(target.since(self.showed)) - step(self.showed.since(target));
     }
 }
 
@@ -88,19 +111,32 @@ fn read() -> (Instant, Time) {
 mod tests {
     use super::*;
 
-    /// A clock that was started when the wall's showed this, and what it shows from second to second while that is off
-    /// by as much as `off` says.
+    /// The clock's time in each second, while the wall clock is off by `off(second)` seconds.
     fn follow(showed: Time, seconds: u64, off: impl Fn(u64) -> i64) -> Vec<Time> {
+        run(showed, seconds, off, false).0
+    }
+
+    /// The same, and the timestamps of a core that receives the clock's corrections if `corrects`.
+    fn run(
+        showed: Time,
+        seconds: u64,
+        off: impl Fn(u64) -> i64,
+        corrects: bool,
+    ) -> (Vec<Time>, Vec<Time>) {
         let mut clock = Clock { showed, ..Clock::start() };
-        let started = clock.looked;
+        let (started, mut behind) = (clock.looked, Duration::ZERO);
         let second = |second| {
             let passed = Duration::from_secs(second);
             let wall =
                 (showed + passed).as_nanos().saturating_add_signed(off(second) * 1_000_000_000);
             clock.follow(started + passed, Time::from_nanos(wall));
-            clock.at(started + passed)
+            if corrects && let Some(Event::WallClockBehind { by }) = clock.correction() {
+                behind = by;
+            }
+            let now = clock.at(started + passed);
+            (now, Time::ZERO + now.since(Time::ZERO + behind))
         };
-        (0..=seconds).map(second).collect()
+        (0..=seconds).map(second).unzip()
     }
 
     fn paces(shown: &[Time]) -> impl Iterator<Item = Duration> {
@@ -131,5 +167,51 @@ mod tests {
             follow(STARTED, 300, |second| if (20..70).contains(&second) { hours } else { 0 });
         assert!(paces(&shown).all(|pace| pace <= LOOK + STEP), "{shown:?}");
         assert_eq!(shown[300], STARTED + Duration::from_secs(300));
+    }
+
+    const HOURS: i64 = 5 * 60 * 60;
+
+    fn true_time(second: u64) -> Time {
+        STARTED + Duration::from_secs(second)
+    }
+
+    #[test]
+    fn timestamps_return_to_a_corrected_wall_clock_and_timers_run_on() {
+        let ahead = Duration::from_secs(HOURS as u64);
+        // The wall clock is wrong until second 100: since a jump, or since before the start.
+        for (showed, off) in [(STARTED, 0), (STARTED + ahead, -HOURS)] {
+            let off = |second| off + if second < 100 { HOURS } else { 0 };
+            let (shown, stamps) = run(showed, 200, off, true);
+            assert_eq!(stamps[99], true_time(99) + ahead);
+            assert!(stamps[162..].iter().copied().eq((162..=200).map(true_time)), "{stamps:?}");
+            assert!(paces(&shown[99..]).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+        }
+    }
+
+    #[test]
+    fn a_wall_clock_that_is_set_back_and_corrected_does_not_disturb_the_timers() {
+        let off = |second| if (10..100).contains(&second) { -HOURS } else { 0 };
+        let (shown, stamps) = run(STARTED, 200, off, true);
+        assert_eq!(stamps[200], true_time(200));
+        assert!(paces(&shown).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+    }
+
+    /// Timestamps in the past or the future would make messages expire early.
+    #[test]
+    fn a_wall_clock_that_is_off_for_less_than_a_minute_in_each_direction_causes_no_step() {
+        let off = |second| match second {
+            10..60 => -HOURS,
+            60..110 => HOURS,
+            _ => 0,
+        };
+        let (shown, stamps) = run(STARTED, 200, off, true);
+        assert_eq!(stamps, shown);
+        assert!(paces(&shown).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+    }
+
+    #[test]
+    fn without_corrections_the_clock_slews_back() {
+        let shown = follow(STARTED, 200, |_| -HOURS);
+        assert!(paces(&shown).all(|pace| pace + STEP == LOOK), "{shown:?}");
     }
 }

@@ -234,6 +234,9 @@ impl<S: Storage> Runtime<S> {
 
     fn turn(&mut self, events: &mut Vec<Event>, batches: &mut Vec<Inbound>) {
         let now = self.clock.look();
+        if let Some(correction) = self.clock.correction() {
+            self.handle(now, correction);
+        }
         for event in events.drain(..) {
             self.handle(now, event);
         }

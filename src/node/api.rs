@@ -92,7 +92,8 @@ impl Node {
             return Err(ApiError::CLUSTER_NOT_LEADER);
         }
         let servers = group.servers(self.now, &self.config.timers);
-        let (kind, now) = (question.response_type(), GoTime::from_time(self.now));
+        let (kind, now) =
+            (question.response_type(), GoTime::from_time(self.pace.wall.at(self.now)));
         let asked = Asked { request, meta, servers, cluster: &self.cluster, client, kind, now };
         let gather = |gathering| Outcome::Gather(Box::new(gathering));
         match question {

@@ -20,7 +20,7 @@ impl Group {
     /// A step that who delivers asks for: proposed, and answered when it is committed.
     pub(super) fn take_step(&mut self, context: &mut Context<'_>, id: RequestId, wish: &Wish) {
         let Machine::Consumer(consumer) = &mut self.machine else { return };
-        let step = match consumer.decide(context.now, wish, context.limits) {
+        let step = match consumer.decide(context.wall_time(), wish, context.limits) {
             Ok(Some(step)) => step,
             Ok(None) => return context.out.answer(id, done()),
             Err(error) => return context.out.answer(id, error_answer(error)),

@@ -82,21 +82,18 @@ impl Group {
             Machine::Stream(stream) => {
                 add_stream_info(&mut own, stream, context.now, names);
                 self.add_settings_info(&mut own, names);
-                let timing = (context.now, context.timers);
-                let mut info = stream_info(stream, &self.raft, timing, names);
+                let mut info = stream_info(stream, &self.raft, context, names);
                 if self.settings.is_some() {
                     info.config.num_replicas = self.raft.members().size() as i64;
                 }
                 StreamInfoResponse::info(ResponseType::StreamInfo, info).to_bytes()
             }
             Machine::Consumer(consumer) => {
-                let timing = (context.now, context.timers);
-                let info = consumer_info(consumer, &self.raft, timing, names);
+                let info = consumer_info(consumer, &self.raft, context, names);
                 ConsumerInfoResponse::info(ResponseType::ConsumerInfo, info).to_bytes()
             }
             Machine::Plain(_) | Machine::Meta(_) => {
-                let timing = (context.now, context.timers);
-                let cluster = cluster(&self.raft, &CatchupPeers::default(), timing, names);
+                let cluster = cluster(&self.raft, &CatchupPeers::default(), context, names);
                 serde_json::to_vec(&json!({ "cluster": cluster })).unwrap_or_default().into()
             }
         };
@@ -188,15 +185,15 @@ fn milliseconds(duration: Duration) -> u64 {
 pub(super) fn stream_info(
     stream: &Stream,
     raft: &Raft,
-    (now, timers): (Time, &Timers),
+    context: &Context<'_>,
     names: Names<'_>,
 ) -> StreamInfo {
     StreamInfo {
         config: stream.config().clone(),
         state: stream.info(),
         domain: stream.domain().into(),
-        cluster: Some(cluster(raft, stream.catchup_peers(), (now, timers), names)),
-        gathered: GoTime::from_time(now),
+        cluster: Some(cluster(raft, stream.catchup_peers(), context, names)),
+        gathered: GoTime::from_time(context.wall_time()),
         ..StreamInfo::default()
     }
 }
@@ -205,7 +202,7 @@ pub(super) fn stream_info(
 pub(super) fn consumer_info(
     consumer: &Consumer,
     raft: &Raft,
-    (now, timers): (Time, &Timers),
+    context: &Context<'_>,
     names: Names<'_>,
 ) -> ConsumerInfo {
     let at = |pair: SequencePair| SequenceActivity {
@@ -217,6 +214,7 @@ pub(super) fn consumer_info(
     let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
     // Of what is delivered once, the state tells what was given up.
     let num_redelivered = if config.max_deliver == 1 { 0 } else { count(state.redelivered.len()) };
+    let now = context.wall_time();
     let pause = consumer.paused_until(now).map(|until| until.since(now));
     let nanos = |pause: Duration| i64::try_from(pause.as_nanos()).unwrap_or(i64::MAX);
     ConsumerInfo {
@@ -226,7 +224,7 @@ pub(super) fn consumer_info(
         ack_floor: at(state.ack_floor),
         num_ack_pending: count(state.pending.len()),
         num_redelivered,
-        cluster: Some(cluster(raft, &CatchupPeers::default(), (now, timers), names)),
+        cluster: Some(cluster(raft, &CatchupPeers::default(), context, names)),
         paused: pause.is_some(),
         pause_remaining: pause.map_or(0, nanos),
         gathered: GoTime::from_time(now),
@@ -237,17 +235,19 @@ pub(super) fn consumer_info(
 fn cluster(
     raft: &Raft,
     catchups: &CatchupPeers,
-    (now, timers): (Time, &Timers),
+    context: &Context<'_>,
     names: Names<'_>,
 ) -> ClusterInfo {
+    let mut status = raft.status();
+    status.leader_since = status.leader_since.map(|since| context.pace.wall.at(since));
     cluster_info(View {
         me: raft.me(),
-        now,
-        lost_quorum: timers.lost_quorum,
+        now: context.now,
+        lost_quorum: context.timers.lost_quorum,
         names: names.of_peers,
         cluster: names.cluster,
         group: raft.name().as_str(),
-        status: &raft.status(),
+        status: &status,
         catchups,
     })
 }

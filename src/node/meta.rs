@@ -267,7 +267,7 @@ impl Group {
             members: &members,
             servers: &servers,
             leader: asker.leader,
-            now: GoTime::from_time(context.now),
+            now: GoTime::from_time(context.wall_time()),
         };
         let (decided, waiting) = meta.decide(wish, asked, context.random)?;
         let entry = decided.to_bytes();
@@ -304,7 +304,7 @@ impl Group {
 
     /// Tells a client that its wish is committed.
     fn answer_wish(&self, context: &mut Context<'_>, waiting: &Waiting) {
-        let answer = match self.outcome(context.now, waiting) {
+        let answer = match self.outcome(context.wall_time(), waiting) {
             Ok(answer) => answer,
             Err(error) => api::refusal(waiting.kind, error),
         };

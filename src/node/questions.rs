@@ -82,15 +82,14 @@ impl Group {
     fn answer_info(&self, context: &mut Context<'_>, names: Names<'_>, reply: Subject) {
         let Topic { stream, consumer: name, created, .. } = &self.info.topic;
         let created = *created;
-        let timing = (context.now, context.timers);
         let payload = match &self.machine {
             Machine::Stream(machine) => {
-                let info = stream_info(machine, &self.raft, timing, names);
+                let info = stream_info(machine, &self.raft, context, names);
                 StreamInfo { created, ..info }.to_bytes()
             }
             Machine::Consumer(machine) => {
                 let (stream, name) = (stream.clone(), name.clone().unwrap_or_default());
-                let info = consumer_info(machine, &self.raft, timing, names);
+                let info = consumer_info(machine, &self.raft, context, names);
                 ConsumerInfo { stream, name, created, ..info }.to_bytes()
             }
             Machine::Plain(_) | Machine::Meta(_) => return,

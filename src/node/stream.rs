@@ -98,6 +98,12 @@ impl Group {
         }
     }
 
+    pub(super) fn wall_clock_changed(&mut self, context: &Context<'_>) {
+        if let Machine::Stream(stream) = &mut self.machine {
+            stream.wall_clock_changed(context);
+        }
+    }
+
     pub(super) fn handle_stored(&mut self, through: StoreId) {
         if let Machine::Stream(stream) = &mut self.machine {
             stream.handle_stored(through);

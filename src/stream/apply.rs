@@ -162,7 +162,7 @@ impl Stream {
             self.contents.settle(context.out);
         }
         self.contents.note_schedules(context.out, context.now);
-        self.contents.dedupe.expire(context.now.as_timestamp());
+        self.contents.dedupe.expire(context.wall_time().as_timestamp());
     }
 
     fn apply_entry(
@@ -309,7 +309,7 @@ impl Stream {
             }
         };
         let now = match context.limits.planted(Canary::EndsByOwnClock) {
-            true => context.now.as_timestamp(),
+            true => context.wall_time().as_timestamp(),
             false => message.timestamp,
         };
         if !self.contents.only_adds() {

@@ -260,7 +260,7 @@ impl Stream {
         request: RequestId,
         messages: Vec<Published>,
     ) -> Result<Proposal, ApiError> {
-        let time = context.now.as_timestamp();
+        let time = context.wall_time().as_timestamp();
         let mut staged = Staged::default();
         let mut parts = Vec::with_capacity(messages.len());
         let count = messages.len();

@@ -241,7 +241,7 @@ impl Stream {
         if staged.ids.contains(id) {
             return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE.into());
         }
-        match self.contents.dedupe.find(id, context.now.as_timestamp()) {
+        match self.contents.dedupe.find(id, context.wall_time().as_timestamp()) {
             Some(Seen::Stored(sequence)) => Err(Refusal::Duplicate(sequence)),
             Some(Seen::InFlight) => Err(ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT.into()),
             None => Ok(()),

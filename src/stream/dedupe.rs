@@ -85,6 +85,8 @@ impl Dedupe {
         let known = self.ids.get(self.position(hash)?)?;
         match known.sequence {
             Sequence::ZERO => Some(Seen::InFlight),
+            // An earlier id with a later timestamp has kept `expire` from reaching this one.
+            _ if now.saturating_sub(known.timestamp) >= self.window => None,
             sequence => Some(Seen::Stored(sequence)),
         }
     }

@@ -18,12 +18,17 @@ const MOST: usize = 4096;
 const REST: Duration = Duration::from_millis(250);
 
 impl Stream {
+    /// Adopts the node's new wall-clock offset.
+    pub(crate) fn wall_clock_changed(&mut self, context: &Context<'_>) {
+        self.wall = context.pace.wall;
+        self.contents.schedules.end_rests();
+    }
+
     /// When the leader has something to remove; not while what it found before waits for room in the log.
     pub(super) fn expiry_deadline(&self) -> Option<Time> {
         let idle = |own: &&Leadership| own.expiring == 0 && own.ended.is_empty();
         let leadership = self.leadership.as_ref().filter(idle)?;
-        let next = self.contents.lifetimes.next()?;
-        let next = Time::from_nanos(u64::try_from(next).unwrap_or(0));
+        let next = self.wall.reaches(self.contents.lifetimes.next()?);
         Some(next.max(leadership.expire_after))
     }
 
@@ -37,7 +42,7 @@ impl Stream {
             // What is in flight takes with it what has ended by then.
             return;
         }
-        let now = context.now.as_timestamp();
+        let now = context.wall_time().as_timestamp();
         let ended = self.contents.lifetimes.ended(&self.contents.index, now, MOST);
         if let Some(below) = ended.below {
             self.propose_purge_below(below);

@@ -71,7 +71,7 @@ use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, T
 use crate::raft::Position;
 use crate::subject::{Subject, Token};
 use crate::subject_transform::Transform;
-use crate::time::Time;
+use crate::time::{Time, WallClock};
 use crate::wake::Wake;
 use crate::wire::{DiscardPolicy, PublishAckTemplate, RetentionPolicy, StreamConfig, SyncRequest};
 
@@ -111,6 +111,8 @@ pub struct Stream {
     acks: PublishAckTemplate,
     /// Keeps hashes from being foreseen.
     key: u64,
+    /// A copy of the node's, for [`deadline`](Self::deadline).
+    wall: WallClock,
     contents: Contents,
     phase: Phase,
     leader: Option<PeerId>,
@@ -296,6 +298,7 @@ impl Stream {
             first_sequence_from_log: false,
             updates: 0,
             key,
+            wall: context.pace.wall,
             phase: Phase::Opening,
             leader: None,
             others: Arc::from([]),

@@ -465,7 +465,7 @@ pub(super) fn prepare(
     checked: Checked,
 ) -> Result<Proposal, ApiError> {
     let Checked { stored, header, payload, id, flight, sum, .. } = checked;
-    let time = context.now.as_timestamp();
+    let time = context.wall_time().as_timestamp();
     let sum = sum.map(|sum| (stored, sum));
     let (message, sequence) = (Published { header, payload, ..message }, flight.sequence);
     let pending = Pending { request, kind: PendingKind::Message(flight) };

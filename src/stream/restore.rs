@@ -246,7 +246,7 @@ impl Stream {
             }
         }
         // Ids come in the order of their messages, so the old ones go first.
-        self.contents.dedupe.expire(context.now.as_timestamp());
+        self.contents.dedupe.expire(context.wall_time().as_timestamp());
         Ok(())
     }
 

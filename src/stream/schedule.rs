@@ -242,6 +242,17 @@ impl Schedules {
         }
     }
 
+    /// Makes refused schedules due again: their retry times came from a wall clock that has since been set.
+    pub(super) fn end_rests(&mut self) {
+        for (subject, schedule) in &mut self.by_subject {
+            if schedule.due != schedule.next {
+                self.by_time.remove(&(schedule.due, subject.clone()));
+                schedule.due = schedule.next;
+                self.by_time.insert((schedule.due, subject.clone()));
+            }
+        }
+    }
+
     /// Forgets all schedules that send, as their messages are read again.
     pub(super) fn clear(&mut self) {
         self.by_subject.clear();
@@ -315,8 +326,7 @@ impl Stream {
         let schedules = &self.contents.schedules;
         let idle = |(_, subject): &&(i64, Bytes)| !sendings.busy.contains(subject);
         let (next, _) = schedules.by_time.iter().take(sendings.busy.len() + 1).find(idle)?;
-        let next = Time::from_nanos(u64::try_from(*next).unwrap_or(0));
-        Some(next.max(sendings.after))
+        Some(self.wall.reaches(*next).max(sendings.after))
     }
 
     /// A moment of [`schedule_deadline`](Self::schedule_deadline) has come.
@@ -325,7 +335,7 @@ impl Stream {
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
         let sendings = &mut leadership.sendings;
         sendings.after = context.now + REST;
-        let now = context.now.as_timestamp();
+        let now = context.wall_time().as_timestamp();
         let contents = &mut self.contents;
         let all = contents.schedules.by_time.iter().take_while(|(next, _)| *next <= now);
         let idle = all.filter(|(_, subject)| !sendings.busy.contains(subject));
@@ -366,27 +376,30 @@ impl Stream {
         };
         let found = match found {
             Some(found) => found,
-            None => match read_schedule(&message, schedule.next, context.now.as_timestamp()) {
-                None => {
-                    sendings.busy.remove(&subject);
-                    return self.contents.schedules.end(&subject, &schedule);
-                }
-                Some((found, None)) => found,
-                Some((found, Some(source))) => {
-                    let Some(last) = self.contents.index.last_of(&source) else {
-                        if in_flight {
-                            // It may be about to come, and then no other replica forgets the schedule.
-                            return self.schedule_refused(context, &subject);
-                        }
+            None => {
+                match read_schedule(&message, schedule.next, context.wall_time().as_timestamp()) {
+                    None => {
                         sendings.busy.remove(&subject);
                         return self.contents.schedules.end(&subject, &schedule);
-                    };
-                    let load = context.out.read(self.group, (last, last), 1, context.limits.load);
-                    let found = Some(found);
-                    sendings.reads.insert(load, Sending { subject, schedule, found });
-                    return;
+                    }
+                    Some((found, None)) => found,
+                    Some((found, Some(source))) => {
+                        let Some(last) = self.contents.index.last_of(&source) else {
+                            if in_flight {
+                                // It may be about to come, and then no other replica forgets the schedule.
+                                return self.schedule_refused(context, &subject);
+                            }
+                            sendings.busy.remove(&subject);
+                            return self.contents.schedules.end(&subject, &schedule);
+                        };
+                        let load =
+                            context.out.read(self.group, (last, last), 1, context.limits.load);
+                        let found = Some(found);
+                        sendings.reads.insert(load, Sending { subject, schedule, found });
+                        return;
+                    }
                 }
-            },
+            }
         };
         let sent = sent(&subject, &found, &message);
         sendings.ready.push_back((subject, schedule, sent));
@@ -406,7 +419,7 @@ impl Stream {
         if let Some(leadership) = &mut self.leadership {
             leadership.sendings.busy.remove(subject);
         }
-        self.contents.schedules.rest(subject, context.now);
+        self.contents.schedules.rest(subject, context.wall_time());
     }
 
     /// What the next schedule sends, and its subject. It sends nothing once another message has taken its
@@ -433,7 +446,7 @@ impl Stream {
         fields: &Fields<'_>,
     ) -> Result<Option<Bytes>, ApiError> {
         let Some(pattern) = fields.schedule else { return Ok(None) };
-        let now = context.now.as_timestamp();
+        let now = context.wall_time().as_timestamp();
         if !self.config.allow_msg_schedules {
             return Err(ApiError::MESSAGE_SCHEDULES_DISABLED);
         }

@@ -24,3 +24,4 @@ mod serving;
 mod sourced;
 mod transform;
 mod upstream;
+mod wall_clock;

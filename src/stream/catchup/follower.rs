@@ -578,7 +578,7 @@ impl Received {
         let block = core::mem::take(&mut self.block).freeze();
         let places = core::mem::take(&mut self.places);
         let bytes = block.len() as u64;
-        contents.dedupe.expire(context.now.as_timestamp());
+        contents.dedupe.expire(context.wall_time().as_timestamp());
         contents.put(context.out, StoreChange::Messages { block, places }, bytes);
     }
 

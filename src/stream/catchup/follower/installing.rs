@@ -182,7 +182,7 @@ impl Stream {
             let differing = core::mem::take(&mut follower.differing);
             if follower.done > 0 && self.contents.last_message_id.is_none() {
                 // The last message was gone already; upstream's replicas too say that it has just come.
-                self.contents.last_time = context.now.as_timestamp();
+                self.contents.last_time = context.wall_time().as_timestamp();
             }
             self.phase = Phase::Current;
             self.contents.schedules.keep_time(self.contents.last_time);
