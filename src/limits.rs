@@ -93,7 +93,8 @@ pub struct Limits {
     /// upstream's error of an account that has used up what it has.
     pub account_bytes: ByteCount,
     /// Bytes of the messages that all streams have on a node. A leader there refuses publishes at the bound, with
-    /// upstream's "insufficient resources" error.
+    /// upstream's "insufficient resources" error. A follower pauses a catchup, or a repair that adds messages, until
+    /// there is space.
     pub stored_bytes: ByteCount,
     /// Message ids kept for deduplication in one stream; the oldest is forgotten.
     pub dedupe_ids: usize,

@@ -399,6 +399,10 @@ impl Node {
         if group.resize(&mut context) {
             self.resized.push(id);
         }
+        match &group.machine {
+            Machine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
+            _ => self.pace.uncounted.remove(&id),
+        };
         self.timers.set(id, group.deadline());
         if group.raft.has_to_flush(&self.config.limits) {
             self.unflushed.insert(id);

@@ -1,8 +1,10 @@
 //! When the streams of a node may read for no other reason than to be sure: one after the other, so that
 //! many streams take no more of a disk than one does.
 
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 
+use crate::ids::GroupId;
 use crate::time::{Time, WallClock};
 
 /// The turns of a node's streams. It also carries node-wide state to the groups, because
@@ -11,6 +13,8 @@ use crate::time::{Time, WallClock};
 pub struct Pace {
     next: Time,
     pub(crate) wall: WallClock,
+    /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
+    pub(crate) uncounted: BTreeSet<GroupId>,
 }
 
 impl Pace {

@@ -369,6 +369,7 @@ impl Node {
         let bytes = group.stored_bytes();
         group.close(&mut self.context());
         self.usage.changed(group.account, (bytes, 0));
+        self.pace.uncounted.remove(&id);
         self.out.forget(id);
         self.timers.set(id, None);
         self.unflushed.remove(&id);

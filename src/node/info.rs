@@ -265,6 +265,9 @@ fn add_stream_info(own: &mut Value, stream: &Stream, now: Time, names: Names<'_>
         "milliseconds": milliseconds(catchup.elapsed),
         "retried": catchup.retried,
     })));
+    if let (Some(why), Some(health)) = (stream.no_space(), own["health"].as_str()) {
+        own["health"] = json!(alloc::format!("{health}: {why}"));
+    }
     if own["aside"].is_null() {
         own["aside"] = json!(stream.stopped());
     }

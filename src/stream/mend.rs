@@ -9,6 +9,9 @@
 //!
 //! Who is asked may be ahead, and have removed some of them meanwhile, or only add itself, and have others
 //! too. So the replica only adds until it is as far (see `exact`).
+//!
+//! A run that would make the stream larger waits until the node's storage limit allows that. Lost messages are always
+//! repaired: they take the space that they had before.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,7 +21,9 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
+use super::index::message_size;
 use super::restore::Restore;
+use super::space::NoSpace;
 use super::{Notice, Phase, Stream};
 use crate::command::{Command, Destination, Mend, Place, StoreChange};
 use crate::context::Context;
@@ -27,8 +32,8 @@ use crate::ids::{Index, PeerId, Sequence};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{
-    CatchupNote, CatchupState, DeleteRange, Op, RangeDigest, StreamMessageView, SyncRequest,
-    WireError,
+    CatchupNote, CatchupState, DeleteRange, Op, RangeDigest, StorageType, StreamMessageView,
+    SyncRequest, WireError,
 };
 
 /// How often each member is asked for the state that members of our own kind send at the end.
@@ -54,6 +59,10 @@ pub(super) struct Mending {
     block: BytesMut,
     places: Vec<Place>,
     next: Sequence,
+    /// Bytes that the messages in `block` count for.
+    bytes: u64,
+    /// Set while the repair is paused at the storage limit.
+    pub(super) no_space: Option<NoSpace>,
     /// The newest state that a member told at the end of a piece.
     until: Option<CatchupState>,
 }
@@ -99,6 +108,8 @@ impl Mending {
             asked: range,
             digest: RangeDigest::default(),
             next: range.0,
+            bytes: 0,
+            no_space: None,
             range,
             lost,
             min_applied,
@@ -128,7 +139,12 @@ impl Mending {
     }
 
     /// Takes one message; whether it was the last of the piece.
-    fn receive(&mut self, context: &Context<'_>, payload: &Bytes) -> Result<bool, MendError> {
+    fn receive(
+        &mut self,
+        context: &Context<'_>,
+        storage: StorageType,
+        payload: &Bytes,
+    ) -> Result<bool, MendError> {
         if CatchupNote::is_done(payload) {
             return self.end();
         }
@@ -151,6 +167,9 @@ impl Mending {
                 if !skip {
                     self.digest.add(sequence, &message);
                     self.add(context, sequence, payload)?;
+                    let size =
+                        message_size(storage, message.subject, message.header, message.payload);
+                    self.bytes += u64::from(size.unwrap_or(u32::MAX));
                 }
             }
             Op::DeleteRange => {
@@ -218,6 +237,7 @@ impl Mending {
     /// Begins with nothing: what came is of no use.
     fn drop_what_came(&mut self) {
         self.next = self.range.0;
+        self.bytes = 0;
         self.block.clear();
         self.places.clear();
         self.until = None;
@@ -348,7 +368,7 @@ impl Stream {
         }
         *until = context.now + context.timers.catchup_silence;
         let server = *server;
-        match mending.receive(context, payload) {
+        match mending.receive(context, self.contents.bounds.storage, payload) {
             Ok(true) if mending.next > mending.range.1 => match mending.lacks_state(&self.others) {
                 true => {
                     mending.drop_what_came();
@@ -414,8 +434,20 @@ impl Stream {
     /// All that a member has of the lost messages is here.
     fn mended(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
-        let Some(mending) = restore.mending.take() else { return };
+        let Some(mut mending) = restore.mending.take() else { return };
         mending.stop_listening(context);
+        let replaced = restore.replaced_bytes(mending.lost.first).unwrap_or(mending.bytes);
+        if mending.bytes > replaced
+            && let Err(why) = NoSpace::check(context, mending.bytes - replaced)
+        {
+            mending.drop_what_came();
+            mending.step = Step::Resting { until: context.now + why.rest(context) };
+            (mending.no_space, mending.turns) = (Some(why), 0);
+            let what = format!("{}: {why}", mending.describe());
+            restore.mending = Some(mending);
+            return self.report(context, what);
+        }
+        restore.held = restore.held.map(|held| (held + mending.bytes).saturating_sub(replaced));
         let Mending { lost, block, places, until, .. } = mending;
         let block = block.freeze();
         let applied = restore.mark().applied;

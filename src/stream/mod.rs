@@ -51,6 +51,7 @@ mod renew;
 mod restore;
 mod schedule;
 mod schedule_memory;
+mod space;
 mod staging;
 mod state;
 mod store;
@@ -611,11 +612,6 @@ impl Stream {
             self.judge(verdict);
             self.end_served(context);
         }
-    }
-
-    /// Bytes of its messages.
-    pub fn stored_bytes(&self) -> u64 {
-        self.contents.index.bytes()
     }
 
     /// Whether a peer gets messages from this replica.

@@ -25,6 +25,8 @@ pub(super) struct Renewal {
     pub(super) last: Sequence,
     /// The first message that the store has behind it; one behind its last if there is none.
     behind: Sequence,
+    /// Bytes of the messages that the store has in it.
+    pub(super) bytes: u64,
 }
 
 /// What is left to be fetched anew, in order and apart.
@@ -43,7 +45,8 @@ impl Renewals {
             while first <= end {
                 let last = index.reach(first, messages, bytes).min(end);
                 let behind = index.at_or_after(last.next()).unwrap_or(index.last().next());
-                renewals.push_back(Renewal { first, last, behind });
+                let bytes = bytes_between(index, first, last);
+                renewals.push_back(Renewal { first, last, behind, bytes });
                 first = last.next();
             }
         }
@@ -62,6 +65,13 @@ impl Renewals {
             run.first = run.first.max(next);
         }
     }
+}
+
+/// Bytes of the messages from `first` to `last`.
+fn bytes_between(index: &StreamIndex, first: Sequence, last: Sequence) -> u64 {
+    let all = core::iter::successors(index.at_or_after(first), |at| index.at_or_after(at.next()));
+    let messages = all.take_while(|at| *at <= last).filter_map(|at| index.get(at));
+    messages.map(|message| u64::from(message.size)).sum()
 }
 
 impl Renewal {
@@ -112,7 +122,8 @@ impl Stream {
         }
         let mark = contents.mark();
         let first = renewals.next().map_or(mark.first, |run| run.first.min(mark.first));
-        let until = contents.until.take();
+        let mut restore = Restore::new(mark, contents.until.take(), renewals);
+        restore.held = Some(contents.index.bytes());
         contents.forget_messages(self.key);
         contents.skip_to(first.previous());
         if self.leadership.is_some() {
@@ -124,7 +135,7 @@ impl Stream {
         self.snapshot = None;
         self.report(context, why);
         self.notices.push_back(Notice::Renewing);
-        self.phase = Phase::Restoring(Restore::new(mark, until, renewals));
+        self.phase = Phase::Restoring(restore);
         self.restore_from(context, first);
         true
     }

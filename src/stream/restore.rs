@@ -35,6 +35,8 @@ pub(super) struct Restore {
     load: LoadId,
     /// Messages that are being fetched from another member.
     pub(super) mending: Option<Mending>,
+    /// Bytes of the messages in the store, if it has been read before. They keep counting towards the node's limit.
+    pub(super) held: Option<u64>,
     /// The state of a member that is ahead, of which messages were taken in.
     until: Option<CatchupState>,
     /// Messages that are there, and are not believed.
@@ -48,7 +50,7 @@ impl Restore {
     /// A store that this mark describes, of which these messages are not believed.
     pub(super) fn new(mark: StoreMark, until: Option<CatchupState>, renewals: Renewals) -> Self {
         let (first, load) = (mark.first, LoadId::default());
-        Self { mark, first, load, mending: None, until, renewals, gone: None }
+        Self { mark, first, load, mending: None, held: None, until, renewals, gone: None }
     }
 
     /// Whether this is its read.
@@ -70,6 +72,11 @@ impl Restore {
     pub(super) const fn marking(&self) -> StoreMark {
         let only_added = self.mark.only_added || self.until.is_some();
         StoreMark { only_added, ..self.mark }
+    }
+
+    /// Bytes that the store has in the run from `first` on, if that run is fetched again although it is not lost.
+    pub(super) fn replaced_bytes(&self, first: Sequence) -> Option<u64> {
+        self.renewals.next().filter(|run| run.first == first).map(|run| run.bytes)
     }
 
     /// The messages from `first` on are mended. If they were not believed, or were the first that there were, the

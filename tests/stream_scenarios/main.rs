@@ -22,6 +22,7 @@ mod schedule;
 mod served_in_turn;
 mod serving;
 mod sourced;
+mod storage_limit;
 mod transform;
 mod upstream;
 mod wall_clock;

@@ -100,7 +100,7 @@ impl Store {
         })
     }
 
-    fn read(
+    pub(crate) fn read(
         &self,
         first: Sequence,
         last: Sequence,

@@ -9,9 +9,10 @@
 //! applied enough can serve. A catchup that fails three times rests for the time of a silence and begins
 //! anew: without the messages there is nothing to go on with.
 //!
-//! `installing` is what the stream does with it.
+//! `installing` is what the stream does with it; `probing` handles a catchup that is paused at the storage limit.
 
 mod installing;
+mod probing;
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -30,6 +31,8 @@ use crate::ids::{Index, PeerId, Sequence, StoreId};
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::exact::lacking;
 use crate::stream::header::Fields;
+use crate::stream::index::message_size;
+use crate::stream::space::NoSpace;
 use crate::stream::state::remove_deleted;
 use crate::subject::{self, Subject};
 use crate::time::{Duration, Time};
@@ -73,6 +76,8 @@ pub(in crate::stream) struct Follower {
     bytes: u64,
     /// Why it asked again, if it did.
     retried: Option<String>,
+    /// Set while the catchup is paused at the storage limit.
+    pub(in crate::stream) no_space: Option<NoSpace>,
 }
 
 /// How far a catchup is, or how the last one went.
@@ -114,6 +119,8 @@ enum Wanted {
     /// That state alone: the end of an earlier catchup, which told it, was lost. The last message is
     /// asked for again, as a request names one.
     State,
+    /// The next message and the state, while the catchup is paused at the storage limit.
+    Probe,
 }
 
 /// What was received and did not reach the disk yet.
@@ -167,6 +174,8 @@ enum CatchupError {
     TooManyAcks { limit: usize },
     #[error("catchup stalled")]
     Stalled,
+    #[error(transparent)]
+    NoSpace(#[from] NoSpace),
 }
 
 fn sync_request(
@@ -203,6 +212,7 @@ impl Follower {
             done: 0,
             bytes: 0,
             retried: None,
+            no_space: None,
         }
     }
 
@@ -224,6 +234,9 @@ impl Follower {
     }
 
     fn doing(&self) -> String {
+        if let Some(why) = self.no_space {
+            return why.to_string();
+        }
         match &self.step {
             Step::AwaitingLeader { .. } => "waits for a leader".to_string(),
             Step::Receiving { server, .. } => format!("asks {server}, try {}", self.tries),
@@ -256,7 +269,10 @@ impl Follower {
     fn request(&self, contents: &Contents, me: PeerId) -> Option<(SyncRequest, Wanted)> {
         let (last, index) = (self.state.last, self.position.index);
         if let Some(request) = sync_request(contents, me, last, index) {
-            return Some((request, Wanted::Messages));
+            return Some(match self.no_space {
+                Some(_) => (SyncRequest { last: request.first, ..request }, Wanted::Probe),
+                None => (request, Wanted::Messages),
+            });
         }
         if contents.index.last() > last || contents.index.messages() == self.state.messages {
             return None;
@@ -337,6 +353,9 @@ impl Follower {
         let Step::Receiving { server, until, wanted, .. } = &mut self.step else { return Ok(()) };
         *until = context.now + context.timers.catchup_silence;
         let (server, wanted) = (*server, *wanted);
+        if wanted == Wanted::Probe {
+            return self.receive_probe(context, contents, payload);
+        }
         let ends = CatchupNote::is_done(payload) || CatchupState::is_one(payload);
         if ends && !context.limits.planted(Canary::ServesBehindApplies) {
             self.remove_deleted(context, contents);
@@ -388,6 +407,7 @@ impl Follower {
                 let mut unpacked = Vec::new();
                 let message = StreamMessageView::decode(payload, &mut unpacked, context.limits)?;
                 self.check_sequence(context, contents, message.sequence, message.sequence)?;
+                self.check_space(context, contents, &message)?;
                 self.count(1, payload);
                 if message.is_skip() {
                     contents.skip_to(message.sequence);
@@ -414,6 +434,25 @@ impl Follower {
             }
             op => Err(CatchupError::Op(op.as_u8())),
         }
+    }
+
+    fn check_space(
+        &self,
+        context: &Context<'_>,
+        contents: &Contents,
+        message: &StreamMessageView<'_>,
+    ) -> Result<(), CatchupError> {
+        if message.is_skip() {
+            return Ok(());
+        }
+        let StreamMessageView { subject, header, payload, sequence, .. } = *message;
+        let size = message_size(contents.bounds.storage, subject, header, payload);
+        let size = size.ok_or(CatchupError::TooLarge)?;
+        // A leader accepts a message while it is below the limit. Without the same rule for the last message, a
+        // follower could never catch up with a full leader that has the same limit.
+        let last =
+            sequence == self.state.last && context.stored.node < context.limits.stored_bytes.get();
+        Ok(NoSpace::check(context, if last { 1 } else { size.into() })?)
     }
 
     const fn count(&mut self, sequences: u64, payload: &Bytes) {

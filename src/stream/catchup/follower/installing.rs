@@ -156,6 +156,9 @@ impl Stream {
         }
         match follower.receive(context, &mut self.contents, reply, payload) {
             Ok(()) => self.catchup_went_on(context),
+            Err(CatchupError::NoSpace(why)) => {
+                follower.pause(context, &mut self.contents, self.me, why)
+            }
             Err(error) => self.catchup_failed(context, &error),
         }
     }

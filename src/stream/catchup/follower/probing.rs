@@ -1,0 +1,92 @@
+//! A catchup that is paused at the node's storage limit.
+//!
+//! The follower keeps what it has and periodically probes: it requests only the next message, and the server's state.
+//! The catchup resumes when that message fits or has been deleted.
+//!
+//! The follower applies no records meanwhile, so purges and expiry cannot free its space through the log. Instead it
+//! removes what the server's state no longer has. Those removals are committed, and the result is the same as if a
+//! server that is ahead had never sent the messages (see `exact`).
+
+use alloc::format;
+use alloc::string::ToString;
+
+use bytes::Bytes;
+
+use super::{CatchupError, Follower, Step};
+use crate::command::{Report, StoreChange};
+use crate::context::Context;
+use crate::ids::PeerId;
+use crate::stream::contents::Contents;
+use crate::stream::index::Ranges;
+use crate::stream::space::NoSpace;
+use crate::stream::state::remove_deleted;
+use crate::wire::{CatchupNote, CatchupState, StreamState};
+
+impl Follower {
+    /// Stops the transfer and probes at once. The new request also ends the transfer on a server that has not yet sent
+    /// a reply subject at which the follower could stop it.
+    pub(super) fn pause(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+        me: PeerId,
+        why: NoSpace,
+    ) {
+        let Step::Receiving { server, .. } = self.step else { return };
+        self.abort(context, contents, &why.to_string());
+        (self.no_space, self.tries) = (Some(why), 0);
+        self.ask(context, contents, me, Some(server));
+        context.out.report(contents.group, Report::Catchup(self.describe(contents)));
+    }
+
+    /// Handles one message of the response to a probe. The server needs no acknowledgement to finish it.
+    pub(super) fn receive_probe(
+        &mut self,
+        context: &mut Context<'_>,
+        contents: &mut Contents,
+        payload: &Bytes,
+    ) -> Result<(), CatchupError> {
+        let freed = if CatchupState::is_one(payload) {
+            let state = CatchupState::decode(payload, context.limits)?.state;
+            self.received.flush(context, contents);
+            remove_gone(context, contents, &state)
+        } else if CatchupNote::is_done(payload) {
+            false
+        } else {
+            match self.process(context, contents, payload) {
+                Err(CatchupError::NoSpace(why)) => self.no_space = Some(why),
+                result => {
+                    result?;
+                    self.no_space = None;
+                    let what = format!("resumes after message {}", contents.index.last());
+                    context.out.report(contents.group, Report::Catchup(what));
+                }
+            }
+            return Ok(());
+        };
+        self.stop_listening(context);
+        self.received.flush(context, contents);
+        let waits = self.no_space.filter(|_| !freed);
+        let rest = waits.map_or(context.timers.catchup_retry, |why| why.rest(context));
+        (self.step, self.tries) = (Step::Resting { until: context.now + rest }, 0);
+        Ok(())
+    }
+}
+
+/// Removes the messages that `state` no longer has, without moving the last sequence. Returns whether there were any.
+fn remove_gone(context: &mut Context<'_>, contents: &mut Contents, state: &StreamState) -> bool {
+    let index = &mut contents.index;
+    let (first, keep) = (index.first(), state.first.min(index.last().next()));
+    let mut removed = Ranges::default();
+    if index.messages() > 0 && keep > first {
+        index.compact(keep);
+        removed.push_range(first, keep.previous());
+    }
+    removed.append(remove_deleted(index, state));
+    removed.sort();
+    let any = !removed.is_empty();
+    if any {
+        contents.put(context.out, StoreChange::Remove(removed.into_vec()), 0);
+    }
+    any
+}

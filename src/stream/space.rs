@@ -1,0 +1,71 @@
+//! The node's storage limit, as it applies to messages that a replica fetches from another member.
+//!
+//! Upstream: `limitsExceeded` in `processCatchupMsg`. As there, the account's limit does not apply, and committed
+//! records are applied whatever the limit.
+
+use thiserror::Error;
+
+use super::{Phase, Stream};
+use crate::context::Context;
+use crate::limits::Limits;
+use crate::time::Duration;
+
+/// The reason why a replica may not store more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub(crate) enum NoSpace {
+    #[error(
+        "storage limit reached: {stored} bytes stored, {needed} more needed, stored_bytes is {limit}; \
+         remove messages or raise the limit"
+    )]
+    Full { stored: u64, needed: u64, limit: u64 },
+    #[error("waits until the node has counted its other streams towards the storage limit")]
+    Counting,
+}
+
+impl NoSpace {
+    /// Checks that the node may store `needed` more bytes.
+    pub(super) fn check(context: &Context<'_>, needed: u64) -> Result<(), Self> {
+        let (stored, limit) = (context.stored.node, context.limits.stored_bytes.get());
+        if stored.saturating_add(needed) > limit {
+            return Err(Self::Full { stored, needed, limit });
+        }
+        if !context.pace.uncounted.is_empty() && limit < Limits::default().stored_bytes.get() {
+            return Err(Self::Counting);
+        }
+        Ok(())
+    }
+
+    /// How long the replica waits before it tries again.
+    pub(super) const fn rest(self, context: &Context<'_>) -> Duration {
+        match self {
+            Self::Full { .. } => context.timers.catchup_silence,
+            Self::Counting => context.timers.catchup_retry,
+        }
+    }
+}
+
+impl Stream {
+    /// Bytes of its messages.
+    pub fn stored_bytes(&self) -> u64 {
+        let held = match &self.phase {
+            Phase::Restoring(restore) => restore.held,
+            _ => None,
+        };
+        self.contents.index.bytes().max(held.unwrap_or(0))
+    }
+
+    /// Whether the stream is reading its store for the first time, so that `stored_bytes` is still too low. A repair
+    /// does not count: it can wait for other members indefinitely.
+    pub(crate) const fn is_uncounted(&self) -> bool {
+        matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_none() && restore.mending.is_none())
+    }
+
+    /// The reason why a catchup or a repair is paused, if it waits for space.
+    pub(crate) fn no_space(&self) -> Option<NoSpace> {
+        match &self.phase {
+            Phase::CatchingUp(follower) => follower.no_space,
+            Phase::Restoring(restore) => restore.mending.as_ref()?.no_space,
+            Phase::Opening | Phase::Current | Phase::Stopped(_) => None,
+        }
+    }
+}
