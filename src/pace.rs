@@ -1,14 +1,20 @@
 //! Paces the scrub reads of a node's streams. The streams take turns, so that many streams put no
 //! more load on the disk than one does.
 
+use alloc::collections::BTreeSet;
 use core::time::Duration;
 
-use crate::time::Time;
+use crate::ids::GroupId;
+use crate::time::{Time, WallClock};
 
-/// Allocates time slots to a node's streams.
+/// Allocates time slots to a node's streams. It also carries node-wide state to the groups, because
+/// [`Context`](crate::context::Context) is exhaustive and cannot get new fields.
 #[derive(Debug, Default)]
 pub struct Pace {
     next: Time,
+    pub(crate) wall: WallClock,
+    /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
+    pub(crate) uncounted: BTreeSet<GroupId>,
 }
 
 impl Pace {

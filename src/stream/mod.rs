@@ -51,6 +51,7 @@ mod renew;
 mod restore;
 mod schedule;
 mod schedule_memory;
+mod space;
 mod staging;
 mod state;
 mod store;
@@ -71,7 +72,7 @@ use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, Sequence, StoreId, T
 use crate::raft::Position;
 use crate::subject::{Subject, Token};
 use crate::subject_transform::Transform;
-use crate::time::Time;
+use crate::time::{Time, WallClock};
 use crate::wake::Wake;
 use crate::wire::{DiscardPolicy, PublishAckTemplate, RetentionPolicy, StreamConfig, SyncRequest};
 
@@ -111,6 +112,8 @@ pub struct Stream {
     acks: PublishAckTemplate,
     /// Keeps hashes from being foreseen.
     key: u64,
+    /// A copy of the node's, for [`deadline`](Self::deadline).
+    wall: WallClock,
     contents: Contents,
     phase: Phase,
     leader: Option<PeerId>,
@@ -296,6 +299,7 @@ impl Stream {
             first_sequence_from_log: false,
             updates: 0,
             key,
+            wall: context.pace.wall,
             phase: Phase::Opening,
             leader: None,
             others: Arc::from([]),
@@ -608,11 +612,6 @@ impl Stream {
             self.judge(verdict);
             self.end_served(context);
         }
-    }
-
-    /// Bytes of its messages.
-    pub fn stored_bytes(&self) -> u64 {
-        self.contents.index.bytes()
     }
 
     /// Whether a peer gets messages from this replica.
