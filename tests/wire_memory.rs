@@ -15,10 +15,10 @@ use jetwake::limits::Limits;
 use jetwake::subject::{Kind, Subject};
 use jetwake::wire::{
     AppendEntry, AppendEntryBuilder, AppendResponse, BatchMessage, CatchupNote, CatchupState,
-    Comparison, ComparisonSays, ConsumerOp, DeleteBlocksBuilder, EntryKind, GoTime, MetaSnapshot,
-    MetaStream, NamedPeer, RaftSnapshot, RangeDigest, SequenceSet, SnapshotId, SnapshotRequest,
-    SnapshotTransfer, StreamMessage, StreamMessageView, StreamState, TermAndVote, TransferSays,
-    VoteRequest, VoteResponse, WireError, s2, s2_stream,
+    Comparison, ComparisonMessage, ConsumerOp, DeleteBlocksBuilder, EntryKind, GoTime,
+    MetaSnapshot, MetaStream, NamedPeer, RaftSnapshot, RangeDigest, SequenceSet, SnapshotId,
+    SnapshotRequest, SnapshotTransfer, StreamMessage, StreamMessageView, StreamState, TermAndVote,
+    TransferMessage, VoteRequest, VoteResponse, WireError, s2, s2_stream,
 };
 use proptest::prelude::*;
 
@@ -47,7 +47,7 @@ fn takes_none<T, E: std::fmt::Debug>(bytes: &[u8], decode: impl Fn(&Bytes) -> Re
 fn part(bytes: &'static [u8]) -> SnapshotTransfer {
     let (sender, term, index) = (PeerId::from_name("n1"), Term::new(9), Index::new(7));
     let snapshot = SnapshotId { index, term, length: 1 << 40, seal: *b"12345678" };
-    let says = TransferSays::Part { offset: 1 << 20, bytes: Bytes::from_static(bytes) };
+    let says = TransferMessage::Part { offset: 1 << 20, bytes: Bytes::from_static(bytes) };
     SnapshotTransfer { sender, term, snapshot, says }
 }
 
@@ -62,7 +62,7 @@ fn ending(state: &[u8]) -> Vec<u8> {
 /// What one member of a stream might tell another of its messages.
 fn comparison() -> Comparison {
     let digest = RangeDigest { messages: 4096, sum: 1 << 50 };
-    let says = ComparisonSays::Has { digest, applied: Index::new(9) };
+    let says = ComparisonMessage::Has { digest, applied: Index::new(9) };
     let (sender, first, last) = (PeerId::from_name("n1"), Sequence::new(1), Sequence::MAX);
     Comparison { sender, first, last, says }
 }

@@ -18,7 +18,7 @@ use crate::limits::Limits;
 use crate::wire::{
     ApiError, ApiResponse, ConsumerConfig, ConsumerInfoResponse, ConsumerPauseResponse, GoTime,
     PublishAckResponse, ResponseType, StreamConfig, StreamInfoResponse, null_as_default, read_json,
-    read_json_beside,
+    read_json_allowing,
 };
 
 /// The prefix of every API subject.
@@ -264,7 +264,7 @@ fn read_with_extra<T: DeserializeOwned>(
     extra: &str,
     limits: &Limits,
 ) -> Result<T, ApiError> {
-    match read_json_beside("api_request", payload, extra, limits) {
+    match read_json_allowing("api_request", payload, extra, limits) {
         Ok((read, None)) => Ok(read),
         Ok((_, Some(field))) => Err(invalid_json(&format_args!("json: unknown field {field:?}"))),
         Err(error) => Err(invalid_json(&error)),

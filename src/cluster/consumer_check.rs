@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::stream_check::is_valid_name;
 use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
 use crate::wire::{
-    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, LONGEST_NAME, PriorityPolicy,
+    AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, MAX_NAME_LEN, PriorityPolicy,
     RetentionPolicy, StreamConfig,
 };
 
@@ -309,8 +309,8 @@ fn check_rest(config: &ConsumerConfig) -> Result<(), ApiError> {
 fn check_name(name: &str) -> Result<(), ApiError> {
     let paths = name.contains(['\\', '/']);
     ensure(!paths, &ApiError::CONSUMER_NAME_CONTAINS_PATH_SEPARATORS)?;
-    let long = ApiError::CONSUMER_NAME_TOO_LONG.with(&[("max", &LONGEST_NAME)]);
-    ensure(name.len() <= LONGEST_NAME, &long)?;
+    let long = ApiError::CONSUMER_NAME_TOO_LONG.with(&[("max", &MAX_NAME_LEN)]);
+    ensure(name.len() <= MAX_NAME_LEN, &long)?;
     ensure(name.is_empty() || is_valid_name(name), &ApiError::CONSUMER_BAD_DURABLE_NAME)
 }
 

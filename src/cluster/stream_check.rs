@@ -12,7 +12,7 @@ use crate::stream::check_config;
 use crate::subject::{collide, is_subset, is_valid_filter};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{
-    ApiError, DiscardPolicy, LONGEST_NAME, PersistMode, Placement, RetentionPolicy, StorageType,
+    ApiError, DiscardPolicy, MAX_NAME_LEN, PersistMode, Placement, RetentionPolicy, StorageType,
     StreamConfig,
 };
 
@@ -71,9 +71,9 @@ fn invalid(why: &str) -> ApiError {
 fn check_texts(config: &StreamConfig) -> Result<(), ApiError> {
     let named = is_valid_name(&config.name);
     ensure(named, "stream name is required and can not contain '.', '*', '>'")?;
-    if config.name.len() > LONGEST_NAME {
+    if config.name.len() > MAX_NAME_LEN {
         return Err(invalid(&format!(
-            "stream name is too long, maximum allowed is {LONGEST_NAME}"
+            "stream name is too long, maximum allowed is {MAX_NAME_LEN}"
         )));
     }
     if config.description.len() > MAX_DESCRIPTION_LEN {

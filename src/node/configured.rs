@@ -7,7 +7,7 @@ use alloc::string::String;
 use crate::config::{Config, ConfigError, GroupKind};
 use crate::ids::{ByteCount, PeerId};
 use crate::limits::Limits;
-use crate::raft::AROUND_ENTRY;
+use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::stream;
 
 /// Whether a node can be as it is told to be.
@@ -101,7 +101,7 @@ fn check_standstill(limits: &Limits) -> Result<(), ConfigError> {
 /// Whether the replicas of a stream can be sent each message that it takes, and can unpack it.
 fn check_message(limits: &Limits) -> Result<(), ConfigError> {
     // Its subject goes with it.
-    let around = u64::from(u16::MAX) + AROUND_ENTRY;
+    let around = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
     for (name, limit) in
         [("peer_message", limits.peer_message), ("decompressed", limits.decompressed)]
     {
@@ -139,7 +139,7 @@ mod tests {
             let limits = Limits { message, decompressed, ..Limits::default() };
             with_stream(StreamConfig::new("S", ["s".into()]), limits)
         };
-        let around = u64::from(u16::MAX) + AROUND_ENTRY;
+        let around = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
         assert_eq!(with(1 << 20, (1 << 20) + around), Ok(()));
         let why = with(1 << 20, (1 << 20) + around - 1).expect_err("one byte too much");
         assert!(why.contains("limits.message") && why.contains("limits.decompressed"), "{why}");

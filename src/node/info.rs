@@ -51,6 +51,12 @@ impl Group {
     /// Whether the group has here what it has elsewhere.
     pub(super) fn health(&self, now: Time, timers: &Timers) -> Health {
         let raft = self.raft.health_at(now, timers.heartbeat * 2);
+        if let (Machine::Stream(stream), Health::Healthy | Health::Applying { .. }) =
+            (&self.machine, &raft)
+            && let Some(why) = stream.no_space()
+        {
+            return Health::NoSpace(why.to_string());
+        }
         match (&self.machine, raft) {
             // Who lacks messages lacks applied records too: say what they wait for.
             (Machine::Stream(stream), Health::Healthy | Health::Applying { .. })
@@ -265,9 +271,6 @@ fn add_stream_info(own: &mut Value, stream: &Stream, now: Time, names: Names<'_>
         "milliseconds": milliseconds(catchup.elapsed),
         "retried": catchup.retried,
     })));
-    if let (Some(why), Some(health)) = (stream.no_space(), own["health"].as_str()) {
-        own["health"] = json!(alloc::format!("{health}: {why}"));
-    }
     if own["aside"].is_null() {
         own["aside"] = json!(stream.stopped());
     }

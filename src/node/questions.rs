@@ -2,7 +2,7 @@
 
 use super::group::{Group, Machine};
 use super::info::{Names, consumer_info, stream_info};
-use crate::cluster::gathering::Gatherings;
+use crate::cluster::info_fanout::Gatherings;
 use crate::cluster::info_request::{InfoRequests, Standing, Topic};
 use crate::context::Context;
 use crate::subject::Subject;

@@ -74,6 +74,8 @@ pub enum Health {
         /// The number of records left to apply.
         left: u64,
     },
+    /// A catchup or repair of the stream is paused at the node's storage limit, as described.
+    NoSpace(String),
 }
 
 /// The kind of data that a member is catching up on.
@@ -98,6 +100,7 @@ impl fmt::Display for Health {
         match self {
             Self::Healthy => f.write_str("healthy"),
             Self::Opening => f.write_str("reading its disk"),
+            Self::NoSpace(why) => f.write_str(why),
             Self::Aside(why) => write!(f, "halted: {why}"),
             Self::Impaired(waits) => write!(f, "impaired: {waits}"),
             Self::New(waits) => write!(f, "joining: {waits}"),

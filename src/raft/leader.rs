@@ -67,7 +67,7 @@ pub(super) struct Leader {
 }
 
 /// Maximum bytes that an append entry with a single entry adds to that entry's data.
-pub(crate) const AROUND_ENTRY: u64 = 128;
+pub(crate) const APPEND_ENTRY_OVERHEAD: u64 = 128;
 
 /// An append entry that has not been sent yet.
 #[derive(Debug)]
@@ -256,7 +256,7 @@ impl Raft {
         length: usize,
         encode: impl FnOnce(&mut Vec<u8>),
     ) -> Result<(), ProposeError> {
-        if length as u64 > context.limits.peer_message.get().saturating_sub(AROUND_ENTRY) {
+        if length as u64 > context.limits.peer_message.get().saturating_sub(APPEND_ENTRY_OVERHEAD) {
             return Err(ProposeError::TooLarge);
         }
         self.check_room(context, length as u64)?;

@@ -464,7 +464,7 @@ impl Raft {
 
     /// Adds a joining peer as soon as it is missing only records in flight. A group's second member
     /// is needed for every quorum from then on, so it also waits until its state machine is
-    /// complete.
+    /// complete. In a self-managed stream every new member does.
     pub(super) fn add_if_caught_up(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if !self.may_be_added(context, peer) {
             return;

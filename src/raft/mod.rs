@@ -68,7 +68,7 @@ use startup::Startup;
 
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
-pub(crate) use leader::AROUND_ENTRY;
+pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
 pub use leader::ProposeError;
 pub use log::Position;
 pub use membership::{Change, ChangeError, ChangeState, Membership};

@@ -31,7 +31,7 @@ use crate::context::Context;
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::raft::AROUND_ENTRY;
+use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::time::{Duration, Time};
 use crate::wire::{ConfigureStream, StreamConfig};
 
@@ -41,7 +41,7 @@ const REST: Duration = Duration::from_millis(250);
 /// Bytes of JSON that an entry of a stream's log may have: each replica gets it in one message, and stops if it cannot
 /// read it.
 pub(super) fn longest_json(limits: &Limits) -> u64 {
-    limits.json.get().min(limits.peer_message.get().saturating_sub(AROUND_ENTRY))
+    limits.json.get().min(limits.peer_message.get().saturating_sub(APPEND_ENTRY_OVERHEAD))
 }
 
 /// Whether an entry of its log can say how a stream is. Then there is room for its deletes too.

@@ -79,7 +79,7 @@ pub use api::consumer_info::{
 pub use api::error::{ApiError, ApiResponse, ResponseType};
 pub use api::list::{ConsumerList, StreamList, Untold};
 pub use api::publish_ack::{PublishAck, PublishAckResponse, PublishAckTemplate};
-pub(crate) use api::stream_config::LONGEST_NAME;
+pub(crate) use api::stream_config::MAX_NAME_LEN;
 pub use api::stream_config::{
     DiscardPolicy, ExternalStream, PersistMode, Placement, Republish, RetentionPolicy, StorageType,
     StoreCompression, StreamConfig, StreamConsumerLimits, StreamSource, SubjectTransform,
@@ -88,7 +88,7 @@ pub use api::stream_info::{
     LostMessages, Page, StreamInfo, StreamInfoResponse, StreamInfoState, StreamSourceInfo,
 };
 pub use codec::buffer::Buffer;
-pub(crate) use codec::go_json::{null_as_default, read_json, read_json_beside};
+pub(crate) use codec::go_json::{null_as_default, read_json, read_json_allowing};
 pub use codec::go_time::{BadTime, GoTime};
 pub use codec::newer_fields::NewerFields;
 pub(crate) use codec::{go_json, peer_text};

@@ -7,7 +7,7 @@ use jetwake::event::{CheckpointStep, Damaged};
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::raft::{Cancelled, Catchup};
 use jetwake::subject::Subject;
-use jetwake::wire::{PeerState, RaftSnapshot, SnapshotId, SnapshotTransfer, TransferSays};
+use jetwake::wire::{PeerState, RaftSnapshot, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Append, Lone, Message};
 
 use crate::{MEMBERS, PART, checkpoint, hear_records, member, on_disk, state, taken};
@@ -40,14 +40,14 @@ fn say_at(
     inbox: &Subject,
     leader: (&str, u64),
     id: SnapshotId,
-    says: TransferSays,
+    says: TransferMessage,
 ) {
     let (sender, term) = (PeerId::from_name(leader.0), Term::new(leader.1));
     let message = SnapshotTransfer { sender, term, snapshot: id, says };
     node.receive(Some(sender), inbox.clone(), Some(PROGRESS), message.to_bytes());
 }
 
-fn say(node: &mut Lone, leader: (&str, u64), id: SnapshotId, says: TransferSays) {
+fn say(node: &mut Lone, leader: (&str, u64), id: SnapshotId, says: TransferMessage) {
     let inbox = node.inbox().expect("a catchup is under way");
     say_at(node, &inbox, leader, id, says);
 }
@@ -55,7 +55,7 @@ fn say(node: &mut Lone, leader: (&str, u64), id: SnapshotId, says: TransferSays)
 const N2: (&str, u64) = ("n2", 1);
 
 fn offer(node: &mut Lone, leader: (&str, u64), offered: &Offered) {
-    say(node, leader, offered.id, TransferSays::Offer { part: PART as u64 });
+    say(node, leader, offered.id, TransferMessage::Offer { part: PART as u64 });
 }
 
 /// What was asked for since the last look; everything else is forgotten.
@@ -66,15 +66,15 @@ fn asked(node: &mut Lone) -> Vec<(u64, u64)> {
     });
     transfers
         .map(|says| match says {
-            TransferSays::Ask { offset, bytes } => (offset, bytes),
+            TransferMessage::Ask { offset, bytes } => (offset, bytes),
             other => panic!("a follower says {other:?}"),
         })
         .collect()
 }
 
-fn part(offered: &Offered, (offset, bytes): (u64, u64)) -> TransferSays {
+fn part(offered: &Offered, (offset, bytes): (u64, u64)) -> TransferMessage {
     let bytes = offered.file.slice(offset as usize..(offset + bytes) as usize);
-    TransferSays::Part { offset, bytes }
+    TransferMessage::Part { offset, bytes }
 }
 
 /// Answers everything that is asked for, at most so many times; how many parts were sent.

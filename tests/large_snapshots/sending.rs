@@ -7,7 +7,7 @@ use jetwake::command::{CheckpointNews, Report, SnapshotRefusal};
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, PeerId, Term};
 use jetwake::subject::Subject;
-use jetwake::wire::{AppendResponse, SnapshotId, SnapshotTransfer, TransferSays};
+use jetwake::wire::{AppendResponse, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Lone, LoneDisk, Message, Sent};
 
 use crate::{PART, checkpoint, hear_records, member, state};
@@ -32,7 +32,7 @@ fn file(node: &Lone) -> Bytes {
 }
 
 /// What was said about snapshots since the last look.
-fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferSays)> {
+fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferMessage)> {
     let said = |sent: Sent| match sent.message {
         Message::Transfer(transfer) => Some((transfer.snapshot, transfer.says)),
         Message::Append(append) => panic!("{append:?} overtakes the snapshot"),
@@ -44,7 +44,7 @@ fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferSays)> {
 /// A follower asks for bytes of a snapshot.
 fn ask(node: &mut Lone, peer: &str, term: u64, snapshot: SnapshotId, (offset, bytes): (u64, u64)) {
     let sender = PeerId::from_name(peer);
-    let says = TransferSays::Ask { offset, bytes };
+    let says = TransferMessage::Ask { offset, bytes };
     let message = SnapshotTransfer { sender, term: Term::new(term), snapshot, says };
     let progress = node.catchup_progress().expect("it has said where it listens");
     node.receive(Some(sender), progress, None, message.to_bytes());
@@ -58,7 +58,7 @@ fn offer(node: &mut Lone) -> SnapshotId {
         panic!("no offer: {sent:?}")
     };
     assert_eq!(*subject, IN_PARTS);
-    assert_eq!(transfer.says, TransferSays::Offer { part: PART as u64 });
+    assert_eq!(transfer.says, TransferMessage::Offer { part: PART as u64 });
     transfer.snapshot
 }
 
@@ -76,7 +76,7 @@ fn a_follower_of_this_kind_gets_a_large_snapshot_as_it_asks() {
     while got.len() < file.len() {
         ask(&mut node, "n3", term, id, (got.len() as u64, 1 << 40));
         let said = transfers(&mut node);
-        let [(of, TransferSays::Part { offset, bytes })] = &said[..] else { panic!("{said:?}") };
+        let [(of, TransferMessage::Part { offset, bytes })] = &said[..] else { panic!("{said:?}") };
         assert_eq!((*of, *offset), (id, got.len() as u64));
         assert!(bytes.len() <= PART, "one part at a time");
         got.extend_from_slice(bytes);
@@ -133,12 +133,15 @@ fn a_newer_snapshot_is_offered_to_who_asks_for_the_older() {
     for _ in 0..2 {
         ask(&mut node, "n3", term, older, (16, 16));
         let said = transfers(&mut node);
-        let [(newer, TransferSays::Offer { .. })] = said[..] else { panic!("{said:?}") };
+        let [(newer, TransferMessage::Offer { .. })] = said[..] else { panic!("{said:?}") };
         assert_eq!((newer.index.get(), newer.length), (5, older.length));
         assert_ne!(newer.seal, older.seal);
         ask(&mut node, "n3", term, newer, (16, 16));
         let said = transfers(&mut node);
-        assert!(matches!(said[..], [(of, TransferSays::Part { .. })] if of == newer), "{said:?}");
+        assert!(
+            matches!(said[..], [(of, TransferMessage::Part { .. })] if of == newer),
+            "{said:?}"
+        );
     }
 }
 
@@ -162,7 +165,7 @@ fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
     ask(&mut node, "n3", term, older, (16, 16));
     let said = transfers(&mut node);
     assert!(
-        matches!(said[..], [(newer, TransferSays::Offer { .. })] if newer != older),
+        matches!(said[..], [(newer, TransferMessage::Offer { .. })] if newer != older),
         "{said:?}"
     );
 }

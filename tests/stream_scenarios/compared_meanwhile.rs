@@ -10,7 +10,9 @@ use jetwake::node::Wake;
 use jetwake::stream::Notice;
 use jetwake::subject;
 use jetwake::time::Duration;
-use jetwake::wire::{Comparison, ComparisonSays, StreamConfig, StreamMessage, StreamMessageView};
+use jetwake::wire::{
+    Comparison, ComparisonMessage, StreamConfig, StreamMessage, StreamMessageView,
+};
 
 use crate::catchup::{behind, carry, install, snapshot};
 use crate::digests::{carry_all, compare, spoilt, three, with_others};
@@ -55,7 +57,7 @@ fn tell_of(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) {
 
 fn difference(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) -> Sent {
     let (first, last) = (Sequence::new(sequence), Sequence::new(sequence));
-    let says = ComparisonSays::Differs { of, more: false };
+    let says = ComparisonMessage::Differs { of, more: false };
     let payload = Comparison { sender, first, last, says }.to_bytes();
     let sync = subject::sync_subject_for_stream(&mut replica.random);
     let subject = subject::comparison(&sync);
@@ -132,7 +134,7 @@ fn a_majority_of_members_before_is_none() {
     let is_last = |sent: &Sent| {
         let Ok(answer) = Comparison::decode(&sent.payload) else { return false };
         let single = (answer.first.get(), answer.last.get()) == (50, 50);
-        single && matches!(answer.says, ComparisonSays::Has { .. })
+        single && matches!(answer.says, ComparisonMessage::Has { .. })
     };
     let mut gone = false;
     while let Some(sent) = all.iter_mut().find_map(|replica| replica.sent.pop_front()) {

@@ -9,8 +9,8 @@ use jetwake::node::Wake;
 use jetwake::stream::Notice;
 use jetwake::time::Time;
 use jetwake::wire::{
-    Comparison, ComparisonSays, EntryKind, PurgeRequest, RangeDigest, StreamConfig, StreamMessage,
-    StreamMessageView, StreamPurge,
+    Comparison, ComparisonMessage, EntryKind, PurgeRequest, RangeDigest, StreamConfig,
+    StreamMessage, StreamMessageView, StreamPurge,
 };
 
 use crate::catchup::{behind, carry, install, snapshot};
@@ -342,7 +342,7 @@ fn what_strangers_have_is_no_opinion() {
     let Comparison { first, last, .. } = Comparison::decode(&question.payload).expect("a question");
     let applied = all[0].stream.applied();
     for stranger in ["n8", "n9"].map(PeerId::from_name) {
-        let says = ComparisonSays::Has { digest: RangeDigest::default(), applied };
+        let says = ComparisonMessage::Has { digest: RangeDigest::default(), applied };
         let payload = Comparison { sender: stranger, first, last, says }.to_bytes();
         let subject = question.reply.clone().expect("an inbox");
         let to = all[0].me;

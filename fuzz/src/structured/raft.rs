@@ -6,7 +6,7 @@ use jetwake::ids::GroupName;
 use jetwake::limits::Limits;
 use jetwake::wire::{
     AppendEntry, AppendEntryBuilder, DomainState, EntryKind, PeerState, RaftSnapshot, SnapshotId,
-    SnapshotTransfer, TransferSays,
+    SnapshotTransfer, TransferMessage,
 };
 
 use super::values::{any_peer, field, index, number, peer, rest, term};
@@ -94,9 +94,9 @@ pub fn snapshot_transfer(input: &[u8]) -> Result<()> {
         term: term(u)?,
         snapshot,
         says: match u.arbitrary::<u8>()? % 3 {
-            0 => TransferSays::Offer { part: number(u)? },
-            1 => TransferSays::Ask { offset: number(u)?, bytes: number(u)? },
-            _ => TransferSays::Part { offset: number(u)?, bytes: rest(u)?.to_vec().into() },
+            0 => TransferMessage::Offer { part: number(u)? },
+            1 => TransferMessage::Ask { offset: number(u)?, bytes: number(u)? },
+            _ => TransferMessage::Part { offset: number(u)?, bytes: rest(u)?.to_vec().into() },
         },
     };
     let bytes = message.to_bytes();

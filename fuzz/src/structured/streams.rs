@@ -7,9 +7,10 @@ use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::limits::Limits;
 use jetwake::wire::{
-    BatchMessage, BatchMessageView, CatchupState, Comparison, ComparisonSays, DeleteBlocksBuilder,
-    DeleteRange, LegacyStreamState, MessageDelete, PurgeRequest, RangeDigest, SequenceSet,
-    SourceState, StreamMessage, StreamMessageView, StreamPurge, StreamState, SyncRequest,
+    BatchMessage, BatchMessageView, CatchupState, Comparison, ComparisonMessage,
+    DeleteBlocksBuilder, DeleteRange, LegacyStreamState, MessageDelete, PurgeRequest, RangeDigest,
+    SequenceSet, SourceState, StreamMessage, StreamMessageView, StreamPurge, StreamState,
+    SyncRequest,
 };
 
 use super::assignments::client;
@@ -273,12 +274,12 @@ pub fn comparison(input: &[u8]) -> Result<()> {
         first: sequence(u)?,
         last: sequence(u)?,
         says: match u.arbitrary::<u8>()? % 3 {
-            0 => ComparisonSays::Asks { applied: index(u)? },
+            0 => ComparisonMessage::Asks { applied: index(u)? },
             1 => {
                 let digest = RangeDigest { messages: number(u)?, sum: number(u)? };
-                ComparisonSays::Has { digest, applied: index(u)? }
+                ComparisonMessage::Has { digest, applied: index(u)? }
             }
-            _ => ComparisonSays::Differs { of: peer(u)?, more: u.arbitrary()? },
+            _ => ComparisonMessage::Differs { of: peer(u)?, more: u.arbitrary()? },
         },
     };
     let bytes = message.to_bytes();

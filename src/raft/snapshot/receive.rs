@@ -25,7 +25,9 @@ use crate::raft::follower::Follower;
 use crate::raft::{Context, DropReason, Position, Raft, State, StateForm, send_to};
 use crate::subject::Subject;
 use crate::wire::WireError;
-use crate::wire::{Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferSays};
+use crate::wire::{
+    Fault, PeerState, SnapshotId, SnapshotReader, SnapshotTransfer, TransferMessage,
+};
 
 /// A snapshot that is being received.
 #[derive(Debug)]
@@ -74,11 +76,11 @@ impl Raft {
         active.until = context.now + context.timers.log_catchup_stall;
         active.reply = reply;
         match says {
-            TransferSays::Offer { part } => self.take_offer(context, snapshot, part),
-            TransferSays::Part { offset, bytes } => {
+            TransferMessage::Offer { part } => self.take_offer(context, snapshot, part),
+            TransferMessage::Part { offset, bytes } => {
                 self.receive_chunk(context, snapshot, offset, bytes)
             }
-            TransferSays::Ask { .. } => Ok(()),
+            TransferMessage::Ask { .. } => Ok(()),
         }
     }
 
@@ -189,11 +191,16 @@ impl Raft {
             incoming.requested += bytes;
             incoming.awaited.insert(offset);
             let id = incoming.id;
-            self.send_to_leader(context, id, TransferSays::Ask { offset, bytes });
+            self.send_to_leader(context, id, TransferMessage::Ask { offset, bytes });
         }
     }
 
-    fn send_to_leader(&self, context: &mut Context<'_>, snapshot: SnapshotId, says: TransferSays) {
+    fn send_to_leader(
+        &self,
+        context: &mut Context<'_>,
+        snapshot: SnapshotId,
+        says: TransferMessage,
+    ) {
         let State::Follower(Follower { catchup: Some(active), .. }) = &self.state else { return };
         let Some(reply) = active.reply.clone() else { return };
         let message = SnapshotTransfer { sender: self.me, term: self.term, snapshot, says };
@@ -207,7 +214,7 @@ impl Raft {
             (None, SnapshotTask::Verifying(readback)) => readback.id(),
             _ => return,
         };
-        self.send_to_leader(context, id, TransferSays::Ask { offset: 0, bytes: 0 });
+        self.send_to_leader(context, id, TransferMessage::Ask { offset: 0, bytes: 0 });
         if let State::Follower(Follower { catchup: Some(active), .. }) = &mut self.state {
             active.until = context.now + context.timers.log_catchup_stall / 2;
         }

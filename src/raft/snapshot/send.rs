@@ -15,7 +15,7 @@ use crate::ids::{ByteCount, Index, PeerId};
 use crate::raft::catchup::leader::{Load, session_of};
 use crate::raft::{Context, DropReason, Raft, State, send_to};
 use crate::subject::Subject;
-use crate::wire::{SnapshotId, SnapshotTransfer, TransferSays};
+use crate::wire::{SnapshotId, SnapshotTransfer, TransferMessage};
 
 /// Maximum concurrent chunk reads for one follower, and so the maximum that a follower requests.
 pub(in crate::raft) const MAX_CHUNK_READS: usize = 16;
@@ -63,7 +63,7 @@ impl Raft {
         snapshot: SnapshotId,
     ) {
         let part = self.chunk_size(context.limits) as u64;
-        self.send_transfer(context, peer, inbox, snapshot, TransferSays::Offer { part });
+        self.send_transfer(context, peer, inbox, snapshot, TransferMessage::Offer { part });
     }
 
     fn send_transfer(
@@ -72,7 +72,7 @@ impl Raft {
         peer: PeerId,
         inbox: &Subject,
         snapshot: SnapshotId,
-        says: TransferSays,
+        says: TransferMessage,
     ) {
         let message = SnapshotTransfer { sender: self.me, term: self.term, snapshot, says };
         let reply = Some(self.subjects.catchup_progress.clone());
@@ -90,7 +90,7 @@ impl Raft {
         let peer = self.check_follower(from, sender)?;
         let (newest, max) = (self.newest_on_disk(), self.chunk_size(context.limits) as u64);
         let State::Leader(leader) = &mut self.state else { return Ok(()) };
-        let TransferSays::Ask { offset, bytes } = says else { return Ok(()) };
+        let TransferMessage::Ask { offset, bytes } = says else { return Ok(()) };
         if term != self.term {
             return Ok(());
         }
@@ -157,7 +157,7 @@ impl Raft {
             let what = format!("the file ends before byte {offset}");
             self.halt_on_corrupt_snapshot(context, snapshot.index, &what);
         } else {
-            let says = TransferSays::Part { offset, bytes };
+            let says = TransferMessage::Part { offset, bytes };
             self.send_transfer(context, peer, &inbox, snapshot, says);
         }
     }

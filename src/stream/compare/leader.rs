@@ -17,7 +17,7 @@ use crate::stream::Stream;
 use crate::stream::contents::Contents;
 use crate::subject::{self, Subject};
 use crate::time::Time;
-use crate::wire::{Comparison, ComparisonSays, RangeDigest};
+use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
 /// What a question costs at least, as a part of a turn: a range of one message is not for nothing.
 const LEAST: u64 = 64;
@@ -306,7 +306,7 @@ impl Stream {
         let Some(comparing) = &mut self.comparisons.comparing else { return };
         let inbox = subject::sync_reply_subject(context.random);
         context.out.subscribe(self.group, inbox.clone());
-        let says = ComparisonSays::Asks { applied: self.contents.applied.index };
+        let says = ComparisonMessage::Asks { applied: self.contents.applied.index };
         context.out.push(Command::Send {
             to: Destination::Peers(comparing.asked.clone()),
             subject: subject::comparison(&self.sync),
@@ -330,7 +330,7 @@ impl Stream {
         let Ok(Comparison { sender, first, last, says }) = Comparison::decode(payload) else {
             return;
         };
-        let ComparisonSays::Has { digest, applied } = says else { return };
+        let ComparisonMessage::Has { digest, applied } = says else { return };
         if comparing.late.as_ref() == Some(at) && self.members.contains(&sender) {
             return comparing.hear_late(context.out, sender);
         }
@@ -427,7 +427,7 @@ impl Stream {
         runs: &[(Sequence, Sequence)],
     ) {
         for (place, (first, last)) in (1..).zip(runs) {
-            let says = ComparisonSays::Differs { of, more: place < runs.len() };
+            let says = ComparisonMessage::Differs { of, more: place < runs.len() };
             let comparison = Comparison { sender: self.me, first: *first, last: *last, says };
             context.out.push(Command::Send {
                 to: Destination::Peers(Arc::from([of])),

@@ -12,7 +12,7 @@ use crate::event::StoredMessage;
 use crate::ids::{Index, LoadId, PeerId, Sequence};
 use crate::stream::Stream;
 use crate::subject::Subject;
-use crate::wire::{Comparison, ComparisonSays, RangeDigest};
+use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
 /// What a leader wants to know.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl Stream {
             return;
         }
         match (says, reply) {
-            (ComparisonSays::Asks { applied: min_applied }, Some(inbox)) => {
+            (ComparisonMessage::Asks { applied: min_applied }, Some(inbox)) => {
                 // It is waited for, should this member come to lead.
                 if self.members.contains(&sender) {
                     self.comparisons.ours.insert(sender);
@@ -57,7 +57,7 @@ impl Stream {
                 self.comparisons.asked = Some(asked);
                 self.answer_comparison(context);
             }
-            (ComparisonSays::Differs { of, more }, _)
+            (ComparisonMessage::Differs { of, more }, _)
                 if of == self.me && self.leader == Some(sender) =>
             {
                 self.hear_difference(context, (first, last), more);
@@ -116,7 +116,7 @@ impl Stream {
         if !self.is_comparable() {
             return;
         }
-        let says = ComparisonSays::Has { digest, applied: self.contents.applied.index };
+        let says = ComparisonMessage::Has { digest, applied: self.contents.applied.index };
         let (first, last) = range;
         context.out.push(Command::Send {
             to: Destination::Peers(Arc::from([by])),

@@ -21,7 +21,7 @@ use crate::wire::error::WireError;
 const DEFAULT_DUPLICATE_WINDOW: i64 = 120_000_000_000;
 
 /// Maximum length in bytes of a stream or consumer name. Upstream: `JSMaxNameLen`.
-pub(crate) const LONGEST_NAME: usize = 255;
+pub(crate) const MAX_NAME_LEN: usize = 255;
 
 /// A stream's configuration.
 ///

@@ -141,7 +141,7 @@ pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
 }
 
 /// Like [`read_json`], but also returns the first unknown field other than `allowed`.
-pub(crate) fn read_json_beside<T: DeserializeOwned>(
+pub(crate) fn read_json_allowing<T: DeserializeOwned>(
     format: &'static str,
     bytes: &Bytes,
     allowed: &str,

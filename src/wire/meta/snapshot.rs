@@ -18,7 +18,7 @@ use super::assignment::{
 use super::client_info::ClientInfo;
 use super::raft_group::{RaftGroup, group_or_null};
 use crate::limits::Limits;
-use crate::wire::api::stream_config::{LONGEST_NAME, StreamSource};
+use crate::wire::api::stream_config::{MAX_NAME_LEN, StreamSource};
 use crate::wire::codec::buffer::Buffer;
 use crate::wire::codec::go_json::{self, Framing, null_as_default};
 use crate::wire::codec::go_time::GoTime;
@@ -246,8 +246,8 @@ fn read_stream(document: &[u8], written: StreamJson<&RawValue>) -> Result<MetaSt
 /// Copies the stream's name for a consumer that has none. The length is limited because the copies
 /// take no space in the document. An error reports `offset`, that of the stream's configuration.
 fn inherited_name(name: &str, offset: usize) -> Result<String, WireError> {
-    if name.len() > LONGEST_NAME {
-        let fault = Fault::TooLarge { limit: LONGEST_NAME as u64, found: name.len() as u64 };
+    if name.len() > MAX_NAME_LEN {
+        let fault = Fault::TooLarge { limit: MAX_NAME_LEN as u64, found: name.len() as u64 };
         return Err(WireError { format: FORMAT, field: "stream name", offset, fault });
     }
     Ok(name.into())

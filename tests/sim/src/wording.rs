@@ -12,8 +12,8 @@ use jetwake::ids::{Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::subject::{Kind as SubjectKind, Subject};
 use jetwake::wire::{
-    AppendEntry, AppendResponse, CatchupState, Comparison, ComparisonSays, Entry, EntryKind,
-    PeerState, RangeDigest, SnapshotId, SnapshotTransfer, StreamOp, SyncRequest, TransferSays,
+    AppendEntry, AppendResponse, CatchupState, Comparison, ComparisonMessage, Entry, EntryKind,
+    PeerState, RangeDigest, SnapshotId, SnapshotTransfer, StreamOp, SyncRequest, TransferMessage,
     VoteRequest, VoteResponse,
 };
 
@@ -124,14 +124,14 @@ fn transfer(payload: &Bytes) -> Option<Said> {
     let SnapshotId { index, term: of, length, .. } = snapshot;
     let file = format!("the snapshot through {}", position(index, of));
     let words = match says {
-        TransferSays::Offer { part } => {
+        TransferMessage::Offer { part } => {
             format!("catchup: offers {file}, {length} bytes in parts of {part}")
         }
-        TransferSays::Ask { bytes: 0, .. } => format!("is at work on {file}"),
-        TransferSays::Ask { offset, bytes } => {
+        TransferMessage::Ask { bytes: 0, .. } => format!("is at work on {file}"),
+        TransferMessage::Ask { offset, bytes } => {
             format!("asks for bytes {offset} to {} of {file}", offset + bytes)
         }
-        TransferSays::Part { offset, bytes } => {
+        TransferMessage::Part { offset, bytes } => {
             let end = offset + bytes.len() as u64;
             format!("catchup: bytes {offset} to {end} of {length} of {file}")
         }
@@ -186,14 +186,16 @@ fn sync_request(payload: &Bytes) -> Option<Said> {
 fn comparison(payload: &Bytes) -> Option<Said> {
     let Comparison { first, last, says, .. } = Comparison::decode(payload).ok()?;
     let words = match says {
-        ComparisonSays::Asks { applied } => {
+        ComparisonMessage::Asks { applied } => {
             format!("asks what messages {first}..{last} come to, as of {applied}")
         }
-        ComparisonSays::Has { digest, applied } => {
+        ComparisonMessage::Has { digest, applied } => {
             let RangeDigest { messages, sum } = digest;
             format!("{messages} in {first}..{last} come to {sum:016x}, as of {applied}")
         }
-        ComparisonSays::Differs { .. } => format!("has others in {first}..{last} than most have"),
+        ComparisonMessage::Differs { .. } => {
+            format!("has others in {first}..{last} than most have")
+        }
     };
     Some(Said { kind: MessageKind::Other, term: None, words })
 }
