@@ -4,7 +4,7 @@
 use super::Sources;
 
 /// Where the lists stand.
-const LISTS: [&str; 2] = ["tests/reliability_raft.rs", "tests/stream_scenarios/defects.rs"];
+const LISTS: [&str; 2] = ["tests/raft/known_bugs.rs", "tests/stream/defects.rs"];
 /// How many defects there are.
 const DEFECTS: usize = 54;
 

@@ -87,7 +87,7 @@ mod spoilt {
     use super::*;
 
     const ROW: &str = "| `TestJetStreamClusterRollups` | `jetstream_cluster_rollups` \
-        | `tests/stream_scenarios/upstream/limits.rs` |";
+        | `tests/stream/upstream/limits.rs` |";
 
     fn faults_with(change: impl FnOnce(&str) -> String) -> Vec<String> {
         let page = super::super::page();
@@ -127,9 +127,9 @@ mod spoilt {
         let absent = ROW.replace("`jetstream_cluster_rollups`", "`no_such_test`");
         assert_fault(&absent, "TestJetStreamClusterRollups: test no_such_test is not in tests/");
         let elsewhere = ROW.replace("limits.rs", "removals.rs");
-        assert_fault(&elsewhere, "is not in tests/stream_scenarios/upstream/removals.rs");
+        assert_fault(&elsewhere, "is not in tests/stream/upstream/removals.rs");
         let nowhere = ROW.replace("limits.rs", "nowhere.rs");
-        assert_fault(&nowhere, "is not in tests/stream_scenarios/upstream/nowhere.rs");
+        assert_fault(&nowhere, "is not in tests/stream/upstream/nowhere.rs");
         let renamed = ROW.replace("`jetstream_cluster_rollups`", "`jetstream_rollup`");
         assert_fault(&renamed, "under names of our own.");
     }

@@ -1,0 +1,12 @@
+//! Clusters of real nodes on a simulated network, disk and clock.
+
+mod consumer;
+mod determinism;
+mod disk_corruption;
+mod divergence;
+mod jepsen;
+mod membership;
+mod raft;
+mod random_schedules;
+mod self_managed;
+mod stream;

@@ -1,0 +1,10 @@
+//! Memory use, measured by a counting allocator.
+
+mod catchup_scale;
+#[path = "../golden/formats.rs"]
+mod formats;
+#[path = "../golden/mod.rs"]
+mod golden;
+mod large_state;
+mod wire;
+mod wire_json;

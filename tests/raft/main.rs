@@ -1,0 +1,15 @@
+//! One real node whose peers, disk and clock are the test's: the rules of consensus.
+
+mod catchup;
+mod damage;
+#[path = "../golden/mod.rs"]
+mod golden;
+mod group;
+mod idle;
+mod known_bugs;
+mod large_snapshots;
+mod model;
+mod nrg;
+mod rules;
+mod terms;
+mod trace;
