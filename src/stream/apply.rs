@@ -21,12 +21,12 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use super::catchup::stopped::Stopped;
+use super::catchup::cancel::Stopped;
 use super::contents::Applied;
-use super::counter::value_of;
-use super::header::{self, Fields};
-use super::header_edit;
 use super::index::Ranges;
+use super::publish::counter::value_of;
+use super::publish::header::{self, Fields};
+use super::publish::header_edit;
 use super::publish::{refusal, refused};
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_config};

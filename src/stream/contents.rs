@@ -5,12 +5,12 @@ use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::bounds::Bounds;
 use super::dedupe::Dedupe;
-use super::header::{self, Fields};
 use super::index::{Ranges, StreamIndex, message_size};
-use super::lifetimes::Lifetimes;
-use super::markers;
+use super::publish::header::{self, Fields};
+use super::retention::limits::Bounds;
+use super::retention::markers;
+use super::retention::ttl::Lifetimes;
 use super::schedule::Schedules;
 use super::staging::StagedBatch;
 use super::store::StoreQueue;

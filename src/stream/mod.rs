@@ -27,30 +27,18 @@ pub mod dedupe;
 pub mod index;
 
 mod apply;
-mod batch;
-mod bounds;
-mod checks;
-mod compare;
-mod configuration;
 mod contents;
-mod counter;
 mod duration;
-mod exact;
-mod expiry;
-mod header;
-mod header_edit;
 mod invariants;
-mod leadership;
-mod lifetimes;
-mod markers;
-mod mend;
-mod others;
+mod peer_completeness;
 mod publish;
 mod read;
-mod renew;
+mod reconfigure;
+mod repair;
 mod restore;
+mod retention;
 mod schedule;
-mod schedule_memory;
+mod scrub;
 mod space;
 mod staging;
 mod state;
@@ -76,21 +64,21 @@ use crate::time::{Time, WallClock};
 use crate::wake::Wake;
 use crate::wire::{DiscardPolicy, PublishAckTemplate, RetentionPolicy, StreamConfig, SyncRequest};
 
+use catchup::cancel::Stopped;
 use catchup::follower::{CatchupProgress, Follower};
 use catchup::leader::{Reach, Server, Verdict};
 use catchup::peers::CatchupPeers;
-use catchup::stopped::Stopped;
-use compare::Comparisons;
 use contents::{Applied, Contents};
-use leadership::Leadership;
-use others::OthersHave;
+use peer_completeness::OthersHave;
+use publish::inflight::Leadership;
 use read::Reads;
 use restore::Restore;
+use scrub::Comparisons;
 
-pub use batch::OpenBatches;
-pub use compare::{Compared, Difference};
-pub(crate) use configuration::check_described;
 pub use publish::Proposal;
+pub use publish::batch::OpenBatches;
+pub(crate) use reconfigure::check_described;
+pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};
 
 /// One replica of a stream.
@@ -642,7 +630,9 @@ impl Stream {
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         let follower = match &self.phase {
             Phase::CatchingUp(follower) => follower.deadline(&self.contents),
-            Phase::Restoring(restore) => restore.mending.as_ref().map(mend::Mending::deadline),
+            Phase::Restoring(restore) => {
+                restore.mending.as_ref().map(repair::fetch::Mending::deadline)
+            }
             Phase::Stopped(stopped) => stopped.deadline(),
             Phase::Opening | Phase::Current => None,
         };

@@ -19,11 +19,11 @@ use crate::limits::Limits;
 use crate::subject;
 use crate::wire::{CatchupState, StreamMessageView};
 
-use super::exact::{self, Remembered};
-use super::header::Fields;
 use super::index::StreamIndex;
-use super::mend::Mending;
-use super::renew::Renewals;
+use super::publish::header::Fields;
+use super::repair::fetch::Mending;
+use super::repair::incomplete::{self, Remembered};
+use super::repair::rescan::Renewals;
 use super::{Notice, Phase, Stream};
 
 /// A store that is being read.
@@ -123,7 +123,7 @@ impl Stream {
         only_adds: Option<&Bytes>,
         limits: &Limits,
     ) -> Option<StoreMark> {
-        exact::opened(mark, only_adds, limits).map(|(mark, _)| mark)
+        incomplete::opened(mark, only_adds, limits).map(|(mark, _)| mark)
     }
 
     /// The store was opened: how far it had got, if it was ever written, up to what it only adds, and
@@ -138,7 +138,7 @@ impl Stream {
     ) {
         context.out.subscribe(self.group, self.sync.clone());
         context.out.subscribe(self.group, subject::comparison(&self.sync));
-        let known = exact::opened(mark, only_adds, context.limits);
+        let known = incomplete::opened(mark, only_adds, context.limits);
         let Some((mark, remembered)) = known else {
             if self.config.first_seq > 1 && !self.first_sequence_from_log {
                 self.contents.index.compact(Sequence::new(self.config.first_seq));

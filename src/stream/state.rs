@@ -7,9 +7,9 @@ use bytes::{Bytes, BytesMut};
 use highway::{HighwayHash, HighwayHasher, Key};
 
 use super::Stream;
-use super::configuration::longest_json;
 use super::contents::Contents;
 use super::index::{Deleted, Ranges, StreamIndex};
+use super::reconfigure::longest_json;
 use crate::context::Context;
 use crate::ids::{ByteCount, Sequence};
 use crate::limits::Limits;

@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Stream;
-use super::checks::Staged;
+use super::publish::checks::Staged;
 use crate::ids::Sequence;
 use crate::subject_transform::{TooLong, Transform};
 use crate::wire::{ApiError, StreamConfig};

@@ -5,21 +5,23 @@
 //! published it. What a schedule has sent says when it sends again, or that it is done. A start begins with what the
 //! store remembers of that (see `schedule_memory`).
 
+pub(super) mod persist;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use self::persist::{Notes, Remembered};
 use super::Stream;
-use super::batch::{Origin, Published};
-use super::checks::Staged;
 use super::duration;
-use super::header::{self, Fields};
-use super::header_edit;
 use super::index::StreamIndex;
-use super::lifetimes::Life;
-use super::schedule_memory::{Notes, Remembered};
+use super::publish::batch::{Origin, Published};
+use super::publish::checks::Staged;
+use super::publish::header::{self, Fields};
+use super::publish::header_edit;
+use super::retention::ttl::Life;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};

@@ -11,8 +11,8 @@
 //!
 //! `installing` is what the stream does with it; `probing` handles a catchup that is paused at the storage limit.
 
-mod installing;
-mod probing;
+mod install;
+mod probe;
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -23,15 +23,15 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use super::stopped::Untold;
+use super::cancel::Untold;
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
 use crate::ids::{Index, PeerId, Sequence, StoreId};
 use crate::stream::contents::{Applied, Contents};
-use crate::stream::exact::lacking;
-use crate::stream::header::Fields;
 use crate::stream::index::message_size;
+use crate::stream::publish::header::Fields;
+use crate::stream::repair::incomplete::lacking;
 use crate::stream::space::NoSpace;
 use crate::stream::state::remove_deleted;
 use crate::subject::{self, Subject};

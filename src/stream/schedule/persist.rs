@@ -10,11 +10,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Stream;
-use super::contents::Contents;
 use crate::command::StoreChange;
 use crate::ids::Sequence;
 use crate::outbox::Outbox;
+use crate::stream::Stream;
+use crate::stream::contents::Contents;
 use crate::time::{Duration, Time};
 
 /// Rest between two notes of the schedules, for each mebibyte of them.
@@ -23,18 +23,18 @@ const MEBIBYTE: u64 = 1 << 20;
 
 /// The schedules that there were at some message.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Remembered {
+pub(in crate::stream) struct Remembered {
     /// The last message of the stream then.
-    pub(super) last: Sequence,
+    pub(in crate::stream) last: Sequence,
     /// When each sends next, by the message that it is.
-    pub(super) next: BTreeMap<Sequence, i64>,
+    pub(in crate::stream) next: BTreeMap<Sequence, i64>,
 }
 
 /// When the store is told next.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(in crate::stream) struct Notes {
     /// Whether the schedules are others than it was told.
-    pub(super) due: bool,
+    pub(in crate::stream) due: bool,
     after: Time,
 }
 
@@ -50,13 +50,13 @@ impl Stream {
 impl Contents {
     /// Has the store remember the schedules, if they have changed: the messages alone do not say which have ended, and
     /// the snapshot that did is forgotten.
-    pub(super) fn note_schedules_at_once(&mut self, out: &mut Outbox, now: Time) {
+    pub(in crate::stream) fn note_schedules_at_once(&mut self, out: &mut Outbox, now: Time) {
         self.schedules.notes.after = now;
         self.note_schedules(out, now);
     }
 
     /// Has the store remember the schedules, if they have changed and it is time for it.
-    pub(super) fn note_schedules(&mut self, out: &mut Outbox, now: Time) {
+    pub(in crate::stream) fn note_schedules(&mut self, out: &mut Outbox, now: Time) {
         let notes = &mut self.schedules.notes;
         if !notes.due || now < notes.after {
             return;

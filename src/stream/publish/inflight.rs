@@ -11,28 +11,28 @@ use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
 use super::batch::Batches;
-use super::contents::Contents;
 use super::counter::Counters;
-use super::markers::Ended;
-use super::publish::{refusal, refused};
-use super::schedule::Sendings;
-use super::staging::StagedBatch;
-use super::transform::SubjectsStored;
+use super::{refusal, refused};
 use crate::ids::{Index, RequestId, Sequence};
 use crate::outbox::Outbox;
+use crate::stream::contents::Contents;
+use crate::stream::retention::markers::Ended;
+use crate::stream::schedule::Sendings;
+use crate::stream::staging::StagedBatch;
+use crate::stream::transform::SubjectsStored;
 use crate::time::Time;
 use crate::wire::{ApiError, PublishAckTemplate, ResponseType};
 
 /// A proposal that was not applied yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(in crate::stream) struct Pending {
     /// Who is answered; nobody for what the stream proposes itself.
-    pub(super) request: Option<RequestId>,
-    pub(super) kind: PendingKind,
+    pub(in crate::stream) request: Option<RequestId>,
+    pub(in crate::stream) kind: PendingKind,
 }
 
 #[derive(Debug)]
-pub(super) enum PendingKind {
+pub(in crate::stream) enum PendingKind {
     /// A message.
     Message(Flight),
     Delete,
@@ -46,17 +46,17 @@ pub(super) enum PendingKind {
 
 /// A message in flight.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Flight {
+pub(in crate::stream) struct Flight {
     /// What it was proposed with.
-    pub(super) sequence: Sequence,
+    pub(in crate::stream) sequence: Sequence,
     /// Its subject's hash.
-    pub(super) subject: u64,
+    pub(in crate::stream) subject: u64,
     /// The bytes that the stream will count more.
-    pub(super) bytes: u64,
+    pub(in crate::stream) bytes: u64,
     /// The hash of the subject whose last sequence it expects.
-    pub(super) expected: Option<u64>,
+    pub(in crate::stream) expected: Option<u64>,
     /// Whether there is one more with it: a marker takes the place of others.
-    pub(super) adds: bool,
+    pub(in crate::stream) adds: bool,
 }
 
 /// What is in flight of one subject.
@@ -71,43 +71,43 @@ struct InFlight {
 
 /// What a leader has in flight.
 #[derive(Debug)]
-pub(super) struct Leadership {
+pub(in crate::stream) struct Leadership {
     /// The last record of earlier leaders.
     after: Index,
     /// The last sequence that was proposed, counting failed ones.
-    pub(super) sequence: Sequence,
-    pub(super) pending: VecDeque<Pending>,
-    pub(super) hasher: SipHasher13,
+    pub(in crate::stream) sequence: Sequence,
+    pub(in crate::stream) pending: VecDeque<Pending>,
+    pub(in crate::stream) hasher: SipHasher13,
     /// Only ever asked, never walked.
     subjects: HashTable<InFlight>,
     /// Messages in flight, and their bytes.
     messages: u64,
     bytes: u64,
     /// The id of the last message that was proposed; none if it is not known.
-    pub(super) last_message_id: Option<Bytes>,
+    pub(in crate::stream) last_message_id: Option<Bytes>,
     /// Batches that their publishers have not committed yet.
-    pub(super) batches: Batches,
+    pub(in crate::stream) batches: Batches,
     /// The sums of counters.
-    pub(super) counters: Counters,
+    pub(in crate::stream) counters: Counters,
     /// Schedules that send.
-    pub(super) sendings: Sendings,
+    pub(in crate::stream) sendings: Sendings,
     /// Messages in flight that are traced, by what they were proposed with.
     traces: BTreeMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
-    pub(super) expiring: u32,
+    pub(in crate::stream) expiring: u32,
     /// Subjects that get a marker.
-    pub(super) ended: VecDeque<Ended>,
+    pub(in crate::stream) ended: VecDeque<Ended>,
     /// Nothing that expired is proposed to be removed before.
-    pub(super) expire_after: Time,
+    pub(in crate::stream) expire_after: Time,
     /// The subjects under which what is proposed now will be stored.
-    pub(super) transform: Option<SubjectsStored>,
+    pub(in crate::stream) transform: Option<SubjectsStored>,
     /// The log lacks the stream's configuration, which is not proposed before this moment. Nothing else is
     /// taken as long as that is so.
-    pub(super) unconfigured: Option<Time>,
+    pub(in crate::stream) unconfigured: Option<Time>,
 }
 
 impl Leadership {
-    pub(super) fn new(
+    pub(in crate::stream) fn new(
         key: u64,
         after: Index,
         sequence: Sequence,
@@ -135,17 +135,17 @@ impl Leadership {
     }
 
     /// A traced message was proposed.
-    pub(super) fn trace(&mut self, proposed: Sequence, request: RequestId) {
+    pub(in crate::stream) fn trace(&mut self, proposed: Sequence, request: RequestId) {
         self.traces.insert(proposed, request);
     }
 
     /// The trace of a message that is applied now, once. Upstream: `getAndDeleteMsgTrace`.
-    pub(super) fn take_trace(&mut self, proposed: Sequence) -> Option<RequestId> {
+    pub(in crate::stream) fn take_trace(&mut self, proposed: Sequence) -> Option<RequestId> {
         self.traces.remove(&proposed)
     }
 
     /// The proposal of the message that is applied now, if it is the next in flight.
-    pub(super) fn message_applied(&mut self, proposed: Sequence) -> Option<RequestId> {
+    pub(in crate::stream) fn message_applied(&mut self, proposed: Sequence) -> Option<RequestId> {
         let is_next = |pending: &mut Pending| matches!(&pending.kind, PendingKind::Message(flight) if flight.sequence == proposed);
         let Pending { request, kind } = self.pending.pop_front_if(is_next)?;
         if let PendingKind::Message(flight) = kind {
@@ -155,21 +155,21 @@ impl Leadership {
     }
 
     /// The client that asked for the delete that is applied now.
-    pub(super) fn delete_applied(&mut self) -> Option<RequestId> {
+    pub(in crate::stream) fn delete_applied(&mut self) -> Option<RequestId> {
         let applied =
             self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Delete));
         self.removal_applied(applied)
     }
 
     /// The client that asked for the purge that is applied now.
-    pub(super) fn purge_applied(&mut self) -> Option<RequestId> {
+    pub(in crate::stream) fn purge_applied(&mut self) -> Option<RequestId> {
         let applied =
             self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Purge { .. }));
         self.removal_applied(applied)
     }
 
     /// The configuration that is applied now was proposed by this leadership, if it is the next in flight.
-    pub(super) fn configuration_applied(&mut self) {
+    pub(in crate::stream) fn configuration_applied(&mut self) {
         self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Configuration));
     }
 
@@ -183,19 +183,19 @@ impl Leadership {
 
     /// Proposed messages that have failed, or will before anything of this leadership is applied: those of a batch that
     /// an earlier leader left.
-    pub(super) fn failing(&self, contents: &Contents) -> u64 {
+    pub(in crate::stream) fn failing(&self, contents: &Contents) -> u64 {
         let left = contents.staged.as_ref().filter(|staged| staged.start.index < self.after);
         contents.failed + left.map_or(0, StagedBatch::count)
     }
 
     /// The stream's last sequence, counting failed ones, has moved.
-    pub(super) fn reached(&mut self, sequence: Sequence) {
+    pub(in crate::stream) fn reached(&mut self, sequence: Sequence) {
         self.sequence = self.sequence.max(sequence);
     }
 
     /// Leadership is gone: what is in flight may or may not be stored by another. Publishers hear nothing of it
     /// if the stream has `no_ack`.
-    pub(super) fn lost(self, acks: &PublishAckTemplate, no_ack: bool, out: &mut Outbox) {
+    pub(in crate::stream) fn lost(self, acks: &PublishAckTemplate, no_ack: bool, out: &mut Outbox) {
         let refusal = refusal(acks, &NOT_AVAILABLE).silent_if(no_ack);
         for Pending { request, kind } in self.pending {
             let Some(request) = request else { continue };
@@ -214,7 +214,7 @@ impl Leadership {
     }
 
     /// A message was proposed.
-    pub(super) fn take_off(&mut self, flight: &Flight) {
+    pub(in crate::stream) fn take_off(&mut self, flight: &Flight) {
         if flight.adds {
             self.messages += 1;
             self.bytes += flight.bytes;
@@ -255,23 +255,23 @@ impl Leadership {
     }
 
     /// Whether a subject has messages in flight, or is one whose last sequence is expected.
-    pub(super) fn is_in_flight(&self, hash: u64) -> bool {
+    pub(in crate::stream) fn is_in_flight(&self, hash: u64) -> bool {
         self.subjects.find(hash, |found| found.hash == hash).is_some()
     }
 
     /// How many messages of a subject are in flight.
-    pub(super) fn messages_of(&self, hash: u64) -> u64 {
+    pub(in crate::stream) fn messages_of(&self, hash: u64) -> u64 {
         let found = self.subjects.find(hash, |found| found.hash == hash);
         found.map_or(0, |found| u64::from(found.messages))
     }
 
     /// Messages in flight.
-    pub(super) const fn messages(&self) -> u64 {
+    pub(in crate::stream) const fn messages(&self) -> u64 {
         self.messages
     }
 
     /// Bytes of the messages in flight.
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(in crate::stream) const fn bytes(&self) -> u64 {
         self.bytes
     }
 }

@@ -10,28 +10,28 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::index::StreamIndex;
-use super::restore::Restore;
-use super::{Notice, Phase, Stream};
 use crate::context::Context;
 use crate::event::{Damage, LostMessages};
 use crate::ids::Sequence;
 use crate::limits::Limits;
+use crate::stream::index::StreamIndex;
+use crate::stream::restore::Restore;
+use crate::stream::{Notice, Phase, Stream};
 
 /// A run of messages that is not believed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Renewal {
-    pub(super) first: Sequence,
-    pub(super) last: Sequence,
+pub(in crate::stream) struct Renewal {
+    pub(in crate::stream) first: Sequence,
+    pub(in crate::stream) last: Sequence,
     /// The first message that the store has behind it; one behind its last if there is none.
     behind: Sequence,
     /// Bytes of the messages that the store has in it.
-    pub(super) bytes: u64,
+    pub(in crate::stream) bytes: u64,
 }
 
 /// What is left to be fetched anew, in order and apart.
 #[derive(Debug, Default)]
-pub(super) struct Renewals(VecDeque<Renewal>);
+pub(in crate::stream) struct Renewals(VecDeque<Renewal>);
 
 impl Renewals {
     /// Of these runs, each cut into what is mended in one piece, and what a server reads at once: behind that it may
@@ -54,12 +54,12 @@ impl Renewals {
     }
 
     /// The next run, if there is one.
-    pub(super) fn next(&self) -> Option<Renewal> {
+    pub(in crate::stream) fn next(&self) -> Option<Renewal> {
         self.0.front().copied()
     }
 
     /// Everything in front of a sequence is taken in.
-    pub(super) fn reached(&mut self, next: Sequence) {
+    pub(in crate::stream) fn reached(&mut self, next: Sequence) {
         while self.0.pop_front_if(|run| run.last < next).is_some() {}
         if let Some(run) = self.0.front_mut() {
             run.first = run.first.max(next);
@@ -77,12 +77,12 @@ fn bytes_between(index: &StreamIndex, first: Sequence, last: Sequence) -> u64 {
 impl Renewal {
     /// The stream's first sequence once the run is mended: the index has all that is in front of its
     /// end.
-    pub(super) fn first_with(&self, index: &StreamIndex) -> Sequence {
+    pub(in crate::stream) fn first_with(&self, index: &StreamIndex) -> Sequence {
         if index.messages() > 0 { index.first() } else { self.behind }
     }
 
     /// The same in the words of a store that lost it.
-    pub(super) const fn as_lost(&self) -> LostMessages {
+    pub(in crate::stream) const fn as_lost(&self) -> LostMessages {
         let damage = Damage { file: String::new(), offset: None, what: String::new() };
         LostMessages { first: self.first, last: self.last, count: None, damage }
     }
@@ -92,7 +92,7 @@ impl Stream {
     /// Fetches runs of messages from other members, in order and apart, in the place of those that are
     /// here; whether it was begun: not before it has all that it ever had, in the middle of a record or of a
     /// batch, or without others.
-    pub(super) fn renew(
+    pub(in crate::stream) fn renew(
         &mut self,
         context: &mut Context<'_>,
         runs: &[(Sequence, Sequence)],
@@ -106,7 +106,7 @@ impl Stream {
 
     /// The store lost messages: it is read again, and they are mended as at a start; whether it was
     /// begun.
-    pub(super) fn renew_lost(&mut self, context: &mut Context<'_>) -> bool {
+    pub(in crate::stream) fn renew_lost(&mut self, context: &mut Context<'_>) -> bool {
         let why = "reads its store again, as it lost messages".into();
         self.read_again(context, Renewals::default(), why)
     }

@@ -9,11 +9,11 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::duration;
-use super::header;
-use super::index::StreamIndex;
 use super::markers::Markers;
 use crate::ids::Sequence;
+use crate::stream::duration;
+use crate::stream::index::StreamIndex;
+use crate::stream::publish::header;
 use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
@@ -22,7 +22,7 @@ const SPARE: usize = 1024;
 
 /// What a header says of a message's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Life {
+pub(in crate::stream) enum Life {
     /// The stream's age does not end it.
     Forever,
     /// It ends so many seconds after the message's time.
@@ -31,12 +31,12 @@ pub(super) enum Life {
 
 /// A time to live that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BadLife;
+pub(in crate::stream) struct BadLife;
 
 impl Life {
     /// Reads a header's value: `never`, a duration of a second or more, or seconds; none for zero
     /// seconds. Upstream: `parseMessageTTL`.
-    pub(super) fn parse(text: &[u8]) -> Result<Option<Self>, BadLife> {
+    pub(in crate::stream) fn parse(text: &[u8]) -> Result<Option<Self>, BadLife> {
         if text.eq_ignore_ascii_case(b"never") {
             return Ok(Some(Self::Forever));
         }
@@ -52,7 +52,7 @@ impl Life {
 /// The ends of a stream's messages. What headers say is noted even where it is not heard, as the stream
 /// may hear it later.
 #[derive(Debug)]
-pub(super) struct Lifetimes {
+pub(in crate::stream) struct Lifetimes {
     /// Nanoseconds that the stream keeps a message.
     age: Option<i64>,
     /// Whether headers are heard.
@@ -63,7 +63,7 @@ pub(super) struct Lifetimes {
     forever: BTreeSet<Sequence>,
     /// Messages that leave no marker; some may be gone already.
     marking: BTreeSet<Sequence>,
-    pub(super) markers: Markers,
+    pub(in crate::stream) markers: Markers,
     /// Every message below lives for ever.
     cursor: Sequence,
     /// No message ends before.
@@ -73,7 +73,7 @@ pub(super) struct Lifetimes {
 impl Lifetimes {
     /// Of a stream that keeps messages for `age` nanoseconds (for ever if that is not above zero), and
     /// hears their headers if `own`.
-    pub(super) fn new(age: i64, own: bool) -> Self {
+    pub(in crate::stream) fn new(age: i64, own: bool) -> Self {
         Self {
             age: if age > 0 { Some(age) } else { None },
             own,
@@ -87,13 +87,13 @@ impl Lifetimes {
     }
 
     /// Of a stream with this configuration.
-    pub(super) fn of(config: &StreamConfig) -> Self {
+    pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
         let markers = Markers::of(config);
         Self { markers, ..Self::new(config.max_age, config.allow_msg_ttl) }
     }
 
     /// Forgets all messages.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::stream) fn clear(&mut self) {
         self.ends.clear();
         self.forever.clear();
         self.marking.clear();
@@ -101,7 +101,7 @@ impl Lifetimes {
     }
 
     /// Does what this configuration says from now on, for all that there are.
-    pub(super) fn change(&mut self, config: &StreamConfig, index: &StreamIndex) {
+    pub(in crate::stream) fn change(&mut self, config: &StreamConfig, index: &StreamIndex) {
         self.age = Some(config.max_age).filter(|age| *age > 0);
         (self.own, self.markers) = (config.allow_msg_ttl, Markers::of(config));
         self.cursor = Sequence::ZERO;
@@ -109,12 +109,12 @@ impl Lifetimes {
     }
 
     /// A moment before which no message ends; none if none ever does.
-    pub(super) const fn next(&self) -> Option<i64> {
+    pub(in crate::stream) const fn next(&self) -> Option<i64> {
         if self.next == i64::MAX { None } else { Some(self.next) }
     }
 
     /// Whether a message ends by then without an entry of the log that says so.
-    pub(super) fn any_by(&mut self, index: &StreamIndex, now: i64) -> bool {
+    pub(in crate::stream) fn any_by(&mut self, index: &StreamIndex, now: i64) -> bool {
         if self.next == i64::MAX || self.markers.are_left() {
             return false;
         }
@@ -123,7 +123,12 @@ impl Lifetimes {
     }
 
     /// A message was added; `ttl` is what its header says of its life.
-    pub(super) fn added(&mut self, sequence: Sequence, timestamp: i64, ttl: Option<&[u8]>) {
+    pub(in crate::stream) fn added(
+        &mut self,
+        sequence: Sequence,
+        timestamp: i64,
+        ttl: Option<&[u8]>,
+    ) {
         match ttl.and_then(|text| Life::parse(text).ok().flatten()) {
             Some(Life::Forever) => {
                 self.forever.insert(sequence);
@@ -146,17 +151,21 @@ impl Lifetimes {
     }
 
     /// A message was added that is a marker.
-    pub(super) fn added_marker(&mut self, sequence: Sequence) {
+    pub(in crate::stream) fn added_marker(&mut self, sequence: Sequence) {
         self.marking.insert(sequence);
     }
 
     /// Whether a message leaves no marker when it ends.
-    pub(super) fn is_marker(&self, sequence: Sequence) -> bool {
+    pub(in crate::stream) fn is_marker(&self, sequence: Sequence) -> bool {
         self.marking.contains(&sequence)
     }
 
     /// Takes a message whose end has come; it may be gone. Call until there is none.
-    pub(super) fn take_ended(&mut self, index: &StreamIndex, now: i64) -> Option<Sequence> {
+    pub(in crate::stream) fn take_ended(
+        &mut self,
+        index: &StreamIndex,
+        now: i64,
+    ) -> Option<Sequence> {
         if let Some((end, sequence)) = self.first_end()
             && end <= now
         {
@@ -171,7 +180,7 @@ impl Lifetimes {
     }
 
     /// What a leader has to remove by proposals, `most` messages of each kind at most.
-    pub(super) fn ended(&mut self, index: &StreamIndex, now: i64, most: usize) -> Ended {
+    pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, most: usize) -> Ended {
         // Else what each step removes would be looked at by all that follow.
         while self.ends.first().is_some_and(|(_, sequence)| index.get(*sequence).is_none()) {
             self.ends.pop_first();
@@ -253,7 +262,7 @@ impl Lifetimes {
     }
 
     /// Keeps no more entries than twice the messages that there are.
-    pub(super) fn stay_small(&mut self, index: &StreamIndex) {
+    pub(in crate::stream) fn stay_small(&mut self, index: &StreamIndex) {
         // A marker has a life as well, and is no second message.
         let entries = (self.ends.len() + self.forever.len()).max(self.marking.len());
         if entries > SPARE && entries as u64 / 2 > index.messages() {
@@ -264,15 +273,15 @@ impl Lifetimes {
 
 /// Messages whose end has come.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Ended {
+pub(in crate::stream) struct Ended {
     /// Every message below.
-    pub(super) below: Option<Sequence>,
+    pub(in crate::stream) below: Option<Sequence>,
     /// These besides, in order.
-    pub(super) single: Vec<Sequence>,
+    pub(in crate::stream) single: Vec<Sequence>,
 }
 
 impl Ended {
-    pub(super) const fn is_empty(&self) -> bool {
+    pub(in crate::stream) const fn is_empty(&self) -> bool {
         self.below.is_none() && self.single.is_empty()
     }
 }

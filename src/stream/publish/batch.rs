@@ -12,15 +12,15 @@ use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
-use super::Stream;
 use super::checks::{Refusal, Staged};
 use super::counter::Waiting;
 use super::header::{self, Fields};
 use super::header_edit;
-use super::publish::{Part, Proposal};
+use super::{Part, Proposal};
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, RequestId, Sequence};
+use crate::stream::Stream;
 use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StreamMessageView};
 
@@ -29,7 +29,7 @@ const ID: usize = 64;
 
 /// Who has a message stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(in crate::stream) enum Origin {
     /// A client.
     Client,
     /// Another stream had it, and a source brings it.
@@ -42,16 +42,20 @@ pub(super) enum Origin {
 
 /// A message as its publisher sent it.
 #[derive(Clone, Debug)]
-pub(super) struct Published {
-    pub(super) subject: Bytes,
-    pub(super) header: Bytes,
-    pub(super) payload: Bytes,
-    pub(super) origin: Origin,
+pub(in crate::stream) struct Published {
+    pub(in crate::stream) subject: Bytes,
+    pub(in crate::stream) header: Bytes,
+    pub(in crate::stream) payload: Bytes,
+    pub(in crate::stream) origin: Origin,
 }
 
 impl Published {
     /// The message with what was decided on for it.
-    pub(super) fn view(&self, sequence: Sequence, timestamp: i64) -> StreamMessageView<'_> {
+    pub(in crate::stream) fn view(
+        &self,
+        sequence: Sequence,
+        timestamp: i64,
+    ) -> StreamMessageView<'_> {
         StreamMessageView {
             subject: &self.subject,
             header: &self.header,
@@ -63,7 +67,7 @@ impl Published {
         }
     }
 
-    pub(super) const fn bytes(&self) -> u64 {
+    pub(in crate::stream) const fn bytes(&self) -> u64 {
         self.subject.len() as u64 + self.header.len() as u64 + self.payload.len() as u64
     }
 }
@@ -93,16 +97,16 @@ struct Gathering {
 
 /// The batches of one leadership.
 #[derive(Debug, Default)]
-pub(super) struct Batches(BTreeMap<Bytes, Gathering>);
+pub(in crate::stream) struct Batches(BTreeMap<Bytes, Gathering>);
 
 impl Batches {
     /// When the next one is given up.
-    pub(super) fn deadline(&self) -> Option<Time> {
+    pub(in crate::stream) fn deadline(&self) -> Option<Time> {
         self.0.values().map(|batch| batch.until).min()
     }
 
     /// Forgets all, as the stream takes batches no longer.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::stream) fn clear(&mut self) {
         self.0.clear();
     }
 
@@ -177,7 +181,7 @@ enum Outcome {
 
 impl Stream {
     /// Decides on a message of a batch; the whole batch to be proposed, if the message commits it.
-    pub(super) fn publish_in_batch(
+    pub(in crate::stream) fn publish_in_batch(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
@@ -254,7 +258,7 @@ impl Stream {
     }
 
     /// Checks a whole batch, and prepares it.
-    pub(super) fn commit(
+    pub(in crate::stream) fn commit(
         &mut self,
         context: &Context<'_>,
         request: RequestId,
@@ -302,12 +306,12 @@ impl Stream {
     }
 
     /// When the next batch is given up.
-    pub(super) fn batch_deadline(&self) -> Option<Time> {
+    pub(in crate::stream) fn batch_deadline(&self) -> Option<Time> {
         self.leadership.as_ref()?.batches.deadline()
     }
 
     /// A moment of [`batch_deadline`](Self::batch_deadline) has come.
-    pub(super) fn give_up_batches(&mut self, context: &mut Context<'_>) {
+    pub(in crate::stream) fn give_up_batches(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = &mut self.leadership {
             leadership.batches.expire(context, self.group);
         }

@@ -15,16 +15,16 @@ use bytes::Bytes;
 use num_bigint::BigInt;
 use serde::Deserialize;
 
-use super::Stream;
 use super::batch::{Origin, Published};
 use super::checks::Staged;
 use super::header::{self, Fields, Trace};
 use super::header_edit;
-use super::index::StreamIndex;
-use super::transform::SubjectsStored;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
+use crate::stream::Stream;
+use crate::stream::index::StreamIndex;
+use crate::stream::transform::SubjectsStored;
 use crate::wire::{ApiError, StreamMessageView, go_json};
 
 /// Sums that are kept with nothing in flight.
@@ -85,7 +85,7 @@ fn take_up(
 
 /// The last sum of a subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Sum {
+pub(in crate::stream) struct Sum {
     total: BigInt,
     /// What other streams have counted, as the header says it; empty if none has.
     sources: Bytes,
@@ -115,7 +115,7 @@ fn number(text: &[u8]) -> Option<BigInt> {
 }
 
 /// The value that a counter's message carries, for its acknowledgement.
-pub(super) fn value_of(payload: &[u8]) -> String {
+pub(in crate::stream) fn value_of(payload: &[u8]) -> String {
     go_json::from_slice(payload).map_or_else(|_| String::new(), |value: Value| value.val)
 }
 
@@ -131,7 +131,7 @@ struct Running {
 
 /// The sums of one leadership, and who waits for others.
 #[derive(Debug, Default)]
-pub(super) struct Counters {
+pub(in crate::stream) struct Counters {
     running: BTreeMap<Bytes, Running>,
     /// What the store says of the last message of a subject, for who waits; none while it is read.
     read: BTreeMap<Bytes, (Sequence, Option<Result<Sum, ApiError>>)>,
@@ -143,20 +143,20 @@ pub(super) struct Counters {
 
 /// A publish that waits for sums.
 #[derive(Debug)]
-pub(super) enum Waiting {
+pub(in crate::stream) enum Waiting {
     Message(RequestId, Published),
     Batch(RequestId, Vec<Published>),
 }
 
 impl Waiting {
-    pub(super) const fn request(&self) -> RequestId {
+    pub(in crate::stream) const fn request(&self) -> RequestId {
         match self {
             Self::Message(request, _) | Self::Batch(request, _) => *request,
         }
     }
 
     /// Whether its publisher wants to know what becomes of it, if that is a client of this stream.
-    pub(super) fn trace(&self) -> Trace {
+    pub(in crate::stream) fn trace(&self) -> Trace {
         match self {
             Self::Message(_, Published { header, origin: Origin::Client, .. }) => Trace::of(header),
             Self::Message(..) | Self::Batch(..) => Trace::None,
@@ -188,12 +188,12 @@ impl Waiting {
 
 impl Counters {
     /// How many publishes wait.
-    pub(super) fn waiting(&self) -> usize {
+    pub(in crate::stream) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
     /// Who waits, when the leadership is gone.
-    pub(super) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
+    pub(in crate::stream) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
         self.waiting.into_iter()
     }
 
@@ -228,7 +228,7 @@ impl Counters {
     }
 
     /// A message was proposed, and says this sum.
-    pub(super) fn proposed(&mut self, subject: &[u8], sum: Sum) {
+    pub(in crate::stream) fn proposed(&mut self, subject: &[u8], sum: Sum) {
         if let Some(running) = self.running.get_mut(subject) {
             (running.sum, running.in_flight) = (sum, running.in_flight + 1);
             return;
@@ -239,7 +239,7 @@ impl Counters {
     }
 
     /// A message of this leadership was stored.
-    pub(super) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
+    pub(in crate::stream) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
         let full = self.running.len() > KEPT;
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
@@ -251,7 +251,7 @@ impl Counters {
 
     /// A message of this leadership was not stored after all. Those in flight were made with its sum; whoever comes
     /// behind them adds to what is stored.
-    pub(super) fn passed_over(&mut self, subject: &[u8]) {
+    pub(in crate::stream) fn passed_over(&mut self, subject: &[u8]) {
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
         if running.in_flight == 0 {
@@ -289,7 +289,7 @@ impl Counters {
 impl Stream {
     /// Lets a publish wait if it needs a sum that is not known, or comes behind one that waits; gives
     /// it back if not.
-    pub(super) fn await_sums(
+    pub(in crate::stream) fn await_sums(
         &mut self,
         context: &mut Context<'_>,
         waiting: Waiting,
@@ -317,7 +317,7 @@ impl Stream {
     }
 
     /// The first publish that waited and need not wait any longer.
-    pub(super) fn next_waiting(&mut self, context: &mut Context<'_>) -> Option<Waiting> {
+    pub(in crate::stream) fn next_waiting(&mut self, context: &mut Context<'_>) -> Option<Waiting> {
         let leadership = self.leadership.as_mut()?;
         let counters = &mut leadership.counters;
         let first = counters.waiting.pop_front()?;
@@ -331,14 +331,14 @@ impl Stream {
     }
 
     /// The subjects whose sums may have been read for a publish that waited.
-    pub(super) fn sums_read(&self, waiting: &Waiting) -> Vec<Bytes> {
+    pub(in crate::stream) fn sums_read(&self, waiting: &Waiting) -> Vec<Bytes> {
         let transform = self.leadership.as_ref().and_then(|own| own.transform.as_ref());
         waiting.subjects(transform).collect()
     }
 
     /// What was read for a publish is done with, whatever became of that: its sums run from here on, and a read
     /// that failed is tried again by whoever comes next.
-    pub(super) fn forget_sums(&mut self, read: &[Bytes]) {
+    pub(in crate::stream) fn forget_sums(&mut self, read: &[Bytes]) {
         if let Some(leadership) = &mut self.leadership {
             for subject in read {
                 leadership.counters.read.remove(subject);
@@ -347,7 +347,7 @@ impl Stream {
     }
 
     /// A message was read, perhaps a counter's last.
-    pub(super) fn counter_read(
+    pub(in crate::stream) fn counter_read(
         &mut self,
         context: &Context<'_>,
         load: LoadId,
@@ -365,13 +365,13 @@ impl Stream {
     }
 
     /// A read failed, perhaps of a counter's last message: who waits for it is told so.
-    pub(super) fn counter_read_failed(&mut self, load: LoadId) {
+    pub(in crate::stream) fn counter_read_failed(&mut self, load: LoadId) {
         let Some(counters) = self.leadership.as_mut().map(|own| &mut own.counters) else { return };
         counters.was_read(load, |_| Some(Err(ApiError::MESSAGE_COUNTER_BROKEN)));
     }
 
     /// What a header asks of a counter, as far as the configuration alone says.
-    pub(super) fn check_increment(
+    pub(in crate::stream) fn check_increment(
         &self,
         fields: &Fields<'_>,
         payload: &[u8],
@@ -406,7 +406,7 @@ impl Stream {
     }
 
     /// Adds an increment to the last sum: the header, the payload and the sum of the message.
-    pub(super) fn count(
+    pub(in crate::stream) fn count(
         &mut self,
         context: &Context<'_>,
         staged: &Staged,

@@ -10,23 +10,23 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use num_bigint::BigInt;
 
-use super::Stream;
 use super::batch::{Origin, Published};
-use super::bounds::Bounds;
 use super::counter::Sum;
-use super::dedupe::Seen;
 use super::header::{self, Fields};
 use super::header_edit;
-use super::index::message_size;
-use super::leadership::Flight;
-use super::lifetimes::Life;
+use super::inflight::Flight;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::stream::Stream;
+use crate::stream::dedupe::Seen;
+use crate::stream::index::message_size;
+use crate::stream::retention::limits::Bounds;
+use crate::stream::retention::ttl::Life;
 use crate::subject;
 use crate::wire::{ApiError, DiscardPolicy};
 
 /// Why a message is not proposed.
-pub(super) enum Refusal {
+pub(in crate::stream) enum Refusal {
     Error(ApiError),
     /// It is stored already.
     Duplicate(Sequence),
@@ -41,9 +41,9 @@ impl From<ApiError> for Refusal {
 /// What the messages of a batch that were checked so far will change, if all of it is taken. Nothing,
 /// and no memory, for a message of its own.
 #[derive(Debug, Default)]
-pub(super) struct Staged {
+pub(in crate::stream) struct Staged {
     /// How many there are.
-    pub(super) messages: u64,
+    pub(in crate::stream) messages: u64,
     bytes: u64,
     ids: BTreeSet<Bytes>,
     /// How many messages of a subject there are, by its hash.
@@ -51,12 +51,12 @@ pub(super) struct Staged {
     /// The last sequences that were expected, by the subject's hash.
     expected: BTreeMap<u64, u64>,
     /// The sums of counters.
-    pub(super) sums: BTreeMap<Bytes, Sum>,
+    pub(in crate::stream) sums: BTreeMap<Bytes, Sum>,
 }
 
 impl Staged {
     /// A message was checked, and others follow.
-    pub(super) fn add(&mut self, checked: &Checked) {
+    pub(in crate::stream) fn add(&mut self, checked: &Checked) {
         self.messages += 1;
         self.bytes += checked.flight.bytes;
         *self.subjects.entry(checked.flight.subject).or_default() += 1;
@@ -72,23 +72,23 @@ impl Staged {
 
 /// A message that may be proposed.
 #[derive(Debug)]
-pub(super) struct Checked {
+pub(in crate::stream) struct Checked {
     /// The subject that it is stored under.
-    pub(super) stored: Bytes,
-    pub(super) header: Bytes,
-    pub(super) payload: Bytes,
+    pub(in crate::stream) stored: Bytes,
+    pub(in crate::stream) header: Bytes,
+    pub(in crate::stream) payload: Bytes,
     /// Its id, or nothing.
-    pub(super) id: Bytes,
-    pub(super) flight: Flight,
+    pub(in crate::stream) id: Bytes,
+    pub(in crate::stream) flight: Flight,
     /// The subject whose last sequence it expects, by its hash, and that sequence.
-    pub(super) expected: Option<(u64, u64)>,
+    pub(in crate::stream) expected: Option<(u64, u64)>,
     /// The counter's sum with it.
-    pub(super) sum: Option<Sum>,
+    pub(in crate::stream) sum: Option<Sum>,
 }
 
 impl Stream {
     /// What is asked of every message, in a batch or not, whatever its header says.
-    pub(super) fn check_message(
+    pub(in crate::stream) fn check_message(
         &self,
         context: &Context<'_>,
         message: &Published,
@@ -113,7 +113,11 @@ impl Stream {
         self.check_size(context, length)
     }
 
-    pub(super) fn check_size(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
+    pub(in crate::stream) fn check_size(
+        &self,
+        context: &Context<'_>,
+        length: u64,
+    ) -> Result<(), ApiError> {
         let bound = u64::try_from(self.config.max_msg_size).ok().filter(|bound| *bound > 0);
         let bound = bound.unwrap_or(u64::MAX).min(context.limits.message.get());
         match length > bound {
@@ -122,7 +126,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn check_leading(&self, context: &Context<'_>) -> Result<(), ApiError> {
+    pub(in crate::stream) fn check_leading(&self, context: &Context<'_>) -> Result<(), ApiError> {
         let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         if leadership.unconfigured.is_some() {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
@@ -147,7 +151,7 @@ impl Stream {
     }
 
     /// Checks a message behind those that are in flight and those that are staged.
-    pub(super) fn check_header(
+    pub(in crate::stream) fn check_header(
         &mut self,
         context: &Context<'_>,
         staged: &Staged,
@@ -191,7 +195,7 @@ impl Stream {
 
     /// What can be said of a header before the last sum of a counter is known; its fields, and how much it adds
     /// to that.
-    pub(super) fn check_fields<'a>(
+    pub(in crate::stream) fn check_fields<'a>(
         &mut self,
         context: &Context<'_>,
         staged: &Staged,

@@ -4,11 +4,11 @@
 //! Upstream does so where a stream leaves marks of deleted subjects, by one delete a message. A run from
 //! the front is one purge here; both are operations that upstream's servers know.
 
-use super::Stream;
-use super::leadership::{Leadership, Pending, PendingKind};
-use super::publish::Proposal;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::stream::Stream;
+use crate::stream::publish::Proposal;
+use crate::stream::publish::inflight::{Leadership, Pending, PendingKind};
 use crate::time::{Duration, Time};
 use crate::wire::{MessageDelete, PurgeRequest, StreamPurge};
 
@@ -25,7 +25,7 @@ impl Stream {
     }
 
     /// When the leader has something to remove; not while what it found before waits for room in the log.
-    pub(super) fn expiry_deadline(&self) -> Option<Time> {
+    pub(in crate::stream) fn expiry_deadline(&self) -> Option<Time> {
         let idle = |own: &&Leadership| own.expiring == 0 && own.ended.is_empty();
         let leadership = self.leadership.as_ref().filter(idle)?;
         let next = self.wall.reaches(self.contents.lifetimes.next()?);
@@ -33,7 +33,7 @@ impl Stream {
     }
 
     /// A moment of [`expiry_deadline`](Self::expiry_deadline) has come.
-    pub(super) fn remove_ended(&mut self, context: &Context<'_>) {
+    pub(in crate::stream) fn remove_ended(&mut self, context: &Context<'_>) {
         let due = self.expiry_deadline().is_some_and(|at| at <= context.now);
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
         leadership.expire_after = context.now + REST;
@@ -53,7 +53,7 @@ impl Stream {
         }
     }
 
-    pub(super) fn propose_end(&mut self, sequence: Sequence) {
+    pub(in crate::stream) fn propose_end(&mut self, sequence: Sequence) {
         let stream = self.config.name.clone();
         let delete = MessageDelete { stream, sequence, no_erase: true, ..MessageDelete::default() };
         let pending = Pending { request: None, kind: PendingKind::Delete };

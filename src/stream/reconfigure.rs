@@ -22,8 +22,8 @@ use alloc::string::String;
 use bytes::Bytes;
 
 use super::contents::Contents;
-use super::leadership::{Leadership, Pending, PendingKind};
 use super::publish::Proposal;
+use super::publish::inflight::{Leadership, Pending, PendingKind};
 use super::transform::SubjectsStored;
 use super::{Stream, complete};
 use crate::command::StoreChange;
@@ -207,7 +207,7 @@ impl Contents {
     fn configure(&mut self, configured: ConfigureStream) {
         let config = &configured.config;
         self.dedupe.set_window(config.duplicate_window);
-        self.bounds = super::bounds::Bounds::of(config);
+        self.bounds = super::retention::limits::Bounds::of(config);
         self.lifetimes.change(config, &self.index);
         self.schedules.hear(config.allow_msg_schedules);
         self.transform = SubjectsStored::of(config);

@@ -13,7 +13,7 @@ const VERSION: &[u8] = b"NATS/1.0\r\n";
 const END: &[u8] = b"\r\n";
 
 /// Adds a field behind the others.
-pub(super) fn append(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
+pub(in crate::stream) fn append(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
     let (lines, length) = match header.strip_suffix(END) {
         Some(lines) if !lines.is_empty() => (lines, header.len()),
         _ => (VERSION, VERSION.len()),
@@ -26,7 +26,7 @@ pub(super) fn append(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
 }
 
 /// Replaces the value of a field, or adds the field.
-pub(super) fn set(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
+pub(in crate::stream) fn set(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
     match header::field(header, key) {
         Some(_) => append(&remove(header, key), key, value),
         None => append(header, key, value),
@@ -34,7 +34,7 @@ pub(super) fn set(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
 }
 
 /// Removes the first field of this name; nothing is left of a header without fields.
-pub(super) fn remove(header: &Bytes, key: &str) -> Bytes {
+pub(in crate::stream) fn remove(header: &Bytes, key: &str) -> Bytes {
     let mut left = 1;
     remove_lines(header, |name| {
         let found = left > 0 && name == key.as_bytes();
@@ -44,7 +44,10 @@ pub(super) fn remove(header: &Bytes, key: &str) -> Bytes {
 }
 
 /// Removes every field whose name `is_gone`.
-pub(super) fn remove_lines(header: &Bytes, mut is_gone: impl FnMut(&[u8]) -> bool) -> Bytes {
+pub(in crate::stream) fn remove_lines(
+    header: &Bytes,
+    mut is_gone: impl FnMut(&[u8]) -> bool,
+) -> Bytes {
     let mut out = Vec::with_capacity(header.len());
     let (mut fields, mut removed) = (0, false);
     for (number, line) in lines(header).enumerate() {

@@ -4,27 +4,27 @@
 //! Upstream: `enforceMsgLimit`, `enforceBytesLimit` and `enforceMsgPerSubjectLimit` in
 //! `server/filestore.go`. All of it follows from the messages, so every replica takes out the same.
 
-use super::index::{Ranges, StreamIndex};
 use crate::ids::Sequence;
+use crate::stream::index::{Ranges, StreamIndex};
 use crate::wire::{DiscardPolicy, StorageType, StreamConfig};
 
 /// The bounds of one stream; each is none where the stream has no such bound.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Bounds {
+pub(in crate::stream) struct Bounds {
     /// Messages.
-    pub(super) messages: Option<u64>,
+    pub(in crate::stream) messages: Option<u64>,
     /// Bytes of all messages.
-    pub(super) bytes: Option<u64>,
+    pub(in crate::stream) bytes: Option<u64>,
     /// Messages of one subject.
-    pub(super) per_subject: Option<u64>,
+    pub(in crate::stream) per_subject: Option<u64>,
     /// What gives way.
-    pub(super) discard: DiscardPolicy,
+    pub(in crate::stream) discard: DiscardPolicy,
     /// How bytes are counted.
-    pub(super) storage: StorageType,
+    pub(in crate::stream) storage: StorageType,
 }
 
 impl Bounds {
-    pub(super) fn of(config: &StreamConfig) -> Self {
+    pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
         let bound = |value: i64| u64::try_from(value).ok().filter(|value| *value > 0);
         Self {
             messages: bound(config.max_msgs),
@@ -36,7 +36,12 @@ impl Bounds {
     }
 
     /// Takes out what there is no room for, now that the message of this sequence was added.
-    pub(super) fn enforce(&self, index: &mut StreamIndex, added: Sequence, removed: &mut Ranges) {
+    pub(in crate::stream) fn enforce(
+        &self,
+        index: &mut StreamIndex,
+        added: Sequence,
+        removed: &mut Ranges,
+    ) {
         if let Some(most) = self.per_subject {
             while let Some(oldest) = index.oldest_beyond(added, most) {
                 if !take(index, oldest, removed) {
@@ -52,7 +57,7 @@ impl Bounds {
     ///
     /// Upstream does the same but where messages of a subject had no bound before: there it waits for
     /// the subject's next message.
-    pub(super) fn enforce_anew(&self, index: &mut StreamIndex) -> Ranges {
+    pub(in crate::stream) fn enforce_anew(&self, index: &mut StreamIndex) -> Ranges {
         let mut removed = Ranges::default();
         self.enforce_totals(index, &mut removed);
         if let Some(most) = self.per_subject {

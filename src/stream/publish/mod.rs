@@ -4,18 +4,25 @@
 //! what is in flight is counted when the group has taken the proposal, so a refused proposal costs no
 //! sequence (upstream counts it, and skips one).
 
+pub(super) mod batch;
+pub(super) mod checks;
+pub(super) mod counter;
+pub(super) mod header;
+pub(super) mod header_edit;
+pub(super) mod inflight;
+
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 
+use self::batch::{Origin, Published};
+use self::checks::{Checked, Refusal, Staged};
+use self::counter::{Sum, Waiting};
+use self::header::Trace;
+use self::inflight::{Flight, Pending, PendingKind};
 use super::Stream;
-use super::batch::{Origin, Published};
-use super::checks::{Checked, Refusal, Staged};
-use super::configuration::longest_json;
-use super::counter::{Sum, Waiting};
-use super::header::{self, Trace};
-use super::leadership::{Flight, Pending, PendingKind};
+use super::reconfigure::longest_json;
 use crate::canary::Canary;
 use crate::command::{Answer, Report};
 use crate::context::Context;

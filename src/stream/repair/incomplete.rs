@@ -29,16 +29,16 @@ use alloc::vec::Vec;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::Stream;
-use super::contents::{Applied, Contents};
-use super::index::{Bits, Ranges, StreamIndex};
-use super::state::{Snapshot, remove_deleted};
 use crate::command::StoreChange;
 use crate::context::Context;
 use crate::event::StoreMark;
 use crate::ids::{Index, Sequence, Term};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
+use crate::stream::Stream;
+use crate::stream::contents::{Applied, Contents};
+use crate::stream::index::{Bits, Ranges, StreamIndex};
+use crate::stream::state::{Snapshot, remove_deleted};
 use crate::time::Time;
 use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
 
@@ -48,7 +48,7 @@ const SNAPSHOT: u8 = 0;
 
 /// What a store remembers while its messages are not what its stream has.
 #[derive(Debug)]
-pub(super) enum Remembered {
+pub(in crate::stream) enum Remembered {
     /// It lacks messages of this snapshot.
     Snapshot(Applied, Snapshot),
     /// Nothing is taken out before this.
@@ -70,7 +70,7 @@ impl Remembered {
 
 /// What a store is marked by, if it can be relied on: one whose messages are not what its stream has is
 /// known as long as what it remembers is.
-pub(super) fn opened(
+pub(in crate::stream) fn opened(
     mark: Option<StoreMark>,
     only_adds: Option<&Bytes>,
     limits: &Limits,
@@ -84,30 +84,34 @@ pub(super) fn opened(
 
 impl Contents {
     /// Whether it only adds for now.
-    pub(super) const fn only_adds(&self) -> bool {
+    pub(in crate::stream) const fn only_adds(&self) -> bool {
         self.until.is_some()
     }
 
     /// Whether what it holds is exact, and is so on disk too.
-    pub(super) const fn is_settled(&self) -> bool {
+    pub(in crate::stream) const fn is_settled(&self) -> bool {
         !self.only_adds() && self.settling.is_none()
     }
 
     /// The last change has made it exact.
-    pub(super) fn settle(&mut self, out: &mut Outbox) {
+    pub(in crate::stream) fn settle(&mut self, out: &mut Outbox) {
         self.settling = Some(self.store.sync(out));
         self.settled();
     }
 
     /// The store is on disk up to some change.
-    pub(super) fn settled(&mut self) {
+    pub(in crate::stream) fn settled(&mut self) {
         let store = &self.store;
         self.settling.take_if(|change| store.is_synced(*change));
     }
 
     /// Takes out what is gone, if the record that was applied is the one that this waited for; whether
     /// it was.
-    pub(super) fn catch_up_with_removals(&mut self, index: Index, removed: &mut Ranges) -> bool {
+    pub(in crate::stream) fn catch_up_with_removals(
+        &mut self,
+        index: Index,
+        removed: &mut Ranges,
+    ) -> bool {
         let reached = self.until.take_if(|until| until.applied <= index);
         let Some(CatchupState { state, .. }) = reached else { return false };
         let first = self.index.first();
@@ -121,7 +125,7 @@ impl Contents {
 
     /// Messages of a snapshot are asked for from now on. What a server said of an earlier catchup is not
     /// remembered beside it: the end of this one tells it anew.
-    pub(super) fn lack(
+    pub(in crate::stream) fn lack(
         &mut self,
         out: &mut Outbox,
         term: Term,
@@ -141,7 +145,7 @@ impl Contents {
 
     /// The change of the store that marks what it is now, and remembers until when it only adds. While messages of a
     /// snapshot lack, that is what it remembers.
-    pub(super) fn marking(&self) -> StoreChange {
+    pub(in crate::stream) fn marking(&self) -> StoreChange {
         match &self.until {
             Some(until) if !self.lacks => StoreChange::OnlyAdds(until.to_bytes()),
             _ => StoreChange::Mark,
@@ -149,7 +153,7 @@ impl Contents {
     }
 
     /// The messages of the snapshot are here, or cannot be had: the store forgets it, if it did not yet.
-    pub(super) fn lacks_nothing(&mut self, out: &mut Outbox, now: Time) {
+    pub(in crate::stream) fn lacks_nothing(&mut self, out: &mut Outbox, now: Time) {
         if core::mem::take(&mut self.lacks) {
             self.note_schedules_at_once(out, now);
             let change = self.marking();
@@ -160,7 +164,12 @@ impl Contents {
 
     /// A catchup has ended that makes it what the snapshot of record `index` says, but for what is gone
     /// since; `messages` is what the snapshot counted, `until` what the server said.
-    pub(super) fn caught_up(&mut self, index: Index, messages: u64, until: Option<CatchupState>) {
+    pub(in crate::stream) fn caught_up(
+        &mut self,
+        index: Index,
+        messages: u64,
+        until: Option<CatchupState>,
+    ) {
         if self.index.messages() == messages {
             self.until = None;
         } else {
@@ -172,7 +181,7 @@ impl Contents {
 }
 
 /// Where a replica has fewer messages up to `last` than another one, in runs of some neighbours.
-pub(super) fn lacking(
+pub(in crate::stream) fn lacking(
     index: &StreamIndex,
     other: &StreamState,
     last: Sequence,
@@ -246,7 +255,7 @@ impl Stream {
     ///
     /// A replica that only adds tells what it waits for itself: it may be the only one with all messages,
     /// and nobody could lead before others have them.
-    pub(super) fn end_served(&mut self, context: &mut Context<'_>) {
+    pub(in crate::stream) fn end_served(&mut self, context: &mut Context<'_>) {
         while let Some(served) = self.server.next_ending() {
             let state = match (served, &self.contents.until) {
                 (None, _) => None,

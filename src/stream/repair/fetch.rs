@@ -21,14 +21,14 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use super::index::message_size;
-use super::restore::Restore;
-use super::space::NoSpace;
-use super::{Notice, Phase, Stream};
 use crate::command::{Command, Destination, Mend, Place, StoreChange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage};
 use crate::ids::{Index, PeerId, Sequence};
+use crate::stream::index::message_size;
+use crate::stream::restore::Restore;
+use crate::stream::space::NoSpace;
+use crate::stream::{Notice, Phase, Stream};
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{
@@ -41,7 +41,7 @@ const STATE_ROUNDS: usize = 8;
 
 /// A run of lost messages, and what of it came so far.
 #[derive(Debug)]
-pub(super) struct Mending {
+pub(in crate::stream) struct Mending {
     lost: LostMessages,
     /// What of it is asked for: messages in front of the stream's first are gone anyway.
     range: (Sequence, Sequence),
@@ -62,7 +62,7 @@ pub(super) struct Mending {
     /// Bytes that the messages in `block` count for.
     bytes: u64,
     /// Set while the repair is paused at the storage limit.
-    pub(super) no_space: Option<NoSpace>,
+    pub(in crate::stream) no_space: Option<NoSpace>,
     /// The newest state that a member told at the end of a piece.
     until: Option<CatchupState>,
 }
@@ -122,14 +122,14 @@ impl Mending {
     }
 
     /// When it wants to be woken.
-    pub(super) const fn deadline(&self) -> Time {
+    pub(in crate::stream) const fn deadline(&self) -> Time {
         match self.step {
             Step::Receiving { until, .. } | Step::Resting { until } => until,
         }
     }
 
     /// What it does, in words.
-    pub(super) fn describe(&self) -> String {
+    pub(in crate::stream) fn describe(&self) -> String {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
             Step::Receiving { server, .. } => format!("asks {server}, try {}", self.turns),
@@ -276,7 +276,11 @@ impl Mending {
 impl Stream {
     /// The store says that messages are lost which it was asked for by `load`: while it is being
     /// read they are mended; later the read has failed.
-    pub(super) fn begin_mending(&mut self, context: &mut Context<'_>, lost: LostMessages) {
+    pub(in crate::stream) fn begin_mending(
+        &mut self,
+        context: &mut Context<'_>,
+        lost: LostMessages,
+    ) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         self.notices.push_back(Notice::StoreDamaged(lost.damage.clone()));
         let (mark, from) = (restore.mark(), restore.first());
@@ -296,7 +300,7 @@ impl Stream {
     }
 
     /// Asks for messages that take the place of these, which the store lost or which are not believed.
-    pub(super) fn mend(&mut self, context: &mut Context<'_>, lost: LostMessages) {
+    pub(in crate::stream) fn mend(&mut self, context: &mut Context<'_>, lost: LostMessages) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let mut mending = Mending::new(lost, restore.first(), &restore.mark(), context.now);
         if let Some((position, _)) = self.snapshot_waiting.as_ref().filter(|_| self.contents.lacks)
@@ -352,7 +356,7 @@ impl Stream {
     }
 
     /// A message reached an inbox of this stream's while its store is being read.
-    pub(super) fn handle_mending_message(
+    pub(in crate::stream) fn handle_mending_message(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
@@ -399,7 +403,7 @@ impl Stream {
     }
 
     /// A moment of its deadline has come.
-    pub(super) fn mending_deadline(&mut self, context: &mut Context<'_>) {
+    pub(in crate::stream) fn mending_deadline(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(Restore { mending: Some(mending), .. }) = &self.phase else { return };
         match mending.step {
             Step::Receiving { server, until, .. } if context.now >= until => {

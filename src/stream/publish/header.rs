@@ -4,57 +4,57 @@
 //! begins with exactly the key and a colon; spaces before the value are passed over.
 
 /// Remembered for the stream's window; a second message with it is not stored again.
-pub(super) const MESSAGE_ID: &str = "Nats-Msg-Id";
+pub(in crate::stream) const MESSAGE_ID: &str = "Nats-Msg-Id";
 /// The id of the last message that the publisher knows of.
-pub(super) const EXPECTED_LAST_MESSAGE_ID: &str = "Nats-Expected-Last-Msg-Id";
+pub(in crate::stream) const EXPECTED_LAST_MESSAGE_ID: &str = "Nats-Expected-Last-Msg-Id";
 /// Takes out what came before: `sub` or `all`.
-pub(super) const ROLLUP: &str = "Nats-Rollup";
+pub(in crate::stream) const ROLLUP: &str = "Nats-Rollup";
 /// The rollup of the message's subject.
-pub(super) const ROLLUP_SUBJECT: &[u8] = b"sub";
+pub(in crate::stream) const ROLLUP_SUBJECT: &[u8] = b"sub";
 /// The rollup of the whole stream.
-pub(super) const ROLLUP_ALL: &[u8] = b"all";
+pub(in crate::stream) const ROLLUP_ALL: &[u8] = b"all";
 /// Bounds the message's life.
-pub(super) const TTL: &str = "Nats-TTL";
+pub(in crate::stream) const TTL: &str = "Nats-TTL";
 /// Why a subject has no other message.
-pub(super) const MARKER_REASON: &str = "Nats-Marker-Reason";
+pub(in crate::stream) const MARKER_REASON: &str = "Nats-Marker-Reason";
 /// What became of a key: the one field here whose name begins otherwise.
 const KEY_OPERATION: &str = "KV-Operation";
 /// Adds to a counter.
-pub(super) const INCREMENT: &str = "Nats-Incr";
+pub(in crate::stream) const INCREMENT: &str = "Nats-Incr";
 /// What other streams have counted.
-pub(super) const COUNTER_SOURCES: &str = "Nats-Counter-Sources";
+pub(in crate::stream) const COUNTER_SOURCES: &str = "Nats-Counter-Sources";
 /// Where a sourced message comes from.
-pub(super) const SOURCE: &str = "Nats-Stream-Source";
+pub(in crate::stream) const SOURCE: &str = "Nats-Stream-Source";
 /// When the message sends others.
-pub(super) const SCHEDULE: &str = "Nats-Schedule";
+pub(in crate::stream) const SCHEDULE: &str = "Nats-Schedule";
 /// The schedule that sent a message.
-pub(super) const SCHEDULER: &str = "Nats-Scheduler";
+pub(in crate::stream) const SCHEDULER: &str = "Nats-Scheduler";
 /// When that schedule sends next, or that it is done.
-pub(super) const SCHEDULE_NEXT: &str = "Nats-Schedule-Next";
+pub(in crate::stream) const SCHEDULE_NEXT: &str = "Nats-Schedule-Next";
 /// That a schedule is done, and goes.
-pub(super) const SCHEDULE_DONE: &str = "purge";
+pub(in crate::stream) const SCHEDULE_DONE: &str = "purge";
 /// Names the batch that a message is a part of.
-pub(super) const BATCH_ID: &str = "Nats-Batch-Id";
+pub(in crate::stream) const BATCH_ID: &str = "Nats-Batch-Id";
 /// Ends a batch.
-pub(super) const BATCH_COMMIT: &str = "Nats-Batch-Commit";
+pub(in crate::stream) const BATCH_COMMIT: &str = "Nats-Batch-Commit";
 /// Where the publisher hears what becomes of the message.
-pub(super) const TRACE: &str = "Nats-Trace-Dest";
+pub(in crate::stream) const TRACE: &str = "Nats-Trace-Dest";
 /// What stands there once the message is stored.
-pub(super) const TRACE_DISABLED: &[u8] = b"trace disabled";
+pub(in crate::stream) const TRACE_DISABLED: &[u8] = b"trace disabled";
 /// Whether the message is traced and not stored.
 const TRACE_ONLY: &str = "Nats-Trace-Only";
 /// Who published the message from another account; not stored with it.
-pub(super) const REQUEST_INFO: &str = "Nats-Request-Info";
+pub(in crate::stream) const REQUEST_INFO: &str = "Nats-Request-Info";
 /// What the server must be able to do.
-pub(super) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
+pub(in crate::stream) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
 
 /// Declares the fields that a leader looks at, which are found in one pass.
 macro_rules! fields {
     ($($(#[$meta:meta])* $name:ident = $key:expr;)*) => {
         /// The fields of a header that a leader looks at; the first of each name counts.
         #[derive(Clone, Copy, Debug, Default)]
-        pub(super) struct Fields<'a> {
-            $($(#[$meta])* pub(super) $name: Option<&'a [u8]>,)*
+        pub(in crate::stream) struct Fields<'a> {
+            $($(#[$meta])* pub(in crate::stream) $name: Option<&'a [u8]>,)*
         }
 
         impl<'a> Fields<'a> {
@@ -128,7 +128,7 @@ fields! {
 
 impl<'a> Fields<'a> {
     /// Looks a header through, once.
-    pub(super) fn of(header: &'a [u8]) -> Self {
+    pub(in crate::stream) fn of(header: &'a [u8]) -> Self {
         let (mut fields, mut some_empty) = (Self::default(), false);
         let (mut rest, mut end) = (header, line_end(header));
         while let Some(before) = end {
@@ -155,7 +155,7 @@ impl<'a> Fields<'a> {
 }
 
 /// The value of a field, or none if the header does not have it. An empty value is none too.
-pub(super) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
+pub(in crate::stream) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let key = key.as_bytes();
     let mut rest = header;
     loop {
@@ -171,7 +171,7 @@ pub(super) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
 
 /// Whether a publisher wants to know what becomes of its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trace {
+pub(in crate::stream) enum Trace {
     /// No.
     None,
     /// Yes, when it is stored or refused.
@@ -182,7 +182,7 @@ pub(super) enum Trace {
 
 impl Trace {
     /// What a header says. Upstream: `initMsgTrace` in `server/msgtrace.go`.
-    pub(super) fn of(header: &[u8]) -> Self {
+    pub(in crate::stream) fn of(header: &[u8]) -> Self {
         if field(header, TRACE).is_none_or(|to| to.trim_ascii_end() == TRACE_DISABLED) {
             return Self::None;
         }
@@ -207,14 +207,14 @@ fn without_spaces(line: &[u8]) -> &[u8] {
 
 /// A decimal number: upstream's -1 for anything else becomes the largest number, which no sequence
 /// equals.
-pub(super) fn number(digits: &[u8]) -> u64 {
+pub(in crate::stream) fn number(digits: &[u8]) -> u64 {
     let text = core::str::from_utf8(digits).ok();
     let number = text.filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     number.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
 }
 
 /// Where the line ends: at its CR LF.
-pub(super) fn line_end(bytes: &[u8]) -> Option<usize> {
+pub(in crate::stream) fn line_end(bytes: &[u8]) -> Option<usize> {
     let mut from = 0;
     loop {
         let found = from + bytes.get(from..)?.iter().position(|byte| *byte == b'\r')?;

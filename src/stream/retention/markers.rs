@@ -13,24 +13,24 @@ use alloc::string::ToString;
 
 use bytes::Bytes;
 
-use super::Stream;
-use super::batch::{Origin, Published};
-use super::checks::{Checked, Staged};
-use super::duration;
-use super::header::{self, Fields};
-use super::header_edit;
-use super::leadership::Flight;
-use super::lifetimes::Life;
-use super::publish::{Proposal, prepare};
+use super::ttl::Life;
 use crate::context::Context;
 use crate::ids::Sequence;
+use crate::stream::Stream;
+use crate::stream::duration;
+use crate::stream::publish::batch::{Origin, Published};
+use crate::stream::publish::checks::{Checked, Staged};
+use crate::stream::publish::header::{self, Fields};
+use crate::stream::publish::header_edit;
+use crate::stream::publish::inflight::Flight;
+use crate::stream::publish::{Proposal, prepare};
 use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
 
 /// What a stream says of its markers.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Markers {
+pub(in crate::stream) struct Markers {
     /// Seconds that one lives; none where the stream leaves none.
     life: Option<i64>,
     /// Seconds that a message with a life of its own lives at least.
@@ -38,10 +38,10 @@ pub(super) struct Markers {
 }
 
 /// The subject whose last message has ended, and its newest message when that was found.
-pub(super) type Ended = (Bytes, Sequence);
+pub(in crate::stream) type Ended = (Bytes, Sequence);
 
 impl Markers {
-    pub(super) fn of(config: &StreamConfig) -> Self {
+    pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
         let life = Some(config.subject_delete_marker_ttl / SECOND).filter(|life| *life > 0);
         // With one message a subject, a marker is never among others that it could outlive.
         let least = life.filter(|_| config.max_msgs_per_subject != 1).unwrap_or(0);
@@ -49,13 +49,17 @@ impl Markers {
     }
 
     /// Whether the stream leaves any.
-    pub(super) const fn are_left(&self) -> bool {
+    pub(in crate::stream) const fn are_left(&self) -> bool {
         self.life.is_some()
     }
 
     /// A header whose message would end before a marker that is there already does: with the life of that, if
     /// there is room for it.
-    pub(super) fn lengthened(&self, header: &[u8], fields: &Fields<'_>) -> Option<Bytes> {
+    pub(in crate::stream) fn lengthened(
+        &self,
+        header: &[u8],
+        fields: &Fields<'_>,
+    ) -> Option<Bytes> {
         match fields.ttl.map(Life::parse)? {
             Ok(Some(Life::Seconds(seconds))) if seconds < self.least => {
                 let least = self.least.to_string();
@@ -69,13 +73,13 @@ impl Markers {
 }
 
 /// Whether a message itself says that its subject has ended, as those do that purge a key.
-pub(super) fn is_marker(fields: &Fields<'_>) -> bool {
+pub(in crate::stream) fn is_marker(fields: &Fields<'_>) -> bool {
     fields.marker_reason.is_some() || fields.key_operation == Some(b"PURGE")
 }
 
 impl Stream {
     /// Proposes the end of these messages, which are in order.
-    pub(super) fn end_with_markers(&mut self, ended: &[Sequence]) {
+    pub(in crate::stream) fn end_with_markers(&mut self, ended: &[Sequence]) {
         let mut ending = BTreeMap::new();
         for sequence in ended {
             let Some((subject, messages)) = self.contents.index.subject_of(*sequence) else {
@@ -106,7 +110,7 @@ impl Stream {
 
     /// The marker of the next subject that still has none. With another message on its way there, the last one is
     /// no longer the last.
-    pub(super) fn next_marker(&mut self, context: &Context<'_>) -> Option<Proposal> {
+    pub(in crate::stream) fn next_marker(&mut self, context: &Context<'_>) -> Option<Proposal> {
         self.check_leading(context).ok()?;
         loop {
             let leadership = self.leadership.as_mut()?;

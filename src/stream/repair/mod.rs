@@ -1,0 +1,5 @@
+//! Repair of a replica whose store is missing messages or holds damaged ones.
+
+pub(super) mod fetch;
+pub(super) mod incomplete;
+pub(super) mod rescan;
