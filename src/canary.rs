@@ -4,10 +4,6 @@
 //! from other implementations, the rest from jetwake. Without the feature `canaries`, none is
 //! compiled in.
 
-use crate::limits::Limits;
-#[cfg(feature = "canaries")]
-use crate::outbox::Outbox;
-
 /// Injects a bug if `$source.planted(Canary::$canary)` is true. `$source` is usually the `Limits`.
 ///
 /// * `inject_bug!(limits, Name, binding = value);` shadows a local binding with a wrong value.
@@ -109,28 +105,4 @@ canaries! {
     HalfBatchSurvives = 49, "A partial batch is stored when another leader's entries end it";
     EndsByOwnClock = 54, "Each replica expires messages by its own clock";
     SnapshotForgotten = 55, "A store forgets that it is missing a snapshot's messages and continues with the log";
-}
-
-#[cfg(feature = "canaries")]
-impl Limits {
-    /// Whether this bug is enabled.
-    pub(crate) fn planted(&self, canary: Canary) -> bool {
-        self.canary == Some(canary)
-    }
-}
-
-#[cfg(not(feature = "canaries"))]
-impl Limits {
-    /// Always false without the feature `canaries`.
-    pub(crate) const fn planted(&self, _: Canary) -> bool {
-        false
-    }
-}
-
-#[cfg(feature = "canaries")]
-impl Outbox {
-    /// Whether this bug is enabled.
-    pub(crate) fn planted(&self, canary: Canary) -> bool {
-        self.canary == Some(canary)
-    }
 }

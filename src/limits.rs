@@ -206,6 +206,18 @@ impl Limits {
     pub(crate) const fn log_catchup_records(&self) -> u64 {
         (self.append_entries_in_flight as u64).saturating_mul(2)
     }
+
+    /// Whether this bug is enabled.
+    #[cfg(feature = "canaries")]
+    pub(crate) fn planted(&self, canary: crate::canary::Canary) -> bool {
+        self.canary == Some(canary)
+    }
+
+    /// Always false without the feature `canaries`.
+    #[cfg(not(feature = "canaries"))]
+    pub(crate) const fn planted(&self, _: crate::canary::Canary) -> bool {
+        false
+    }
 }
 
 /// The intervals of one node's groups. The defaults are upstream's.

@@ -39,6 +39,12 @@ impl Outbox {
         Self::default()
     }
 
+    /// Whether this bug is enabled.
+    #[cfg(feature = "canaries")]
+    pub(crate) fn planted(&self, canary: crate::canary::Canary) -> bool {
+        self.canary == Some(canary)
+    }
+
     /// Queues a command that needs no id.
     pub fn push(&mut self, command: Command) {
         self.commands.push_back(command);
