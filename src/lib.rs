@@ -103,7 +103,6 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
-pub mod budget;
 #[cfg(feature = "canaries")]
 pub mod canary;
 #[cfg(not(feature = "canaries"))]
@@ -112,20 +111,19 @@ pub mod cluster;
 pub mod command;
 pub mod config;
 pub mod consumer;
-pub mod context;
 pub mod event;
 pub mod ids;
+mod internal;
 pub mod limits;
 pub mod node;
-pub mod outbox;
-pub mod pace;
 pub mod raft;
-pub mod random;
 pub mod stream;
 pub mod subject;
 pub mod subject_transform;
 pub mod time;
 pub mod trace;
-pub mod usage;
 mod wake;
 pub mod wire;
+
+#[doc(hidden)]
+pub use internal::{budget, context, outbox, pace, random, usage};

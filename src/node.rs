@@ -18,24 +18,24 @@
 //! answers clients, `questions` other servers, and `info` describes. `configured` checks the settings, `timers` knows
 //! who is to be woken, `invariants` whether the node is sound.
 
-mod admitting;
 mod api;
 mod assigned;
-mod configured;
 mod consumer;
-mod feedback;
 mod group;
 mod info;
+mod info_requests;
 mod invariants;
-mod let_go;
 mod member_settings;
 mod membership;
 mod meta;
 mod plain;
-mod questions;
+mod replica_gc;
 mod resizing;
+mod scale_up;
+mod state_machine_events;
 mod stream;
 mod timers;
+mod validate_config;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -120,7 +120,7 @@ impl Node {
     /// # Errors
     /// [`ConfigError`] names the field that cannot work.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
-        configured::check(&config)?;
+        validate_config::check(&config)?;
         let me = PeerId::from_name(&config.name);
         let mut node = Self {
             me,

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use super::Node;
 use super::group::{Machine, NewGroup};
-use super::let_go::Copies;
+use super::replica_gc::Copies;
 use crate::cluster::assignments::{Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::info_request::Topic;

@@ -7,10 +7,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::info::Names;
+use super::info_requests::Questions;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
-use super::questions::Questions;
 use super::resizing::Wanted;
 use super::{Wake, error_answer, refusal};
 use crate::cluster::info_request::Topic;

@@ -1,0 +1,9 @@
+//! Plumbing that all groups of a node share. The crate root re-exports these modules, hidden from
+//! the docs, for tests and the simulator.
+
+pub mod budget;
+pub mod context;
+pub mod outbox;
+pub mod pace;
+pub mod random;
+pub mod usage;
