@@ -24,9 +24,12 @@ mod change;
 mod checkpoint;
 mod report;
 
-pub use change::{Exchange, LogChange, Mend, Place, StoreChange};
-pub use checkpoint::{CheckpointNews, SnapshotRefusal};
+pub use change::{Exchange, LogChange, Place, RepairRange, StoreChange};
+pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
 pub use report::{Report, Role, SettingDifference};
+
+#[doc(hidden)]
+pub use self::{CheckpointUpdate as CheckpointNews, RepairRange as Mend};
 
 /// One thing to do.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -148,12 +151,12 @@ pub enum Command {
         /// The group.
         group: GroupId,
         /// What there is to tell.
-        news: CheckpointNews,
+        news: CheckpointUpdate,
     },
     /// A stream or consumer was assigned to this server: open the disk of its group, which is told
     /// from others by the group's name; answer with
     /// [`Event::Opened`](crate::event::Event::Opened), and
-    /// [`Standing::Unknown`](crate::event::Standing::Unknown) if nothing was ever written there.
+    /// [`RecoveryStatus::Unknown`](crate::event::RecoveryStatus::Unknown) if nothing was ever written there.
     OpenGroup {
         /// The number by which commands and events name the group until it is closed; numbers are
         /// not used again.
@@ -188,7 +191,7 @@ pub enum Command {
     },
     /// Replace the machine of a plain group by a large snapshot, of which this is the next part. The
     /// one at offset zero begins it, and ends another one that was begun. The core asks for the next
-    /// part when [`MachineSays::TookPart`](crate::event::MachineSays::TookPart) came; the last is
+    /// part when [`StateMachineEvent::TookPart`](crate::event::StateMachineEvent::TookPart) came; the last is
     /// reported with [`Event::Applied`](crate::event::Event::Applied).
     ///
     /// The snapshot's hash is checked before the last part is handed out: what a machine was given

@@ -6,7 +6,6 @@ use alloc::vec::Vec;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::cluster::consumer_check::ConsumerBounds;
 use crate::ids::GroupName;
 use crate::limits::{Limits, Timers};
 use crate::wire::{ConsumerConfig, StreamConfig};
@@ -71,6 +70,17 @@ pub struct MetaConfig {
     pub most_replicated_assets: u64,
     /// Bounds of every consumer. Beyond them a wish is refused with upstream's error of that bound.
     pub consumers: ConsumerBounds,
+}
+
+/// The server's or account's limits on consumers. Zero means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConsumerBounds {
+    /// Maximum unacknowledged messages per consumer.
+    pub max_ack_pending: i64,
+    /// Maximum messages per pull request.
+    pub max_request_batch: i64,
+    /// Maximum consumers per stream.
+    pub max_consumers: i64,
 }
 
 /// A configuration that cannot work.

@@ -7,20 +7,25 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::servers::Server;
-use crate::consumer::Wish;
 use crate::ids::{
-    ByteCount, CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
+    CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::subject::Subject;
 use crate::time::Duration;
 
 mod disk;
+mod request;
+mod server;
 
 pub use disk::{
-    Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, SnapshotFound, Standing,
-    StoreMark, StoredMessage, TermAndVote,
+    Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
+    SnapshotFound, StoreMark, StoredMessage, TermAndVote,
 };
+pub use request::{ConsumerAction, Request};
+pub use server::{Resources, Server};
+
+#[doc(hidden)]
+pub use self::{RecoveryStatus as Standing, StateMachineEvent as MachineSays};
 
 /// One thing that happened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -154,7 +159,7 @@ pub enum Event {
         /// The group.
         group: GroupId,
         /// What it says.
-        says: MachineSays,
+        says: StateMachineEvent,
     },
     /// A server tells of itself, as nats-servers do in their status messages: what the leader of the
     /// meta group chooses by. A member of that group of which nothing was told is believed to have
@@ -226,7 +231,7 @@ pub enum Event {
 /// Streams have their machine in the core; what this says of one is ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum MachineSays {
+pub enum StateMachineEvent {
     /// It has taken entries in, and applied a part of them. The rest must stay in the log, because
     /// a snapshot taken now would lack it. Upstream: `Processed`, where
     /// [`Event::Applied`] is `Applied`.
@@ -284,7 +289,7 @@ pub enum CheckpointStep {
     /// The next part of the data, in order. While the data is no more than
     /// [`Limits::snapshot_part`](crate::limits::Limits::snapshot_part) nothing is said of it; what is
     /// more goes to the disk as it comes, which
-    /// [`CheckpointNews::Written`](crate::command::CheckpointNews::Written) tells. No more than
+    /// [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written) tells. No more than
     /// [`Limits::snapshot_parts_in_flight`](crate::limits::Limits::snapshot_parts_in_flight) may wait.
     Write {
         /// The checkpoint.
@@ -299,116 +304,4 @@ pub enum CheckpointStep {
     Abandon(CheckpointId),
     /// Hand out the next part of the snapshot before this one.
     NextPart(CheckpointId),
-}
-
-/// What a client asks of a group, on the node that it is connected to.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum Request {
-    /// Store a message; answered with upstream's PubAck JSON when a quorum has it on disk.
-    /// Only the leader takes it. In a plain group it is an entry, made of the payload alone, and
-    /// the answer is `{"index":n}`.
-    Publish {
-        /// The subject, which one of the stream's subjects must match.
-        subject: Bytes,
-        /// NATS header block, `NATS/1.0\r\n…\r\n\r\n`, or empty.
-        header: Bytes,
-        /// The body.
-        payload: Bytes,
-    },
-    /// Read a run of messages from this replica, applied or not by others.
-    Read {
-        /// The first sequence.
-        first: Sequence,
-        /// Messages at most.
-        most: usize,
-        /// Bytes at most, but at least one message.
-        bytes: ByteCount,
-    },
-    /// Delete one message. Only the leader takes it.
-    Delete {
-        /// Which.
-        sequence: Sequence,
-        /// Whether its bytes may stay on the disks of nats-servers, which otherwise overwrite them.
-        no_erase: bool,
-    },
-    /// Remove messages from the front. Only the leader takes it.
-    Purge {
-        /// Only those whose subject matches; all if empty.
-        filter: Bytes,
-        /// Only those below this sequence; all if zero.
-        before: Sequence,
-        /// Keep this many of the newest.
-        keep: u64,
-    },
-    /// Describe the group, and its stream if it has one, as this replica sees it.
-    Info,
-    /// Take a snapshot now and compact the log.
-    Snapshot,
-    /// Give up leadership, to this peer if it is named.
-    StepDown {
-        /// Who should lead next.
-        to: Option<PeerId>,
-    },
-    /// Add a member to the group: the leader gives it what it lacks, and then counts it. Answered
-    /// when that is committed. Only the leader takes it.
-    AddPeer {
-        /// Who; its node waits for this, or was a member before.
-        peer: PeerId,
-    },
-    /// Remove a member from the group, a dead one too; answered when that is committed. A
-    /// member that does not lead forwards it.
-    RemovePeer {
-        /// Who; a leader that is to go hands over first.
-        peer: PeerId,
-    },
-    /// Hand an entry of a plain group, or of the meta group, to whoever leads. Answered at once:
-    /// nothing is promised.
-    Forward {
-        /// The entry.
-        payload: Bytes,
-    },
-    /// Ask for votes now, unless a leader is heard.
-    Campaign,
-    /// Follow and vote, but never ask for votes; or be an ordinary member again. A leader
-    /// hands over first. Not remembered over a restart.
-    Observe {
-        /// Whether to be an observer.
-        observer: bool,
-    },
-    /// What JetStream's API offers for streams and consumers: create, update, delete, info, names
-    /// and lists. Only the leader of the meta group takes it. A wish is answered when it is committed
-    /// there: the members of the stream or consumer begin then.
-    Api {
-        /// Upstream's client information as JSON, from which the account and the cluster follow; or
-        /// empty.
-        client: Bytes,
-        /// The subject, such as `$JS.API.STREAM.CREATE.ORDERS`.
-        subject: Bytes,
-        /// Upstream's JSON, or empty.
-        payload: Bytes,
-    },
-    /// A step of a consumer, asked for by who delivers its messages. Only its leader takes it;
-    /// answered when it is committed, or at once if it changes nothing. A delivery is answered by
-    /// `{"consumer_seq":n,"stream_seq":m,"deliveries":k}`, with `"exceeded":true` if the message was
-    /// delivered as often as it may be before, and is not to be sent.
-    Consumer(Wish),
-    /// Read the newest message of some subjects from this replica, applied or not by others; answered
-    /// by one message, or by none.
-    ReadLast {
-        /// The subjects, with wildcards; all if empty.
-        filter: Bytes,
-    },
-    /// Store a message of another stream, for who pulls from it: as [`Publish`](Self::Publish), but on
-    /// any subject, and as it was stored there. Its header names where it comes from
-    /// (`Nats-Stream-Source`), and has none of the fields that begin with `Nats-Expected-` or
-    /// `Nats-Batch-`.
-    Source {
-        /// The subject.
-        subject: Bytes,
-        /// NATS header block.
-        header: Bytes,
-        /// The body.
-        payload: Bytes,
-    },
 }

@@ -1,68 +1,67 @@
-//! Replicates streams of messages the way NATS JetStream clusters do, with no I/O inside.
+//! The cluster replication of NATS JetStream as a sans-IO library: Raft, stream catchup, consumer
+//! state, the meta group and nats-server's wire formats.
+//!
+//! The crate is a deterministic state machine with no sockets, files, threads or clock. A *driver*
+//! supplies those: it passes [`Event`]s to a [`Node`] and performs the [`Command`]s that the node
+//! returns.
 //!
 //! # The contract
 //!
-//! A [`Node`](node::Node) is driven by three calls, in turn:
+//! A driver creates a [`Node`] from a [`Config`], sends [`Event::Opened`] for each group, and then
+//! repeats three calls:
 //!
-//! 1. [`Node::handle`](node::Node::handle) takes one [`Event`](event::Event), a fact: a message
-//!    arrived, a write is on disk, a client asks. It is the only call that changes anything but the
-//!    queue of commands.
-//! 2. [`Node::poll`](node::Node::poll) gives one [`Command`](command::Command), until there is none:
-//!    send, write, read, answer. Handing in all events that are ready before polling makes larger
-//!    batches; it is never required.
-//! 3. [`Node::deadline`](node::Node::deadline) tells when to hand in
-//!    [`Event::DeadlineReached`](event::Event::DeadlineReached), and why.
+//! 1. [`Node::handle`] takes one [`Event`]: a message arrived, a write is on disk, a client sent a
+//!    [`Request`].
+//! 2. [`Node::poll`] returns the next [`Command`]: send, write, read, respond. Call it until it
+//!    returns `None`. Handling all ready events before polling gives larger batches, but is never
+//!    required.
+//! 3. [`Node::deadline`] returns when to send [`Event::DeadlineReached`], and why.
 //!
-//! All other methods only look: [`Node::status`](node::Node::status), [`Node::health`](node::Node::health),
-//! [`Node::config`](node::Node::config).
+//! All other methods, such as [`Node::status`] and [`Node::health`], are read-only.
 //!
-//! # The way of a message
+//! # Guarantees
 //!
-//! A client's message comes as [`Event::Request`](event::Event::Request). [`node`] finds its group, [`stream`] decides
-//! where it belongs and whether it may come, and [`raft`] keeps it until the next drain: then all that was proposed
-//! leaves as one record, to the disk by [`Command::Write`](command::Command::Write) and to the others by
-//! [`Command::Send`](command::Command::Send). The disk's [`Event::Written`](event::Event::Written) and the others'
-//! answers move the commit index on; what is committed is applied to the stream, and its publisher hears of it by
-//! [`Command::Answer`](command::Command::Answer).
+//! * **Determinism.** Time is an argument and randomness comes from a seed, so the same events
+//!   produce the same commands, byte for byte.
+//! * **Durability.** The completion of an fsync is an event. The node emits a vote or an
+//!   acknowledgement only after [`Event::Written`] has reported the write that it depends on.
+//! * **No panic on input.** A panic is a bug in this crate.
+//! * **Limited memory.** [`Limits`] holds the configurable limits of a node, and
+//!   [`MetaConfig`](config::MetaConfig) those on placement and consumers. A few internal limits
+//!   are constants.
 //!
-//! Where the code asks whether a `Canary` is planted, read `false`: these are the defects that the simulator must find.
+//! # Example
 //!
-//! # What can be relied on
-//!
-//! Time is an argument, randomness a seed: the same events give the same commands, byte for byte.
-//! What a message promises is on disk before [`Node::poll`](node::Node::poll) hands it out, because
-//! durability is an event too. Input never panics; a panic is a bug of ours.
+//! A group with one member and an application state machine commits one entry.
 //!
 //! ```
 //! use std::collections::VecDeque;
 //!
-//! use bytes::Bytes;
-//! use jetwake::command::{Answer, Command};
-//! use jetwake::config::{Config, GroupConfig, GroupKind};
-//! use jetwake::event::{Event, Opened, Request};
-//! use jetwake::ids::{GroupId, GroupName, RequestId};
-//! use jetwake::limits::{Limits, Timers};
-//! use jetwake::node::Node;
-//! use jetwake::time::Time;
+//! use jetwake::bytes::Bytes;
+//! use jetwake::event::Opened;
+//! use jetwake::{
+//!     Answer, Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName, Limits, Node,
+//!     Request, RequestId, Time, Timers,
+//! };
 //!
-//! /// Hands events in and performs commands until nothing is left to do.
+//! /// Handles events and performs commands until the node is idle.
 //! fn drive(node: &mut Node, now: &mut Time, mut events: VecDeque<Event>) -> Vec<Answer> {
 //!     let mut answers = Vec::new();
 //!     loop {
 //!         match (events.pop_front(), node.deadline()) {
-//!             (Some(event), _) => node.handle(*now, event), // one thing happened
+//!             (Some(event), _) => node.handle(*now, event),
 //!             (None, Some((when, _why))) => {
-//!                 *now = when; // a driver sleeps until then, or until something happens
+//!                 *now = when; // a real driver sleeps until then, or until the next event
 //!                 node.handle(*now, Event::DeadlineReached);
 //!             }
 //!             (None, None) => return answers,
 //!         }
 //!         while let Some(command) = node.poll() {
 //!             match command {
-//!                 // A driver writes and syncs first; many writes may share the sync.
+//!                 // A real driver writes and fsyncs first; many writes may share one fsync.
 //!                 Command::Write { id, .. } => events.push_back(Event::Written { through: id }),
 //!                 Command::Answer { answer, .. } => answers.push(answer),
-//!                 _ => {} // nobody to send to: the group has a single member
+//!                 _ => {} // this example has no peers and keeps no state
 //!             }
 //!         }
 //!     }
@@ -83,18 +82,43 @@
 //!
 //! let (subject, header, payload) = (Bytes::new(), Bytes::new(), Bytes::from_static(b"paid 5"));
 //! let request = Request::Publish { subject, header, payload };
-//! let asked = Event::Request { id: RequestId::new(1), group, request };
-//! let answers = drive(&mut node, &mut now, VecDeque::from([asked]));
+//! let publish = Event::Request { id: RequestId::new(1), group, request };
+//! let answers = drive(&mut node, &mut now, VecDeque::from([publish]));
 //! assert_eq!(answers, [Answer::Json(Bytes::from_static(b"{\"index\":2}"))]);
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
-//! # The rooms
+//! # The path of a publish
 //!
-//! [`wire`] turns bytes into types and back; [`raft`] is one group's consensus; [`stream`] is one
-//! replicated stream on top of a group, [`consumer`] one consumer of a stream; [`cluster`] says which
-//! of them is where; [`node`] holds all groups of a server. Every bound is a field
-//! of [`limits::Limits`].
+//! A client's message arrives as [`Event::Request`]. The stream's leader validates it, assigns its
+//! sequence and queues it. When the driver polls, the queued proposals become one log record, which
+//! goes to disk by [`Command::Write`] and to the followers by [`Command::Send`]. [`Event::Written`]
+//! and the followers' acknowledgements advance the commit index. The leader then applies the record
+//! to the stream ([`Command::Store`]) and acknowledges the publish with [`Command::Answer`].
+//!
+//! # Terms
+//!
+//! * A *group* is one Raft group. A node is a member of any number of groups.
+//! * A *record* is one entry of a group's Raft log: a NATS append entry, which holds a batch of
+//!   *entries*.
+//! * A *store* holds a stream's messages, separately from its log.
+//! * A *plain group* has an application state machine, which the driver runs. The state machines of
+//!   streams, consumers and the meta group are in this crate.
+//! * An *impaired* member may have lost votes or acknowledged records. It does not vote or count
+//!   towards a quorum until it has recovered from the other members.
+//!
+//! # Where to find things
+//!
+//! | To | See |
+//! |---|---|
+//! | configure a node | [`config`], [`limits`] |
+//! | write a driver | [`node`], [`event`], [`command`], [`ids`], [`time`] |
+//! | replicate your own state machine | [`GroupKind::Plain`], [`event::StateMachineEvent`] |
+//! | monitor groups and consumers | [`status`], [`consumer`], [`command::Report`] |
+//! | parse API requests, validate stream configurations | [`api`] |
+//! | encode and decode nats-server's formats | [`wire`] |
+//! | match and transform subjects | [`subject`], [`subject_transform`] |
+//! | record and replay a node's events | [`trace`] |
 #![no_std]
 #![forbid(unsafe_code)]
 #![deny(missing_docs)]
@@ -103,10 +127,12 @@ extern crate alloc;
 #[cfg(test)]
 extern crate std;
 
+pub mod api;
 #[cfg(feature = "canaries")]
 pub mod canary;
 #[cfg(not(feature = "canaries"))]
 mod canary;
+#[doc(hidden)]
 pub mod cluster;
 pub mod command;
 pub mod config;
@@ -116,7 +142,10 @@ pub mod ids;
 mod internal;
 pub mod limits;
 pub mod node;
+#[doc(hidden)]
 pub mod raft;
+pub mod status;
+#[doc(hidden)]
 pub mod stream;
 pub mod subject;
 pub mod subject_transform;
@@ -124,6 +153,19 @@ pub mod time;
 pub mod trace;
 mod wake;
 pub mod wire;
+
+pub use bytes;
+
+#[doc(no_inline)]
+pub use crate::{
+    command::{Answer, Command},
+    config::{Config, GroupConfig, GroupKind},
+    event::{Event, Request},
+    ids::{GroupId, GroupName, RequestId},
+    limits::{Limits, Timers},
+    node::Node,
+    time::Time,
+};
 
 #[doc(hidden)]
 pub use internal::{budget, context, outbox, pace, random, usage};

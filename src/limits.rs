@@ -76,7 +76,7 @@ pub struct Limits {
     /// read, sent and handed out in parts of this size.
     pub snapshot_part: ByteCount,
     /// Bytes of a snapshot in parts on their way to the disk. A machine that hands in more than these
-    /// without waiting for [`CheckpointNews::Written`](crate::command::CheckpointNews::Written) has
+    /// without waiting for [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written) has
     /// its checkpoint ended; a follower asks its leader for no more than these.
     pub snapshot_parts_in_flight: ByteCount,
     /// Bytes of one snapshot file that is never in memory whole; a larger one is refused. A follower

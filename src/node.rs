@@ -46,13 +46,12 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use crate::budget::Budget;
-use crate::canary::Canary;
-use crate::cluster::servers::Server;
+use crate::canary::inject_bug;
 use crate::command::{Answer, Command, Report};
 use crate::config::{Config, ConfigError, GroupKind};
 use crate::consumer::Consumer;
 use crate::context::Context;
-use crate::event::{Event, MachineSays, Request};
+use crate::event::{Event, Request, Server, StateMachineEvent};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
@@ -67,7 +66,9 @@ use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 
 pub use crate::wake::Wake;
 use assigned::Assigned;
-pub use invariants::Unsound;
+pub use invariants::InvariantViolation;
+#[doc(hidden)]
+pub use invariants::InvariantViolation as Unsound;
 
 use group::{Group, Machine, NewGroup};
 use info::Names;
@@ -109,9 +110,10 @@ pub struct Node {
 
 /// Three quarters at most for one peer: one that is dead must not keep the others waiting.
 fn budget(limits: &Limits) -> Budget {
-    let most = limits.stream_catchups_in_flight.get();
-    let whole = limits.planted(Canary::CatchupTakesWholeBudget);
-    Budget::new(most, if whole { most } else { most - most / 4 })
+    let max = limits.stream_catchups_in_flight.get();
+    let max_per_peer = max - max / 4;
+    inject_bug!(limits, CatchupTakesWholeBudget, max_per_peer = max);
+    Budget::new(max, max_per_peer)
 }
 
 impl Node {
@@ -234,7 +236,7 @@ impl Node {
                 self.with_load(load, |group, cx| group.handle_messages_lost(cx, load, lost));
             }
             Event::Applied { group, through } => {
-                let says = MachineSays::Processed { through, applied: through };
+                let says = StateMachineEvent::Processed { through, applied: through };
                 self.with(group, |group, cx| group.hear_machine(cx, says));
             }
             Event::SnapshotTaken { group, index, data } => {

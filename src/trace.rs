@@ -17,7 +17,7 @@ use thiserror::Error;
 
 use crate::command::{Answer, Command, LogChange, Report};
 use crate::config::{Config, ConfigError};
-use crate::event::{Event, Standing};
+use crate::event::{Event, RecoveryStatus};
 use crate::node::Node;
 use crate::time::Time;
 
@@ -259,7 +259,7 @@ fn has_diagnostic_text(command: &Command) -> bool {
                 | Report::Damaged(_)
         ),
         Command::Write { change, .. } => {
-            matches!(change, LogChange::Standing(Standing::Impaired(_)))
+            matches!(change, LogChange::Standing(RecoveryStatus::Impaired(_)))
         }
         Command::Answer { answer: Answer::Json(json), .. } => {
             let has = |key: &[u8]| json.windows(key.len()).any(|window| window == key);

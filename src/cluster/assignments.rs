@@ -145,6 +145,7 @@ impl Assignments {
     }
 
     /// Assigns a stream. An existing stream of the same name keeps its consumers.
+    #[doc(hidden)]
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key);
@@ -153,6 +154,7 @@ impl Assignments {
     }
 
     /// Updates a stream; returns `None` if it does not exist.
+    #[doc(hidden)]
     pub fn update_stream(&mut self, assignment: StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(&assignment);
         let before = self.streams.remove(&key)?;
@@ -169,6 +171,7 @@ impl Assignments {
     }
 
     /// Marks a stream offline on this server. An earlier reason takes precedence.
+    #[doc(hidden)]
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
         if let Some(stream) = self.streams.get_mut(key) {
             stream.offline.get_or_insert(why);
@@ -176,6 +179,7 @@ impl Assignments {
     }
 
     /// Removes a stream with its consumers, whether it is supported or not.
+    #[doc(hidden)]
     pub fn remove_stream(&mut self, key: &StreamKey) -> Option<Change> {
         let stream = self.streams.remove(key)?;
         self.drop_group(&stream.assignment.group);
@@ -188,6 +192,7 @@ impl Assignments {
     }
 
     /// Assigns or updates a consumer; returns `None` if its stream is not assigned.
+    #[doc(hidden)]
     pub fn assign_consumer(&mut self, assignment: ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(&assignment);
         let stream = self.streams.get_mut(&key)?;
@@ -213,6 +218,7 @@ impl Assignments {
 
     /// Removes a consumer if its group name matches. A consumer recreated under the same name has a
     /// different group, and stays.
+    #[doc(hidden)]
     pub fn remove_consumer(&mut self, removal: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(removal);
         let stream = self.streams.get_mut(&key)?;
@@ -228,6 +234,7 @@ impl Assignments {
 
     /// Completes the resize of a stream's group by dropping the outgoing peers. Does nothing if
     /// another resize has been requested since.
+    #[doc(hidden)]
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
         let existing = self.streams.get_mut(&key)?;
@@ -241,6 +248,7 @@ impl Assignments {
 
     /// Completes the resize of a consumer's group by dropping the outgoing peers. Does nothing if
     /// another resize has been requested since.
+    #[doc(hidden)]
     pub fn resize_consumer(&mut self, resized: &ConsumerAssignment) -> Option<Change> {
         let key = StreamKey::of_consumer(resized);
         let stream = self.streams.get_mut(&key)?;
@@ -291,6 +299,7 @@ impl Assignments {
 
     /// Installs a snapshot and returns the resulting changes: removed streams first, then each
     /// stream of the snapshot followed by its consumers.
+    #[doc(hidden)]
     pub fn install(&mut self, snapshot: MetaSnapshot) -> Vec<Change> {
         let mut changes = Vec::new();
         let next = keyed(snapshot);

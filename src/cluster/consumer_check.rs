@@ -6,9 +6,8 @@
 use alloc::format;
 use alloc::string::String;
 
-use serde::{Deserialize, Serialize};
-
 use super::stream_check::is_valid_name;
+pub use crate::config::ConsumerBounds;
 use crate::subject::{collide, is_subset, is_valid_filter, is_valid_publish};
 use crate::wire::{
     AckPolicy, ApiError, ConsumerConfig, DeliverPolicy, MAX_NAME_LEN, PriorityPolicy,
@@ -26,17 +25,6 @@ const DEFAULT_MAX_WAITING: i64 = 512;
 const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
 const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
 const MAX_METADATA_LEN: usize = 128 * 1024;
-
-/// The server's or account's limits on consumers. Zero means unlimited.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ConsumerBounds {
-    /// Maximum unacknowledged messages per consumer.
-    pub max_ack_pending: i64,
-    /// Maximum messages per pull request.
-    pub max_request_batch: i64,
-    /// Maximum consumers per stream.
-    pub max_consumers: i64,
-}
 
 /// Fills in defaults and corrects out-of-range values. In pedantic mode, corrections and values
 /// inherited from limits are errors instead.

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::event::{Standing, TermAndVote};
+use crate::event::{RecoveryStatus, TermAndVote};
 use crate::ids::{Index, Sequence, Term};
 
 /// A change of a group's log or of what lies beside it.
@@ -48,7 +48,7 @@ pub enum LogChange {
     },
     /// Remember how the member stands. Comes before everything that an impaired member discards,
     /// and behind all that it took in its place.
-    Standing(Standing),
+    Standing(RecoveryStatus),
     /// Add bytes to the snapshot file that is being written in parts, beside the one that counts. A
     /// start finds nothing of it.
     SnapshotPart {
@@ -101,14 +101,14 @@ pub enum StoreChange {
     /// [`Opened::schedules`](crate::event::Opened::schedules).
     Schedules(Bytes),
     /// Put messages in the place of lost ones, or of ones that are not believed, in one piece.
-    Mend(Box<Mend>),
+    Mend(Box<RepairRange>),
 }
 
 /// Messages in the place of those that [`Event::MessagesLost`](crate::event::Event::MessagesLost)
 /// named, or that can be read and are others elsewhere: whatever lies between the two sequences goes,
 /// and nothing else.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mend {
+pub struct RepairRange {
     /// The first sequence of the run.
     pub first: Sequence,
     /// The last sequence of the run.

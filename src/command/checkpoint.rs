@@ -11,7 +11,7 @@ use crate::ids::{CheckpointId, Index, LogSize};
 /// What a machine is told of the snapshots that it makes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum CheckpointNews {
+pub enum CheckpointUpdate {
     /// A snapshot would free as much as
     /// [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot); said once until
     /// the log was compacted.

@@ -8,6 +8,7 @@ use alloc::collections::VecDeque;
 use bytes::Bytes;
 
 use super::{Consumer, steps};
+use crate::event::ConsumerAction;
 use crate::ids::{RequestId, Sequence};
 use crate::limits::Limits;
 use crate::time::Time;
@@ -20,35 +21,6 @@ pub(super) struct Leadership {
     projected: ConsumerState,
     /// One element per uncommitted step, in order.
     waiting: VecDeque<Option<Decided>>,
-}
-
-/// A request from the delivery layer to a consumer's leader: deliver, acknowledge, skip or reset.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
-pub enum Wish {
-    /// Deliver or redeliver a message. It may be sent once the response arrives, unless the
-    /// response reports that the message has exhausted its deliveries and is no longer pending.
-    Deliver {
-        /// The message's stream sequence.
-        sequence: Sequence,
-    },
-    /// Acknowledge or terminate a message, so that it is not redelivered.
-    Acknowledge {
-        /// The message's stream sequence.
-        sequence: Sequence,
-        /// The consumer sequence of the delivery that the client acknowledges.
-        delivery: Sequence,
-    },
-    /// Skip messages that the consumer does not want.
-    Skip {
-        /// The next stream sequence to consider.
-        sequence: Sequence,
-    },
-    /// Reset the consumer's delivery state.
-    Reset {
-        /// The next stream sequence to deliver; zero means the first unacknowledged message.
-        sequence: Sequence,
-    },
 }
 
 /// A proposed step, and the request to respond to when it is committed.
@@ -90,7 +62,7 @@ impl Consumer {
     pub fn decide(
         &self,
         now: Time,
-        action: &Wish,
+        action: &ConsumerAction,
         limits: &Limits,
     ) -> Result<Option<ConsumerOp>, ApiError> {
         let leadership = self.leadership.as_ref().ok_or(ApiError::CLUSTER_NOT_LEADER)?;
@@ -99,15 +71,19 @@ impl Consumer {
         }
         let projected = &leadership.projected;
         let step = match *action {
-            Wish::Deliver { sequence } => self.deliver(now, projected, sequence, limits)?,
-            Wish::Acknowledge { .. } if self.rules.acks == AckPolicy::None => return Ok(None),
-            Wish::Acknowledge { sequence, delivery } => {
+            ConsumerAction::Deliver { sequence } => {
+                self.deliver(now, projected, sequence, limits)?
+            }
+            ConsumerAction::Acknowledge { .. } if self.rules.acks == AckPolicy::None => {
+                return Ok(None);
+            }
+            ConsumerAction::Acknowledge { sequence, delivery } => {
                 let step = self.acknowledge(projected, sequence, delivery);
                 let nothing = ConsumerOp::Acks { consumer: Sequence::ZERO, stream: sequence };
                 step.unwrap_or(nothing)
             }
-            Wish::Skip { sequence } => ConsumerOp::Skip { stream: sequence },
-            Wish::Reset { sequence } => self.reset(projected, sequence)?,
+            ConsumerAction::Skip { sequence } => ConsumerOp::Skip { stream: sequence },
+            ConsumerAction::Reset { sequence } => self.reset(projected, sequence)?,
         };
         check_sequence(&step)?;
         Ok(Some(step))

@@ -24,7 +24,9 @@ use crate::wire::{ConsumerConfig, ConsumerOp, ConsumerState, WireError};
 
 use leadership::Leadership;
 
-pub use leadership::{Decided, Wish};
+#[doc(hidden)]
+pub use crate::event::ConsumerAction as Wish;
+pub use leadership::Decided;
 pub use steps::{Rules, StepError};
 
 /// One replica of a consumer. Memory is proportional to the pending messages, plus about 10,000

@@ -31,8 +31,8 @@ pub struct Opened {
     pub schedules: Option<Bytes>,
     /// What the disk says of itself: the last
     /// [`LogChange::Standing`](crate::command::LogChange::Standing), or
-    /// [`Standing::Unknown`] if it was never written for this group.
-    pub standing: Standing,
+    /// [`RecoveryStatus::Unknown`] if it was never written for this group.
+    pub standing: RecoveryStatus,
     /// What could not be read or does not hold together. A member that lost what it may have
     /// promised promises nothing until it is repaired.
     pub damage: Vec<Damaged>,
@@ -62,7 +62,7 @@ pub enum SnapshotFound {
 /// What a member's disk says of the promises that were made on it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Standing {
+pub enum RecoveryStatus {
     /// All that the member ever acknowledged or voted is on it.
     #[default]
     Whole,

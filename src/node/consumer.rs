@@ -10,15 +10,21 @@ use serde_json::json;
 use super::group::{Group, Machine, done};
 use super::{error_answer, refusal};
 use crate::command::{Answer, Report};
-use crate::consumer::{Consumer, Decided, Wish};
+use crate::consumer::{Consumer, Decided};
 use crate::context::Context;
+use crate::event::ConsumerAction;
 use crate::ids::RequestId;
 use crate::raft::Committed;
 use crate::wire::{ApiError, ConsumerOp, EntryKind};
 
 impl Group {
     /// A step that who delivers asks for: proposed, and answered when it is committed.
-    pub(super) fn take_step(&mut self, context: &mut Context<'_>, id: RequestId, wish: &Wish) {
+    pub(super) fn take_step(
+        &mut self,
+        context: &mut Context<'_>,
+        id: RequestId,
+        wish: &ConsumerAction,
+    ) {
         let Machine::Consumer(consumer) = &mut self.machine else { return };
         let step = match consumer.decide(context.wall_time(), wish, context.limits) {
             Ok(Some(step)) => step,

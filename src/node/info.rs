@@ -13,7 +13,7 @@ use super::member_settings::MemberSettings;
 use crate::cluster::info::{View, cluster_info};
 use crate::consumer::Consumer;
 use crate::context::Context;
-use crate::event::Standing;
+use crate::event::RecoveryStatus;
 use crate::ids::{LogSize, PeerId};
 use crate::limits::Timers;
 use crate::raft::{Health, Lacking, Raft, Status};
@@ -166,7 +166,7 @@ impl Group {
 
 /// What an impaired member lost, and what it waits for.
 fn impaired(status: &Status, names: Names<'_>) -> Option<Value> {
-    let Standing::Impaired(impairment) = &status.standing else { return None };
+    let RecoveryStatus::Impaired(impairment) = &status.standing else { return None };
     let found = impairment.found.iter().map(|found| names.in_text(found));
     Some(json!({
         "lost": impairment.lost.to_string(),

@@ -12,7 +12,7 @@ use crate::limits::Limits;
 /// node was sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("group {group}: {what}")]
-pub struct Unsound {
+pub struct InvariantViolation {
     /// Whose state it is.
     pub group: GroupName,
     /// What contradicts what.
@@ -26,12 +26,12 @@ impl Node {
     /// Costs time for the groups, their members, and what of them waits for the disk.
     ///
     /// # Errors
-    /// [`Unsound`]: the first that was found.
-    pub fn check_invariants(&self) -> Result<(), Unsound> {
+    /// [`InvariantViolation`]: the first that was found.
+    pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
         for group in self.groups.iter().flatten() {
             group
                 .check_invariants(&self.config.limits)
-                .map_err(|what| Unsound { group: group.raft.name().clone(), what })?;
+                .map_err(|what| InvariantViolation { group: group.raft.name().clone(), what })?;
         }
         Ok(())
     }

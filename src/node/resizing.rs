@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Node;
 use super::group::{Group, Machine};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::cluster::consumer_group::wanted_peers;
 use crate::context::Context;
 use crate::event::Opened;
@@ -228,8 +228,9 @@ impl Group {
             _ => true,
         };
         let has_all = |peer| self.raft.has_last_change(peer) && has_messages(peer);
-        let careless = context.limits.planted(Canary::GoneBeforeCaughtUp);
-        if !careless && !wanted.is_safe(change, members, keeps_up, has_all, keeps_others_out) {
+        let safe = wanted.is_safe(change, members, keeps_up, has_all, keeps_others_out);
+        inject_bug!(context.limits, GoneBeforeCaughtUp, safe = true);
+        if !safe {
             wanted.step = Step::Wait(now + context.timers.heartbeat);
             // Whoever does not count yet may still lose what it says it has.
             let mut asked = wanted.members.clone();

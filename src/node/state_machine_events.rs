@@ -7,31 +7,31 @@
 use bytes::Bytes;
 
 use super::group::{Group, Machine};
-use crate::command::{CheckpointNews, Command, Report, SnapshotRefusal};
+use crate::command::{CheckpointUpdate, Command, Report, SnapshotRefusal};
 use crate::context::Context;
-use crate::event::MachineSays;
+use crate::event::StateMachineEvent;
 use crate::ids::Index;
 
 impl Group {
     /// A word of the machine's.
-    pub(super) fn hear_machine(&mut self, context: &mut Context<'_>, says: MachineSays) {
+    pub(super) fn hear_machine(&mut self, context: &mut Context<'_>, says: StateMachineEvent) {
         if !matches!(self.machine, Machine::Plain(_)) {
-            if matches!(says, MachineSays::Checkpoint(_)) {
+            if matches!(says, StateMachineEvent::Checkpoint(_)) {
                 self.refuse_snapshot(context, SnapshotRefusal::OfAStream);
             }
             return;
         }
         match says {
-            MachineSays::Processed { through, applied } => {
+            StateMachineEvent::Processed { through, applied } => {
                 self.raft.machine_processed(through, applied);
             }
-            MachineSays::Paused => self.raft.pause_applies(context),
-            MachineSays::Resumed => self.raft.resume_applies(context),
-            MachineSays::NeedsSnapshot => {
+            StateMachineEvent::Paused => self.raft.pause_applies(context),
+            StateMachineEvent::Resumed => self.raft.resume_applies(context),
+            StateMachineEvent::NeedsSnapshot => {
                 self.raft.replay_snapshot(context);
             }
-            MachineSays::Checkpoint(step) => self.raft.checkpoint(context, step),
-            MachineSays::TookPart { index, through } => {
+            StateMachineEvent::Checkpoint(step) => self.raft.checkpoint(context, step),
+            StateMachineEvent::TookPart { index, through } => {
                 self.raft.machine_took_part(context, index, through);
             }
         }
@@ -57,13 +57,13 @@ impl Group {
     }
 
     fn refuse_snapshot(&self, context: &mut Context<'_>, why: SnapshotRefusal) {
-        let news = CheckpointNews::Refused(why);
+        let news = CheckpointUpdate::Refused(why);
         context.out.push(Command::Checkpoint { group: self.id, news });
     }
 
     /// Tells the machine that its snapshot is wanted.
     pub(super) fn ask_for_snapshot(&self, context: &mut Context<'_>) -> bool {
-        let news = CheckpointNews::Wanted { frees: self.raft.compactable() };
+        let news = CheckpointUpdate::Wanted { frees: self.raft.compactable() };
         context.out.push(Command::Checkpoint { group: self.id, news });
         true
     }

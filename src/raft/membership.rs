@@ -17,7 +17,7 @@ use super::quorum::Members;
 use super::{Context, Founding, Raft, State};
 use crate::canary::inject_bug;
 use crate::command::Report;
-use crate::event::{Opened, Standing};
+use crate::event::{Opened, RecoveryStatus};
 use crate::ids::{Index, PeerId};
 use crate::limits::Limits;
 use crate::time::{Duration, Time};
@@ -412,9 +412,9 @@ impl Raft {
     pub fn begin_with(&mut self, members: &[PeerId], disk: &Opened) {
         let known = self.founding != Founding::Unknown;
         let intact = match disk.standing {
-            Standing::Whole => true,
-            Standing::Unknown => disk.vote.is_some() || self.is_new_to(disk),
-            Standing::Impaired(_) => false,
+            RecoveryStatus::Whole => true,
+            RecoveryStatus::Unknown => disk.vote.is_some() || self.is_new_to(disk),
+            RecoveryStatus::Impaired(_) => false,
         };
         if intact && disk.damage.is_empty() && (known || !disk.is_blank()) {
             return;

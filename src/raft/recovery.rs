@@ -24,7 +24,7 @@ use alloc::vec::Vec;
 
 use super::{Context, Position, Raft, State, send_to};
 use crate::command::{Command, Destination, LogChange, Report};
-use crate::event::{Damage, Damaged, Impairment, Loss, Standing, TermAndVote};
+use crate::event::{Damage, Damaged, Impairment, Loss, RecoveryStatus, TermAndVote};
 use crate::ids::{Index, PeerId, Term};
 use crate::outbox::Outbox;
 use crate::subject::Subject;
@@ -160,10 +160,10 @@ impl Raft {
 
     /// Initializes the recovery state from the persisted one. `empty` is whether the disk holds
     /// nothing else.
-    pub(super) fn init_recovery(&mut self, standing: Standing, empty: bool) {
+    pub(super) fn init_recovery(&mut self, standing: RecoveryStatus, empty: bool) {
         self.recovery = match standing {
-            Standing::Unknown if empty => RecoveryState::Blank(TermProbe::default()),
-            Standing::Impaired(impairment) => {
+            RecoveryStatus::Unknown if empty => RecoveryState::Blank(TermProbe::default()),
+            RecoveryStatus::Impaired(impairment) => {
                 let repair = match impairment.lost {
                     Loss::Records { promised } => {
                         Repair::Fetching { promised, leader_end: None, by_majority: false }
@@ -172,7 +172,7 @@ impl Raft {
                 };
                 RecoveryState::Impaired(impairment, repair)
             }
-            Standing::Whole | Standing::Unknown => RecoveryState::Intact,
+            RecoveryStatus::Whole | RecoveryStatus::Unknown => RecoveryState::Intact,
         };
     }
 
@@ -204,7 +204,7 @@ impl Raft {
         known.append(&mut found);
         known.truncate(Impairment::DAMAGES);
         let impairment = Impairment { lost, found: known };
-        let standing = Standing::Impaired(impairment.clone());
+        let standing = RecoveryStatus::Impaired(impairment.clone());
         context.out.write(self.group, LogChange::Standing(standing.clone()));
         context.out.report(self.group, Report::Impaired(impairment));
         self.init_recovery(standing, false);
@@ -435,15 +435,15 @@ impl Raft {
     /// Persists that the disk holds every vote and acknowledged record. Acks and votes wait for
     /// this write, so a member that crashes earlier has sent none.
     pub(super) fn mark_intact(&mut self, out: &mut Outbox) {
-        self.term_written = out.write(self.group, LogChange::Standing(Standing::Whole));
+        self.term_written = out.write(self.group, LogChange::Standing(RecoveryStatus::Whole));
     }
 
     /// The recovery state in its persisted form.
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn standing(&self) -> RecoveryStatus {
         match &self.recovery {
-            RecoveryState::Intact => Standing::Whole,
-            RecoveryState::Blank(_) => Standing::Unknown,
-            RecoveryState::Impaired(impairment, _) => Standing::Impaired(impairment.clone()),
+            RecoveryState::Intact => RecoveryStatus::Whole,
+            RecoveryState::Blank(_) => RecoveryStatus::Unknown,
+            RecoveryState::Impaired(impairment, _) => RecoveryStatus::Impaired(impairment.clone()),
         }
     }
 

@@ -21,7 +21,9 @@ use super::snapshot::{Body, Snapshot};
 use super::{Context, Position, Raft, State, StateForm};
 use crate::canary::inject_bug;
 use crate::command::{Report, SnapshotFile};
-use crate::event::{Damage, Damaged, Opened, SnapshotFound, Standing, StoreMark, TermAndVote};
+use crate::event::{
+    Damage, Damaged, Opened, RecoveryStatus, SnapshotFound, StoreMark, TermAndVote,
+};
 use crate::ids::{ByteCount, Index, LoadId};
 use crate::wire::{AppendEntry, PeerState, SnapshotReader, WireError};
 
@@ -98,7 +100,7 @@ impl Raft {
         let machine = machine.unwrap_or_default();
         let empty = disk.is_blank();
         inject_bug!(context.limits, WipedDiskVotes, empty = false);
-        let unmarked = disk.standing == Standing::Unknown && disk.vote.is_some();
+        let unmarked = disk.standing == RecoveryStatus::Unknown && disk.vote.is_some();
         let vote = disk.vote.unwrap_or_default();
         (self.term, self.hard_state) = (vote.term, vote);
         let first = self.is_new_to(&disk);
@@ -137,7 +139,9 @@ impl Raft {
 
     /// Whether this disk can never have held any data of the group.
     pub(super) fn is_new_to(&self, disk: &Opened) -> bool {
-        disk.is_blank() && disk.standing == Standing::Unknown && self.founding == Founding::New
+        disk.is_blank()
+            && disk.standing == RecoveryStatus::Unknown
+            && self.founding == Founding::New
     }
 
     /// Continues the startup once the snapshot has been checked.

@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use super::{Catchup, Position, Raft, State};
 use crate::command::Role;
-use crate::event::{Damage, Standing};
+use crate::event::{Damage, RecoveryStatus};
 use crate::ids::{ByteCount, Index, LogSize, PeerId, Term};
 use crate::time::Time;
 
@@ -21,7 +21,7 @@ pub struct Status {
     /// The recovery state. The member counts towards a quorum only while it holds all its votes and
     /// acknowledged records.
     #[doc(alias = "recovery")]
-    pub standing: Standing,
+    pub standing: RecoveryStatus,
     /// A description of what a recovering member is waiting for.
     pub repair: Option<String>,
     /// The damage found when this process started, whether or not it has been repaired.

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use super::verify::ReadbackCheck;
 use super::writer::{ChunkedWriter, WriteOutcome};
 use super::{Body, Origin, SnapshotTask};
-use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotFile, SnapshotRefusal};
+use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotFile, SnapshotRefusal};
 use crate::event::CheckpointStep;
 use crate::ids::{ByteCount, CheckpointId, Index};
 use crate::outbox::Outbox;
@@ -65,11 +65,11 @@ impl Raft {
             // Only one chunked file can be written at a time.
             Ok(_) if self.is_receiving_chunks() => {
                 let why = SnapshotRefusal::UnderWay;
-                return self.send_checkpoint_update(context.out, CheckpointNews::Refused(why));
+                return self.send_checkpoint_update(context.out, CheckpointUpdate::Refused(why));
             }
             Ok(position) => position,
             Err(why) => {
-                return self.send_checkpoint_update(context.out, CheckpointNews::Refused(why));
+                return self.send_checkpoint_update(context.out, CheckpointUpdate::Refused(why));
             }
         };
         self.snapshots.incoming = None;
@@ -84,7 +84,7 @@ impl Raft {
         let frees = self.log.size_through(index);
         self.send_checkpoint_update(
             context.out,
-            CheckpointNews::Begun { id, index, before, frees },
+            CheckpointUpdate::Begun { id, index, before, frees },
         );
     }
 
@@ -94,7 +94,7 @@ impl Raft {
         let task = &self.snapshots.task;
         if !matches!(task, SnapshotTask::Checkpoint(checkpoint) if checkpoint.id == id) {
             let why = SnapshotRefusal::Over;
-            self.send_checkpoint_update(out, CheckpointNews::Ended { id, why });
+            self.send_checkpoint_update(out, CheckpointUpdate::Ended { id, why });
             return None;
         }
         match &mut self.snapshots.task {
@@ -116,13 +116,13 @@ impl Raft {
         match last {
             Some(Body::OnDisk(_)) => self.load_next_chunk(context, id),
             Some(Body::InMemory(data)) => {
-                let news = CheckpointNews::Snapshot { id, data: Some(data) };
+                let news = CheckpointUpdate::Snapshot { id, data: Some(data) };
                 self.send_checkpoint_update(context.out, news);
             }
             None => {
                 self.send_checkpoint_update(
                     context.out,
-                    CheckpointNews::Snapshot { id, data: None },
+                    CheckpointUpdate::Snapshot { id, data: None },
                 );
             }
         }
@@ -163,14 +163,14 @@ impl Raft {
         if last {
             checkpoint.reading = None;
         }
-        self.send_checkpoint_update(context.out, CheckpointNews::SnapshotPart { id, part, last });
+        self.send_checkpoint_update(context.out, CheckpointUpdate::SnapshotPart { id, part, last });
     }
 
     fn load_records(&mut self, context: &mut Context<'_>, id: CheckpointId, first: Index) {
         let Some(checkpoint) = self.checkpoint_of(context.out, id) else { return };
         let (first, last) = (first.max(checkpoint.before.next()), checkpoint.position.index);
         if first > last {
-            let news = CheckpointNews::Records { id, records: Vec::new(), next: None };
+            let news = CheckpointUpdate::Records { id, records: Vec::new(), next: None };
             return self.send_checkpoint_update(context.out, news);
         }
         let load = context.out.load(self.group, first, last, context.limits.load);
@@ -198,7 +198,7 @@ impl Raft {
             next = next.next();
         }
         let next = Some(next).filter(|next| *next <= last);
-        self.send_checkpoint_update(context.out, CheckpointNews::Records { id, records, next });
+        self.send_checkpoint_update(context.out, CheckpointUpdate::Records { id, records, next });
     }
 
     fn write_chunk(&mut self, context: &mut Context<'_>, id: CheckpointId, bytes: &Bytes) {
@@ -265,10 +265,10 @@ impl Raft {
 
     fn refuse_checkpoint(&self, out: &mut Outbox, id: CheckpointId, why: &SnapshotRefusal) {
         out.report(self.group, Report::SnapshotRefused(why.clone()));
-        self.send_checkpoint_update(out, CheckpointNews::Ended { id, why: why.clone() });
+        self.send_checkpoint_update(out, CheckpointUpdate::Ended { id, why: why.clone() });
     }
 
-    pub(in crate::raft) fn send_checkpoint_update(&self, out: &mut Outbox, news: CheckpointNews) {
+    pub(in crate::raft) fn send_checkpoint_update(&self, out: &mut Outbox, news: CheckpointUpdate) {
         out.push(Command::Checkpoint { group: self.group, news });
     }
 }

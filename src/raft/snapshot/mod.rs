@@ -26,7 +26,7 @@ use bytes::Bytes;
 
 use super::{Context, DropReason, Position, Raft, State, StateForm};
 use crate::canary::inject_bug;
-use crate::command::{CheckpointNews, Command, LogChange, Report, SnapshotRefusal};
+use crate::command::{CheckpointUpdate, Command, LogChange, Report, SnapshotRefusal};
 use crate::ids::{CheckpointId, GroupName, Index, WriteId};
 use crate::limits::Limits;
 use crate::wire::{AppendEntry, EntryKind, Fault, PeerState, RaftSnapshot, WireError};
@@ -393,7 +393,7 @@ impl Raft {
         self.settle_changes(index);
         context.out.report(self.group, Report::Compacted { through: index, freed });
         if let Origin::Checkpoint(id) = origin {
-            let news = CheckpointNews::Durable { id, index, freed };
+            let news = CheckpointUpdate::Durable { id, index, freed };
             context.out.push(Command::Checkpoint { group: self.group, news });
         }
     }

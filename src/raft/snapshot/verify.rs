@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::writer::StoredFile;
 use super::{Body, Origin, Snapshot, SnapshotTask};
-use crate::command::{CheckpointNews, LogChange, SnapshotFile, SnapshotRefusal};
+use crate::command::{CheckpointUpdate, LogChange, SnapshotFile, SnapshotRefusal};
 use crate::event::{Damage, Damaged};
 use crate::ids::{ByteCount, WriteId};
 use crate::raft::catchup::leader::Load;
@@ -62,7 +62,10 @@ impl Raft {
             SnapshotTask::Checkpoint(checkpoint) => {
                 let id = checkpoint.id();
                 if let Some(bytes) = checkpoint.writer.written(through) {
-                    self.send_checkpoint_update(context.out, CheckpointNews::Written { id, bytes });
+                    self.send_checkpoint_update(
+                        context.out,
+                        CheckpointUpdate::Written { id, bytes },
+                    );
                 }
             }
             SnapshotTask::Verifying(readback)

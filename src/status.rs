@@ -1,0 +1,16 @@
+//! The results of a [`Node`](crate::Node)'s read-only queries.
+//!
+//! * [`Status`] is a group's Raft state, from [`Node::status`](crate::Node::status).
+//! * [`Health`] summarizes whether a replica is current, and if not, why, from
+//!   [`Node::health`](crate::Node::health).
+//! * [`Assignments`] lists the streams and consumers that the meta group has assigned, from
+//!   [`Node::assignments`](crate::Node::assignments).
+
+#[doc(inline)]
+pub use crate::cluster::assignments::{Assigned, AssignedConsumer, Assignments, StreamKey};
+#[doc(no_inline)]
+pub use crate::command::Role;
+#[doc(no_inline)]
+pub use crate::event::{Damage, RecoveryStatus};
+#[doc(inline)]
+pub use crate::raft::{Cancelled, Catchup, Gap, Health, Lacking, PeerStatus, Position, Status};
