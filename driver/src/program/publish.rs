@@ -289,7 +289,14 @@ fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     while lines.len() < LINES && (lines.is_empty() || stdin.has_line()) {
         let mut line = Vec::new();
         match stdin.read(&mut line, MAX_LINE_BYTES) {
-            Ok(Line::Complete | Line::Unterminated) => lines.push(Input::Line(line.into())),
+            Ok(Line::Complete) => lines.push(Input::Line(line.into())),
+            Ok(Line::Unterminated) => {
+                // Input whose lines end in CR alone arrives here as one line.
+                if line.contains(&b'\r') {
+                    tell("warning: a CR in the last line is stored; only LF and CRLF end a line");
+                }
+                lines.push(Input::Line(line.into()));
+            }
             Ok(Line::TooLong) => lines.push(Input::TooLong),
             Ok(Line::End) => return (lines, true),
             Err(error) => {

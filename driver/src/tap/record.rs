@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::TapError;
 use crate::decode::hex;
+use crate::disk::create_private;
 
 /// A recording that is being made.
 pub(super) struct Recording {
@@ -27,7 +28,7 @@ struct Line<'a> {
 
 impl Recording {
     pub(super) fn create(path: PathBuf) -> Result<Self, TapError> {
-        match File::create(&path) {
+        match create_private(&path) {
             Ok(file) => Ok(Self { path, file: BufWriter::new(file) }),
             Err(why) => Err(TapError::Record { path, why }),
         }

@@ -67,7 +67,8 @@ fn ids_are_the_same_however_the_file_was_saved() {
     let no_id = publish(&cluster, &["--ids"], b"\n\tcolumn\tcolumn\n");
     assert_eq!(text(&no_id.stderr), "error: line 2: found no id before the first tab\n");
 
-    assert!(publish(&cluster, &[], "\u{feff}  b\r\n\r\nc\r".as_bytes()).status.success());
+    let bare_cr = publish(&cluster, &[], "\u{feff}  b\r\n\r\nc\r".as_bytes());
+    assert!(text(&bare_cr.stderr).starts_with("warning: a CR in the last line"), "{bare_cr:?}");
     let all = cluster.output(&["get", "ORDERS", "-c", "0", "--format", "payload"], Some(0));
     assert_eq!(all.as_deref(), Ok(" a \n\u{1f4e6}\n  b\n\nc\r\n"));
 }
