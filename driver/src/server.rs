@@ -38,7 +38,6 @@ use crate::randomness;
 use crate::runtime::{Observer, Runtime, RuntimeError};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
-#[cfg(feature = "nats")]
 use crate::transport::Way;
 use crate::transport::tls::{Security, TlsError};
 use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
@@ -115,6 +114,9 @@ impl Server {
             Some(files) => Security::load(files)?,
             None => Security::Plaintext,
         };
+        if let Err(error) = check_certificate(settings, &security) {
+            tracing::error!("the peers will refuse this node: {error}");
+        }
         let config = settings.config(seed);
         #[cfg(feature = "nats")]
         let config = match &settings.way {
@@ -220,6 +222,7 @@ impl Reloader {
             return Err(ConfigError { field: "name".into(), why }.into());
         }
         let security = new.tls.as_ref().map(Security::load).transpose()?;
+        security.iter().try_for_each(|security| check_certificate(new, security))?;
         // Switching between TLS and plain TCP would cut the node off from its peers.
         if let Some(security) = security.filter(|_| old.tls.is_some()) {
             self.transport.set_security(security);
@@ -229,6 +232,15 @@ impl Reloader {
             self.transport.set_peers(new.peers.clone());
         }
         Ok(self.started.needing_restart(config))
+    }
+}
+
+/// Checks that the certificate is this server's, if there are peers that verify it.
+fn check_certificate(settings: &Settings, security: &Security) -> Result<(), TlsError> {
+    let peers: Vec<String> = settings.peers.keys().cloned().collect();
+    match settings.way == Way::Direct && !peers.is_empty() {
+        true => security.check_server(&settings.name, &peers),
+        false => Ok(()),
     }
 }
 

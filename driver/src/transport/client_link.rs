@@ -93,7 +93,7 @@ impl ClientLink {
                         let mut requests = requests.into_iter().peekable();
                         while requests.peek().is_some() {
                             self.wait_for_room().await;
-                            let batch = self.open(&mut requests);
+                            let Some(batch) = self.open(&mut requests) else { continue };
                             inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;
                         }
                     }
@@ -111,8 +111,11 @@ impl ClientLink {
     }
 
     /// Opens the next requests, until they weigh as much as a client may have open: a few of them can ask
-    /// for much.
-    fn open(self: &Arc<Self>, asked: &mut impl Iterator<Item = Asked<Bytes, Request>>) -> Inbound {
+    /// for much. Answers those that the client's rights deny, and returns none if that is all of them.
+    fn open(
+        self: &Arc<Self>,
+        asked: &mut impl Iterator<Item = Asked<Bytes, Request>>,
+    ) -> Option<Inbound> {
         let mut requests = Vec::with_capacity(asked.size_hint().0);
         let mut weight: usize = 0;
         while weight < self.bounds.client_bytes
@@ -128,7 +131,7 @@ impl ClientLink {
         }
         self.room.take(requests.len(), weight);
         let client: Arc<dyn Asker> = self.clone();
-        Inbound::Requests { client, requests }
+        (!requests.is_empty()).then_some(Inbound::Requests { client, requests })
     }
 
     fn deny(&self, id: u64, why: &str) {
@@ -207,7 +210,7 @@ mod tests {
         let mut asked = (0..5).map(read).collect::<Vec<_>>().into_iter();
         let mut pieces = Vec::new();
         while asked.len() > 0 {
-            let Inbound::Requests { requests, .. } = link.open(&mut asked) else { panic!() };
+            let Some(Inbound::Requests { requests, .. }) = link.open(&mut asked) else { panic!() };
             pieces.push(requests.len());
         }
         assert_eq!(pieces, [2, 2, 1]);

@@ -88,6 +88,8 @@ pub struct Tls {
     connector: TlsConnector,
     trust: Arc<Trust>,
     expiries: [Expiry; 2],
+    /// The holder of the own certificate, and its file.
+    own: Arc<(Identity, PathBuf)>,
 }
 
 impl fmt::Debug for Security {
@@ -119,6 +121,9 @@ impl Security {
         let now = Clock::start().now();
         expiries.iter().try_for_each(|expiry| expiry.check(now))?;
         check_own(files, &trust, &chain)?;
+        let own = Identity::of(&chain[0])
+            .map_err(|why| TlsError::file(&files.certificate, "a valid certificate", why))?;
+        let own = Arc::new((own, files.certificate.clone()));
         let pair = |why| TlsError::Pair {
             certificate: files.certificate.clone(),
             key: files.key.clone(),
@@ -137,7 +142,7 @@ impl Security {
             .with_client_auth_cert(chain, key)
             .map_err(pair)?;
         let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
-        let security = Self::Tls(Tls { acceptor, connector, trust, expiries });
+        let security = Self::Tls(Tls { acceptor, connector, trust, expiries, own });
         security.warn_of_expiry();
         Ok(security)
     }
@@ -145,6 +150,14 @@ impl Security {
     /// The time at which the certificate or its CA expires, whichever is first; none without TLS.
     pub fn expires(&self) -> Option<Time> {
         self.expiries().iter().map(|expiry| expiry.at).min()
+    }
+
+    /// Checks that peers would accept the own certificate as that of the server `name`.
+    pub(crate) fn check_server(&self, name: &str, peers: &[String]) -> Result<(), TlsError> {
+        let Self::Tls(tls) = self else { return Ok(()) };
+        let (own, path) = &*tls.own;
+        own.check_server(name, peers)
+            .map_err(|why| TlsError::file(path, "this server's certificate", why))
     }
 
     pub(super) fn warn_of_expiry(&self) {

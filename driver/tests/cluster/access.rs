@@ -63,3 +63,18 @@ fn a_node_warns_of_a_certificate_that_expires_within_30_days() {
     assert!(cluster.log(0).contains("n1.pem expires within 29 days"), "{}", cluster.log(0));
     assert!(!cluster.log(1).contains("expires"), "{}", cluster.log(1));
 }
+
+#[test]
+fn a_reload_refuses_the_certificate_of_another_server() {
+    let mut cluster = Cluster::stopped();
+    cluster.run_logged(0, &[]);
+    for kind in ["pem", "key"] {
+        let file = |name| cluster.path(&format!("certs/{name}.{kind}"));
+        std::fs::copy(file("n2"), file("n1")).expect("a copy");
+    }
+    cluster.sighup(0);
+    let log =
+        eventually("a reload", || Some(cluster.log(0)).filter(|log| log.contains("SIGHUP: ")));
+    assert!(log.contains("n1.pem: expected this server's certificate"), "{log}");
+    cluster.output(&["info", "ORDERS"], Some(0)).expect("the earlier certificate is in use");
+}

@@ -50,9 +50,8 @@ impl Urls {
     }
 }
 
-const INVALID: NatsError = NatsError::Settings(
-    "servers: invalid URL, expected nats://[USER:PASSWORD@]HOST[:PORT] or the same with tls://",
-);
+const INVALID: NatsError =
+    NatsError::Settings("servers: invalid URL, expected nats://HOST:PORT or tls://HOST:PORT");
 
 impl UserInfo {
     fn parse(text: &str) -> Result<Self, NatsError> {
