@@ -128,10 +128,8 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     let access = arguments.nats.access();
     let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
-    let mut tls = arguments.tls.files()?;
-    let files = tls.iter_mut().flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
-    for path in files.chain(access.paths()).chain(&mut arguments.clients_creds) {
-        *path = flag_path("file", path)?;
+    for path in access.paths().chain(&mut arguments.clients_creds) {
+        *path = flag_path("nats", path)?;
     }
     let clients =
         (arguments.clients_creds.is_some() || arguments.clients_user.is_some()).then(|| {
@@ -147,7 +145,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         name: Some(wish.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
-        tls,
+        tls: arguments.tls.files()?,
         insecure_plaintext,
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
         ..Given::default()

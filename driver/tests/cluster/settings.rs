@@ -263,7 +263,7 @@ async fn stream_options_take_effect() {
         ("sealed = true", &[A], "sealed", [0, 0]),
         ("allow_rollup_hdrs = true", &[A, ("a", "Nats-Rollup: sub")], "\"seq\":2", [2, 2]),
         ("allow_msg_ttl = true", &[("a", "Nats-TTL: 1s"), A], "\"seq\":2", [2, 2]),
-        ("max_age = '100ms'\nsubject_delete_marker_ttl = '1h'", &[A], "\"seq\":1", [2, 2]),
+        ("subject_delete_marker_ttl = '1s'", &[("a", "Nats-TTL: 1s")], "\"seq\":1", [3, 2]),
         ("allow_msg_counter = true", &[("a", "Nats-Incr: +2"); 2], "\"val\":\"4\"", [1, 2]),
         (
             "allow_msg_schedules = true",
