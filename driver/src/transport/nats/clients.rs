@@ -502,6 +502,7 @@ mod tests {
         let (orders, work) = mpsc::unbounded_channel();
         let stream = ServedStream { name: "S".into(), subjects: Vec::new(), kept: true };
         let clients = Clients {
+            drops: Arc::default(),
             streams: vec![stream],
             standings: Standings::new(1),
             cluster: String::new(),
