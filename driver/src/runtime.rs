@@ -156,6 +156,7 @@ impl<S: Storage> Runtime<S> {
             monitoring: None,
         };
         let now = runtime.clock.now();
+        runtime.learn_peers(now);
         for event in told {
             runtime.handle(now, event);
         }
@@ -237,6 +238,7 @@ impl<S: Storage> Runtime<S> {
         if let Some(correction) = self.clock.correction() {
             self.handle(now, correction);
         }
+        self.learn_peers(now);
         for event in events.drain(..) {
             self.handle(now, event);
         }
@@ -247,6 +249,14 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, Event::DeadlineReached);
         }
         self.perform(now);
+    }
+
+    /// Passes the names of the transport's peers to the log and to the node, if they have changed.
+    fn learn_peers(&mut self, now: Time) {
+        if let Some(names) = self.transport.changed_peers() {
+            self.names.add_servers(&names);
+            self.handle(now, Event::ServersNamed(names));
+        }
     }
 
     fn handle(&mut self, now: Time, event: Event) {

@@ -178,3 +178,93 @@ fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> R
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
     response
 }
+
+#[cfg(test)]
+mod tests {
+    use jetwake::config::Config;
+    use jetwake::ids::{GroupId, GroupName, Index};
+    use jetwake::node::Node;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    /// Starts a server. The test plays the event loop through the receiver.
+    async fn start() -> (std::net::SocketAddr, mpsc::Receiver<Probe>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (address, (sender, probes)) = (listener.local_addr().unwrap(), mpsc::channel(1));
+        tokio::spawn(serve(listener, sender, PathBuf::new(), Fsyncs::default()));
+        (address, probes)
+    }
+
+    async fn ask(address: std::net::SocketAddr, head: &str) -> String {
+        let mut stream = TcpStream::connect(address).await.unwrap();
+        stream.write_all(format!("{head}\r\n\r\n").as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        // The server resets a connection whose request it has not read completely.
+        let _ = stream.read_to_end(&mut response).await;
+        String::from_utf8(response).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_stalled_loop_and_bad_requests_get_their_status() {
+        let (address, _stalled) = start().await;
+        let mut idle = Vec::new();
+        for _ in 0..MAX_CONNECTIONS {
+            idle.push(TcpStream::connect(address).await.unwrap());
+        }
+        let long = format!("GET /healthz HTTP/1.1\r\nX: {}", "x".repeat(2 * MAX_HEAD_BYTES));
+        for (head, status, body) in [
+            ("GET /healthz?verbose HTTP/1.1", "503", "the event loop does not answer"),
+            ("POST /metrics HTTP/1.1", "405", "use GET"),
+            ("GET / HTTP/1.1", "404", "/healthz"),
+            ("\x16\x03\x01", "400", ""),
+            (&long, "431", ""),
+        ] {
+            let response = ask(address, head).await;
+            assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{status}: {response}");
+            assert!(response.contains(body), "{response}");
+        }
+        let (oldest, newest) = (idle[0].try_read(&mut [0]), idle[1].try_read(&mut [0]));
+        assert!(matches!((&oldest, &newest), (Ok(0), Err(_))), "{oldest:?}, {newest:?}");
+    }
+
+    #[tokio::test]
+    async fn a_backlog_is_unhealthy_only_if_it_is_not_applied() {
+        let groups = vec![jetwake::config::GroupConfig {
+            name: GroupName::new("G").unwrap(),
+            members: vec!["n1".into()],
+            kind: jetwake::config::GroupKind::Plain,
+        }];
+        let (domain, limits, timers) = Default::default();
+        let config = Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };
+        let status = Node::new(config).unwrap().status(GroupId(0)).unwrap();
+        let (address, mut probes) = start().await;
+        tokio::spawn(async move {
+            for round in 0.. {
+                let Some(probe) = probes.recv().await else { break };
+                let group = |name: &str, applied| {
+                    let mut status = status.clone();
+                    status.commit = Index::new(round + 3);
+                    status.machine_applied = Index::new(applied);
+                    let (name, health) = (name.to_owned(), Health::Applying { left: 3 });
+                    let (problem, (info, commits)) = (Some("behind".into()), Default::default());
+                    GroupSample { name, status, health, problem, info, commits }
+                };
+                let sample = Sample {
+                    groups: vec![group("busy", round), group("stuck\"\n", 0)],
+                    counters: Arc::default(),
+                    refusals: [].into(),
+                    open_requests: 0,
+                    certificate_expires: None,
+                };
+                probe.reply.send(sample).unwrap();
+            }
+        });
+        let health = ask(address, "GET /healthz HTTP/1.1").await;
+        assert!(health.ends_with("\r\n\r\nstuck\"\\n: behind\n"), "{health}");
+        let metrics = ask(address, "GET /metrics HTTP/1.1").await;
+        let healthy = "jetwake_healthy{stream=\"busy\"} 1\n\
+                       jetwake_healthy{stream=\"stuck\\\"\\n\"} 0\n";
+        assert!(metrics.contains(healthy), "{metrics}");
+    }
+}

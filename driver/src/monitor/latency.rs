@@ -47,3 +47,18 @@ impl SharedLatencies {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bucket_includes_its_limit() {
+        let mut latencies = Latencies::default();
+        for nanos in [0, 100_000, 100_001, 10_000_000_001] {
+            latencies.observe(Duration::from_nanos(nanos));
+        }
+        let [first, second, .., last] = latencies.counts;
+        assert_eq!((first, second, last), (2, 1, 1));
+    }
+}

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use jetwake::command::Answer;
 use jetwake::event::{Event, Request};
-use jetwake::ids::GroupId;
+use jetwake::ids::{GroupId, PeerId};
+use jetwake::raft::Health;
 use jetwake::time::Time;
 
 use super::requests::Publish;
@@ -84,12 +85,19 @@ impl<S: Storage> Runtime<S> {
         let now = self.clock.now();
         let mut infos = if probe.with_info { self.infos(now) } else { BTreeMap::new() };
         let Some(monitoring) = &self.monitoring else { return };
+        let me = PeerId::from_name(&self.node.config().name);
         let groups = (0..).map(GroupId).zip(&self.names.groups).zip(&monitoring.commits);
         let groups = groups.filter_map(|((group, name), commits)| {
-            let health = self.node.health(group, now)?;
+            let status = self.node.status(group)?;
+            let is_outside = !status.observer && !status.members.contains(&me);
+            let health = match self.node.health(group, now)? {
+                // Through a NATS server, a removed node still receives the leader's heartbeats.
+                Health::Healthy | Health::Applying { .. } if is_outside => Health::NotAMember,
+                health => health,
+            };
             Some(GroupSample {
                 name: name.clone(),
-                status: self.node.status(group)?,
+                status,
                 problem: (!health.is_healthy()).then(|| self.names.readable(&health)),
                 health,
                 info: infos.remove(&group.0.into()).unwrap_or_default(),

@@ -65,7 +65,6 @@ impl Names {
     }
 
     /// Learns the names of servers. Earlier names stay, as the log may still mention them.
-    #[allow(dead_code, reason = "the transport does not report peers yet")]
     pub(super) fn add_servers(&mut self, names: &[String]) {
         self.servers.extend(names.iter().map(|name| (PeerId::from_name(name), name.clone())));
     }
@@ -143,10 +142,32 @@ impl Names {
             Report::StoodAside(why) => {
                 tracing::error!(group, "stands aside: {}", self.readable(why))
             }
+            Report::SettingDiffers(difference) => {
+                let difference = difference.describe(|id| self.server(Some(id)));
+                tracing::warn!(group, "settings differ: {}", printable(&difference));
+            }
+            Report::SettingsAgree => {
+                tracing::info!(group, "settings no longer differ between the reachable members");
+            }
             Report::HandedOver { to } => {
                 tracing::info!(group, to = self.server(Some(*to)), "leadership transferred");
             }
             other => tracing::info!(group, "{}", self.readable(&format_args!("{other:?}"))),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn known_peer_ids_in_a_text_become_names() {
+        let (streams, groups, joined, servers) = Default::default();
+        let mut names = Names { streams, groups, joined, servers };
+        names.add_servers(&["n4".into()]);
+        let [known, unknown] = ["n4", "n5"].map(PeerId::from_name);
+        let text = format!("{known}: ({known}, {unknown}) x{known} ä\x1b{known}");
+        assert_eq!(names.readable(&text), format!("n4: (n4, {unknown}) x{known} ä\\x1bn4"));
     }
 }

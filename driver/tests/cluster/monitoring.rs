@@ -1,1 +1,263 @@
-//! monitoring
+//! Health checks, metrics and `jetwake info`, and what a node does with its data directory.
+
+use std::collections::BTreeSet;
+use std::fs::{self, Permissions};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use jetwake::ids::PeerId;
+
+use crate::rig::{Cluster, NAMES, eventually, jetwake};
+
+impl Cluster {
+    fn http_address(&self, node: usize) -> String {
+        format!("127.0.0.1:{}", self.ports.port(8 + node))
+    }
+
+    /// Starts a node with `--http` and a trace.
+    fn run_monitored(&mut self, node: usize) {
+        let (http, trace) = (self.http_address(node), self.path(&format!("{node}.trace")));
+        self.run_logged(node, &["--http", &http, "--trace", trace.to_str().unwrap()]);
+    }
+
+    /// The status and body of the response to a GET request.
+    fn http_get(&self, node: usize, path: &str) -> (u16, String) {
+        let mut stream = TcpStream::connect(self.http_address(node)).unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").expect(&response);
+        (head[9..12].parse().unwrap(), body.to_owned())
+    }
+
+    fn scrape(&self, node: usize) -> Metrics {
+        let answered = || Some(self.http_get(node, "/metrics")).filter(|(code, _)| *code == 200);
+        Metrics(eventually("metrics", answered).1)
+    }
+
+    /// Adds a stream that only this node keeps to its settings.
+    fn add_local_stream(&self, node: usize) {
+        let name = NAMES[node];
+        let local =
+            format!("[[stream]]\nname = 'LOCAL'\nsubjects = ['local']\nservers = ['{name}']");
+        self.write_settings(node, &local);
+    }
+
+    fn must_publish(&self, stream: &str, subject: &str, payload: &str, node: Option<usize>) {
+        self.output(&["pub", stream, subject, payload], node).unwrap();
+    }
+}
+
+struct Metrics(String);
+
+impl Metrics {
+    /// The value of a series, given without `jetwake_` and with `'` for `"`.
+    fn get(&self, series: &str) -> f64 {
+        let prefix = format!("jetwake_{} ", series.replace('\'', "\""));
+        let value = self.0.lines().find_map(|line| line.strip_prefix(&prefix));
+        value.unwrap_or_else(|| panic!("no {series} in {}", self.0)).parse().unwrap()
+    }
+
+    /// Each metric as the first three cells of its row in the manual.
+    fn rows(&self) -> BTreeSet<String> {
+        let row = |declared: &str| {
+            let (name, kind) = declared.split_once(' ').unwrap();
+            let (name, series) = match kind {
+                "counter" => (format!("{name}_total"), format!("{name}_total")),
+                "histogram" => (name.to_owned(), format!("{name}_count")),
+                _ => (name.to_owned(), name.to_owned()),
+            };
+            let is_series = |line: &&str| line.split(['{', ' ']).next() == Some(&series);
+            let line = self.0.lines().find(is_series).unwrap_or_else(|| panic!("no {series}"));
+            let labels = line.split(['{', ',']).filter_map(|label| label.split_once('='));
+            let labels: Vec<_> = labels.map(|(label, _)| format!(" `{label}`")).collect();
+            format!("| `{name}` | {kind} |{} ", labels.join(","))
+        };
+        self.0.lines().filter_map(|line| line.strip_prefix("# TYPE ")).map(row).collect()
+    }
+}
+
+#[test]
+fn health_and_metrics_follow_the_cluster() {
+    let mut cluster = Cluster::stopped();
+    cluster.run_monitored(0);
+    let names_the_stream = |cluster: &Cluster, node| {
+        let (status, why) = cluster.http_get(node, "/healthz");
+        (status == 503 && why.starts_with("ORDERS: ")).then_some(())
+    };
+    eventually("a reason", || names_the_stream(&cluster, 0));
+    assert_eq!(cluster.scrape(0).get("healthy{stream='ORDERS'}"), 0.0);
+
+    (1..3).for_each(|node| cluster.run_monitored(node));
+    (0..3).for_each(|_| cluster.must_publish("ORDERS", "orders.new", "payload", None));
+    for node in 0..3 {
+        let ok = || (cluster.http_get(node, "/healthz") == (200, "ok\n".into())).then_some(());
+        eventually("health", ok);
+        let stored = || cluster.scrape(node).get("stream_messages{stream='ORDERS'}") == 3.0;
+        eventually("all messages", || stored().then_some(()));
+        cluster.output(&["info", "UNKNOWN"], Some(node)).unwrap_err();
+    }
+    let (leader, metrics) = eventually("a leader", || {
+        let mut all = (0..3).map(|node| (node, cluster.scrape(node)));
+        all.find(|(_, metrics)| metrics.get("role{stream='ORDERS',role='leader'}") == 1.0)
+    });
+    assert_eq!(metrics.get("requests_refused_total{err_code='10059'}"), 1.0);
+    assert_eq!(metrics.get("members{stream='ORDERS'}"), 3.0);
+    assert_eq!(metrics.get("stream_last_sequence{stream='ORDERS'}"), 3.0);
+    for series in [
+        "term{stream='ORDERS'}",
+        "stream_bytes{stream='ORDERS'}",
+        "fsync_latency_seconds_sum{database='log'}",
+        "disk_bytes{part='log'}",
+        "peer_messages_sent_total",
+    ] {
+        assert!(metrics.get(series) > 0.0, "{series}");
+    }
+    assert!(metrics.get("certificate_expiry_timestamp_seconds") > 1.7e9);
+    // Leadership may have moved, and a publish may have been repeated then.
+    let total = |series| (0..3).map(|node| cluster.scrape(node).get(series)).sum::<f64>();
+    assert!((3.0..10.0).contains(&total("commit_latency_seconds_count{stream='ORDERS'}")));
+    assert!(total("commit_latency_seconds_sum{stream='ORDERS'}") > 0.0);
+
+    let manual = include_str!("../../../docs/monitoring.md");
+    let rows = manual.lines().filter(|line| line.starts_with("| `jetwake_"));
+    let documented = rows.map(|row| row.split('|').take(4).collect::<Vec<_>>().join("|"));
+    assert_eq!(documented.collect::<BTreeSet<_>>(), metrics.rows());
+
+    let dead = (leader + 1) % 3;
+    cluster.kill(dead);
+    cluster.must_publish("ORDERS", "orders.new", "missed", None);
+    let lag = format!("replica_lag{{stream='ORDERS',replica='{}'}}", NAMES[dead]);
+    eventually("lag", || {
+        let mut all = [leader, (leader + 2) % 3].map(|node| cluster.scrape(node)).into_iter();
+        let led = all.find(|it| it.get("role{stream='ORDERS',role='leader'}") == 1.0)?;
+        (led.get(&lag) > 0.0).then_some(())
+    });
+    cluster.kill((leader + 2) % 3);
+    eventually("a lost quorum", || names_the_stream(&cluster, leader));
+
+    cluster.stop(leader);
+    let trace = cluster.path(&format!("{leader}.trace"));
+    let replayed = jetwake().arg("replay").arg(trace).output().unwrap();
+    assert!(replayed.status.success(), "scrapes changed the replay: {replayed:?}");
+    let log = cluster.log(leader);
+    for name in NAMES {
+        assert!(!log.contains(&PeerId::from_name(name).to_string()), "{log}");
+    }
+}
+
+#[test]
+fn info_lists_and_checks_all_streams() {
+    let mut cluster = Cluster::stopped();
+    cluster.add_local_stream(0);
+    (0..3).for_each(|node| cluster.run(node));
+    cluster.must_publish("LOCAL", "local", "one", Some(0));
+    let table = eventually("health", || cluster.output(&["info", "--check"], None).ok());
+    let rows: Vec<Vec<_>> = table.lines().map(|row| row.split_whitespace().collect()).collect();
+    let summary = |row: &Vec<&str>| [&row[..2], &row[3..5], &row[9..]].concat().join(" ");
+    let expected = [
+        "stream node members messages health",
+        "LOCAL n1 1 1 healthy",
+        "LOCAL n2 - - does not keep this stream",
+        "LOCAL n3 - - does not keep this stream",
+        "ORDERS n1 3 0 healthy",
+        "ORDERS n2 3 0 healthy",
+        "ORDERS n3 3 0 healthy",
+    ];
+    assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
+    let one = cluster.output(&["info", "ORDERS"], Some(0)).unwrap();
+    assert_eq!(one.lines().next().unwrap().split_whitespace().collect::<Vec<_>>(), rows[0][1..]);
+    let missing = cluster.output(&["info", "LOCAL"], Some(1)).unwrap_err();
+    assert!(missing.contains("stream not found"), "{missing}");
+
+    eventually("a removal", || cluster.output(&["peer", "remove", "ORDERS", "n3"], None).ok());
+    eventually("a failed check of the removed node", || {
+        let failed = cluster.output(&["info", "--check"], Some(2)).err()?;
+        failed.contains("ORDERS on n3: removed from this stream").then_some(())
+    });
+
+    cluster.kill(1);
+    let failed = cluster.output(&["info", "--check"], None).unwrap_err();
+    assert!(failed.ends_with("error: 1 of 3 nodes did not answer\n"), "{failed}");
+    let failed =
+        eventually("a lost quorum", || cluster.output(&["info", "--check"], Some(0)).err());
+    assert!(failed.starts_with("ORDERS on n1: "), "{failed}");
+    assert!(failed.ends_with("error: 1 replica is not healthy\n"), "{failed}");
+    cluster.output(&["info"], Some(0)).expect("only --check fails for health");
+    cluster.output(&["info", "LOCAL", "--check"], Some(0)).expect("this stream is healthy");
+}
+
+/// A directory and everything in it.
+fn tree(path: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(path).into_iter().flatten();
+    entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, Permissions::from_mode(mode)).unwrap();
+}
+
+fn mode(path: &Path) -> u32 {
+    fs::metadata(path).unwrap().permissions().mode() & 0o777
+}
+
+#[test]
+fn data_is_private_even_if_an_earlier_version_left_it_open() {
+    let mut cluster = Cluster::stopped();
+    cluster.add_local_stream(0);
+    let data = cluster.path("data-n1");
+    let run_and_check = |cluster: &mut Cluster| {
+        cluster.run_monitored(0);
+        cluster.must_publish("LOCAL", "local", "secret", Some(0));
+        cluster.stop(0);
+        for path in tree(&data).into_iter().chain([cluster.path("0.trace")]) {
+            assert_eq!(mode(&path), if path.is_dir() { 0o700 } else { 0o600 }, "{path:?}");
+        }
+    };
+    run_and_check(&mut cluster);
+
+    for path in tree(&data) {
+        set_mode(&path, if path.is_dir() { 0o755 } else { 0o664 });
+    }
+    // The store may be on another volume, but no other link is followed.
+    let (volume, outside) = (cluster.path("volume"), cluster.path("n2.toml"));
+    fs::rename(data.join("store"), &volume).unwrap();
+    std::os::unix::fs::symlink(volume, data.join("store")).unwrap();
+    run_and_check(&mut cluster);
+    set_mode(&outside, 0o644);
+    std::os::unix::fs::symlink(&outside, data.join("link")).unwrap();
+    cluster.run(0);
+    assert_eq!(mode(&outside), 0o644);
+}
+
+#[test]
+fn a_stream_that_left_the_settings_is_named_and_kept() {
+    let mut cluster = Cluster::stopped();
+    cluster.add_local_stream(0);
+    cluster.run_logged(0, &[]);
+    let payload = "x".repeat(50 * 1024);
+    cluster.must_publish("LOCAL", "local", &payload, Some(0));
+    cluster.stop(0);
+    assert!(!cluster.log(0).contains("is kept"), "{}", cluster.log(0));
+
+    cluster.write_settings(0, "");
+    fs::create_dir(cluster.path("data-n1/log.damaged-1")).unwrap();
+    cluster.run_logged(0, &[]);
+    cluster.stop(0);
+    let log = cluster.log(0);
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("is kept")).collect();
+    let [stream, damaged] = warnings[..] else { panic!("{log}") };
+    let group = format!("stream LOCAL (group S-{})", PeerId::from_name("LOCAL"));
+    for part in ["WARN", &group, "kept (50.", "KiB of messages"] {
+        assert!(stream.contains(part), "{part}: {stream}");
+    }
+    assert!(damaged.contains("log.damaged-1"), "{damaged}");
+
+    cluster.add_local_stream(0);
+    cluster.run(0);
+    let get = ["get", "LOCAL", "1", "--format", "payload"];
+    let kept = eventually("the message", || cluster.output(&get, Some(0)).ok());
+    assert_eq!(kept.trim_end(), payload);
+}
