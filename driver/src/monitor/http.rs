@@ -253,7 +253,7 @@ mod tests {
                 let sample = Sample {
                     groups: vec![group("busy", round), group("stuck\"\n", 0)],
                     counters: Arc::default(),
-                    refusals: [].into(),
+                    drops: Arc::default(),
                     open_requests: 0,
                     certificate_expires: None,
                 };

@@ -158,6 +158,7 @@ impl Scrape {
             messages_over_bound,
             requests,
         } = &*self.sample.counters;
+        let drops = &self.sample.drops;
         for (name, help, count) in [
             ("connections_accepted", "Connections of peers and clients.", connections_accepted),
             ("connections_refused", "Connections that failed the handshake.", connections_refused),
@@ -167,6 +168,9 @@ impl Scrape {
             ("peer_messages_sent", "Messages queued for peers.", messages_sent),
             ("peer_messages_received", "Messages from peers.", messages_received),
             ("requests", "Requests from clients.", requests),
+            ("requests_denied", "Requests that a role does not allow.", &drops.requests_denied),
+            ("client_messages_dropped", "Overflows of a subscription.", &drops.client_messages),
+            ("answers_dropped", "Answers that could not be sent.", &drops.answers),
         ] {
             out.counter(name, help, [([], count.get())])?;
         }
@@ -175,11 +179,12 @@ impl Scrape {
             ("refused", messages_refused),
             ("not_connected", messages_unconnected),
             ("queue_full", messages_over_bound),
+            ("unsendable", &drops.messages_unsendable),
         ];
         let dropped = dropped.map(|(reason, count)| ([("reason", reason)], count.get()));
         out.counter("peer_messages_dropped", "Dropped messages from or to peers.", dropped)?;
 
-        let refusals = self.sample.refusals.clone();
+        let refusals = drops.refusals();
         let codes: Vec<_> = refusals.iter().map(|(code, n)| (code.to_string(), *n)).collect();
         let codes = codes.iter().map(|(code, count)| ([("err_code", &**code)], *count));
         out.counter("requests_refused", "Requests answered with an error.", codes)?;
@@ -189,7 +194,7 @@ impl Scrape {
         out.counter("http_connections_dropped", "HTTP connections closed by a limit.", dropped)?;
         let expires = self.sample.certificate_expires;
         let expires = expires.map(|time| ([], time.as_nanos() / 1_000_000_000));
-        out.gauge("certificate_expiry_timestamp_seconds", "Expiry of the certificate.", expires)
+        out.gauge("certificate_expiry_timestamp_seconds", "Certificate expiry.", expires)
     }
 }
 

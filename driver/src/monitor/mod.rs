@@ -8,7 +8,6 @@ mod http;
 mod latency;
 mod metrics;
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
@@ -21,7 +20,7 @@ use jetwake::time::Time;
 use tokio::sync::{mpsc, oneshot};
 
 pub(crate) use self::latency::{Latencies, SharedLatencies};
-use crate::transport::{Counters, TransportError};
+use crate::transport::{Counters, Drops, TransportError};
 
 /// A running HTTP server. Dropping it closes the port.
 pub(crate) struct Monitor {
@@ -50,8 +49,7 @@ pub(crate) struct Probe {
 pub(crate) struct Sample {
     pub(crate) groups: Vec<GroupSample>,
     pub(crate) counters: Arc<Counters>,
-    /// The number of requests that the loop refused, by `err_code`.
-    pub(crate) refusals: BTreeMap<u16, u64>,
+    pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,
     pub(crate) certificate_expires: Option<Time>,
 }

@@ -8,6 +8,7 @@ use anyhow::anyhow;
 use clap::Args;
 use jetwake::wire::ApiError;
 use jetwake_driver::client::{Access, Client, ClientError, NodeAddress};
+use jetwake_driver::decode::JsonEscaper;
 use jetwake_driver::text::printable;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -244,15 +245,7 @@ fn print_json(out: &mut impl Write, replicas: &[Replica]) -> std::io::Result<()>
         if let Some(own) = info.get_mut("jetwake").and_then(Value::as_object_mut) {
             own.insert("node".into(), server.as_str().into());
         }
-        // serde_json leaves DEL and the C1 control characters unescaped.
-        let mut line = String::new();
-        for character in info.to_string().chars() {
-            match character.is_control() {
-                true => line.push_str(&format!("\\u{:04x}", u32::from(character))),
-                false => line.push(character),
-            }
-        }
-        writeln!(out, "{line}")?;
+        writeln!(JsonEscaper(&mut *out), "{info}")?;
     }
     Ok(())
 }

@@ -12,16 +12,15 @@ use jetwake::time::Time;
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
-use crate::client::refusal;
 use crate::monitor::{GroupSample, Latencies, Monitor, Probe, Sample};
-use crate::transport::Asker;
+use crate::transport::{Asker, Drops};
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
     monitor: Monitor,
     /// Commit latencies by group.
     commits: Vec<Latencies>,
-    refusals: BTreeMap<u16, u64>,
+    drops: Arc<Drops>,
 }
 
 impl Monitoring {
@@ -50,10 +49,8 @@ impl Monitoring {
             if let Some(commits) = self.commits.get_mut(group.0 as usize) {
                 commits.observe(now.since(received));
             }
-        } else if !json.is_empty()
-            && let Some(error) = refusal(json)
-        {
-            *self.refusals.entry(error.err_code).or_default() += 1;
+        } else if !json.is_empty() {
+            self.drops.count_refusal(json);
         }
     }
 }
@@ -75,7 +72,8 @@ impl<S: Storage> Runtime<S> {
     #[allow(dead_code, reason = "the server does not call it yet")]
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let commits = vec![Latencies::default(); self.names.groups.len()];
-        self.monitoring = Some(Monitoring { monitor, commits, refusals: BTreeMap::new() });
+        let drops = Arc::clone(self.transport.drops());
+        self.monitoring = Some(Monitoring { monitor, commits, drops });
     }
 
     pub(super) fn answer_probe(&mut self, probe: Probe) {
@@ -107,9 +105,9 @@ impl<S: Storage> Runtime<S> {
         let sample = Sample {
             groups: groups.collect(),
             counters: Arc::clone(self.transport.counters()),
-            refusals: monitoring.refusals.clone(),
+            drops: Arc::clone(&monitoring.drops),
             open_requests: self.requests.len(),
-            certificate_expires: None,
+            certificate_expires: self.transport.certificate_expires(),
         };
         // The HTTP client may have left meanwhile.
         let _ = probe.reply.send(sample);

@@ -76,7 +76,6 @@ impl fmt::Display for Counters {
 /// Further counts of what the transport refused or dropped. [`Counters`] is exhaustive and cannot
 /// take them.
 #[derive(Debug, Default)]
-#[allow(dead_code, reason = "not counted yet")]
 pub(crate) struct Drops {
     /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
     pub(crate) messages_unsendable: Count,
@@ -89,10 +88,9 @@ pub(crate) struct Drops {
     refusals: Mutex<BTreeMap<u16, u64>>,
 }
 
-#[allow(dead_code, reason = "not counted yet")]
 impl Drops {
     /// Counts an answer by its `err_code` if it is an error. The transport calls this for the
-    /// answers that it makes itself, without the event loop.
+    /// answers that it makes itself, and a monitored event loop for the others.
     pub(crate) fn count_refusal(&self, json: &[u8]) {
         if let Some(error) = crate::client::refusal(json) {
             let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);

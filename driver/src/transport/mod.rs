@@ -301,7 +301,6 @@ impl Transport {
     }
 
     /// Further counts of refused requests and dropped messages.
-    #[allow(dead_code, reason = "not exported yet")]
     pub(crate) fn drops(&self) -> &Arc<Drops> {
         &self.shared.drops
     }
