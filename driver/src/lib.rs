@@ -24,7 +24,6 @@ pub mod clock;
 pub mod decode;
 pub mod demo;
 pub mod disk;
-#[allow(dead_code, reason = "the server does not start it yet")]
 mod monitor;
 mod open_files;
 mod randomness;

@@ -230,7 +230,6 @@ impl Disk {
     }
 
     /// Reports the latency of each fsync of the two databases to the monitor from now on.
-    #[allow(dead_code, reason = "the server does not call it yet")]
     pub(crate) fn monitor(&self, monitor: &Monitor) {
         self.log_fsyncs.get_or_init(|| monitor.fsyncs().log.clone());
         self.store_fsyncs.get_or_init(|| monitor.fsyncs().store.clone());

@@ -69,7 +69,6 @@ impl Asker for Infos {
 
 impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
-    #[allow(dead_code, reason = "the server does not call it yet")]
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let commits = vec![Latencies::default(); self.names.groups.len()];
         let drops = Arc::clone(self.transport.drops());

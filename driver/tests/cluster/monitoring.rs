@@ -237,7 +237,9 @@ fn a_stream_that_left_the_settings_is_named_and_kept() {
     let mut cluster = Cluster::stopped();
     cluster.add_local_stream(0);
     cluster.run_logged(0, &[]);
-    let payload = "x".repeat(50 * 1024);
+    // 50 KiB that the store cannot compress.
+    let payload: String =
+        (0..6400).map(|n| PeerId::from_name(&n.to_string()).to_string()).collect();
     cluster.must_publish("LOCAL", "local", &payload, Some(0));
     cluster.stop(0);
     assert!(!cluster.log(0).contains("is kept"), "{}", cluster.log(0));
