@@ -67,7 +67,12 @@ pub(super) struct AdoptArguments {
     clients_user: Option<String>,
 
     /// That user's password.
-    #[arg(long, value_name = "PASSWORD", requires = "clients_user")]
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "JETWAKE_NATS_CLIENTS_PASSWORD",
+        hide_env_values = true
+    )]
     clients_password: Option<String>,
 
     /// Where to listen for `jetwake get` and `jetwake info`; port 0 lets the system choose.
@@ -136,8 +141,8 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
             NatsAccess {
                 credentials: arguments.clients_creds,
                 nkey: None,
+                password: arguments.clients_password.filter(|_| arguments.clients_user.is_some()),
                 user: arguments.clients_user,
-                password: arguments.clients_password,
                 ..access.clone()
             }
         });
