@@ -31,7 +31,7 @@ impl TraceFile {
     /// # Errors
     /// What the operating system said.
     pub fn create(path: &Path, config: &Config) -> io::Result<Self> {
-        let file = Some(File::create(path)?);
+        let file = Some(crate::disk::create_private(path)?);
         let mut gathered = Vec::new();
         write_head(&mut gathered);
         write_record(&Record::Start(Box::new(config.clone())), &mut gathered);
