@@ -67,7 +67,12 @@ pub(super) struct AdoptArguments {
     clients_user: Option<String>,
 
     /// That user's password.
-    #[arg(long, value_name = "PASSWORD", requires = "clients_user")]
+    #[arg(
+        long,
+        value_name = "PASSWORD",
+        env = "JETWAKE_NATS_CLIENTS_PASSWORD",
+        hide_env_values = true
+    )]
     clients_password: Option<String>,
 
     /// Where to listen for `jetwake get` and `jetwake info`; port 0 lets the system choose.
@@ -128,18 +133,16 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     let access = arguments.nats.access();
     let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
-    let mut tls = arguments.tls.files()?;
-    let files = tls.iter_mut().flat_map(|tls| [&mut tls.ca, &mut tls.certificate, &mut tls.key]);
-    for path in files.chain(access.paths()).chain(&mut arguments.clients_creds) {
-        *path = flag_path("file", path)?;
+    for path in access.paths().chain(&mut arguments.clients_creds) {
+        *path = flag_path("nats", path)?;
     }
     let clients =
         (arguments.clients_creds.is_some() || arguments.clients_user.is_some()).then(|| {
             NatsAccess {
                 credentials: arguments.clients_creds,
                 nkey: None,
+                password: arguments.clients_password.filter(|_| arguments.clients_user.is_some()),
                 user: arguments.clients_user,
-                password: arguments.clients_password,
                 ..access.clone()
             }
         });
@@ -147,7 +150,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         name: Some(wish.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
-        tls,
+        tls: arguments.tls.files()?,
         insecure_plaintext,
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
         ..Given::default()

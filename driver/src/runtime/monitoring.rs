@@ -6,21 +6,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use jetwake::command::Answer;
 use jetwake::event::{Event, Request};
-use jetwake::ids::GroupId;
+use jetwake::ids::{GroupId, PeerId};
+use jetwake::raft::Health;
 use jetwake::time::Time;
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
-use crate::client::refusal;
 use crate::monitor::{GroupSample, Latencies, Monitor, Probe, Sample};
-use crate::transport::Asker;
+use crate::transport::{Asker, Drops};
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
     monitor: Monitor,
     /// Commit latencies by group.
     commits: Vec<Latencies>,
-    refusals: BTreeMap<u16, u64>,
+    drops: Arc<Drops>,
 }
 
 impl Monitoring {
@@ -49,10 +49,8 @@ impl Monitoring {
             if let Some(commits) = self.commits.get_mut(group.0 as usize) {
                 commits.observe(now.since(received));
             }
-        } else if !json.is_empty()
-            && let Some(error) = refusal(json)
-        {
-            *self.refusals.entry(error.err_code).or_default() += 1;
+        } else if !json.is_empty() {
+            self.drops.count_refusal(json);
         }
     }
 }
@@ -71,10 +69,10 @@ impl Asker for Infos {
 
 impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
-    #[allow(dead_code, reason = "the server does not call it yet")]
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let commits = vec![Latencies::default(); self.names.groups.len()];
-        self.monitoring = Some(Monitoring { monitor, commits, refusals: BTreeMap::new() });
+        let drops = Arc::clone(self.transport.drops());
+        self.monitoring = Some(Monitoring { monitor, commits, drops });
     }
 
     pub(super) fn answer_probe(&mut self, probe: Probe) {
@@ -84,12 +82,19 @@ impl<S: Storage> Runtime<S> {
         let now = self.clock.now();
         let mut infos = if probe.with_info { self.infos(now) } else { BTreeMap::new() };
         let Some(monitoring) = &self.monitoring else { return };
+        let me = PeerId::from_name(&self.node.config().name);
         let groups = (0..).map(GroupId).zip(&self.names.groups).zip(&monitoring.commits);
         let groups = groups.filter_map(|((group, name), commits)| {
-            let health = self.node.health(group, now)?;
+            let status = self.node.status(group)?;
+            let is_outside = !status.observer && !status.members.contains(&me);
+            let health = match self.node.health(group, now)? {
+                // Through a NATS server, a removed node still receives the leader's heartbeats.
+                Health::Healthy | Health::Applying { .. } if is_outside => Health::NotAMember,
+                health => health,
+            };
             Some(GroupSample {
                 name: name.clone(),
-                status: self.node.status(group)?,
+                status,
                 problem: (!health.is_healthy()).then(|| self.names.readable(&health)),
                 health,
                 info: infos.remove(&group.0.into()).unwrap_or_default(),
@@ -99,9 +104,9 @@ impl<S: Storage> Runtime<S> {
         let sample = Sample {
             groups: groups.collect(),
             counters: Arc::clone(self.transport.counters()),
-            refusals: monitoring.refusals.clone(),
+            drops: Arc::clone(&monitoring.drops),
             open_requests: self.requests.len(),
-            certificate_expires: None,
+            certificate_expires: self.transport.certificate_expires(),
         };
         // The HTTP client may have left meanwhile.
         let _ = probe.reply.send(sample);
