@@ -48,7 +48,6 @@ use jetwake::ids::GroupName;
 
 use self::engine::FsyncHook;
 use self::failure::damage;
-#[allow(unused_imports, reason = "not used outside yet")]
 pub(crate) use self::files::{Usage, create_private, usage};
 use self::folder::Folder;
 use self::log::Logs;
