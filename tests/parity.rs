@@ -320,7 +320,9 @@ fn check_feature(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
     for item in names(items).filter(|item| !sources.declare(item)) {
         faults.push(format!("row {}: item {item} is not in the source", row.id));
     }
-    for test in names(tests).filter(|test| !sources.test(test, &["src", "tests", "driver"])) {
+    for test in
+        names(tests).filter(|test| !sources.test(test, &["src", "tests", "driver", "tools"]))
+    {
         faults.push(format!("row {}: test {test} is not in the source", row.id));
     }
 }
@@ -363,7 +365,7 @@ struct Sources(Vec<(PathBuf, String)>);
 impl Sources {
     fn read() -> Self {
         let mut files = Vec::new();
-        for folder in ["src", "tests", "driver"] {
+        for folder in ["src", "tests", "driver", "tools"] {
             Self::read_folder(Path::new(folder), &mut files);
         }
         Self(files)

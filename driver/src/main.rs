@@ -1,9 +1,5 @@
 //! The `jetwake` program.
 
-mod program;
-
-use std::process::ExitCode;
-
-fn main() -> ExitCode {
-    program::main()
+fn main() -> std::process::ExitCode {
+    jetwake_tools::cli::main()
 }

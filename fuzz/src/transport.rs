@@ -2,7 +2,7 @@
 //! those take minutes to instrument, and have no part in it.
 #![allow(dead_code, unreachable_pub, reason = "the driver uses and exports more of them")]
 
-#[path = "../../driver/src/transport/body.rs"]
+#[path = "../../driver/net/src/transport/body.rs"]
 pub(crate) mod body;
-#[path = "../../driver/src/transport/frame.rs"]
+#[path = "../../driver/net/src/transport/frame.rs"]
 pub(crate) mod frame;

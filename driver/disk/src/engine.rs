@@ -1,0 +1,377 @@
+//! The two databases of a node, and the settings that keep them small.
+//!
+//! The log's is synced at every commit, the store's only when that is asked for; apart, the sync
+//! of one does not carry the bytes of the other. `docs/decisions.md` has the figures.
+
+use std::cell::{Cell, RefCell};
+use std::fs;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use fjall::compaction::Leveled;
+use fjall::config::CompressionPolicy;
+use fjall::{AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
+use fjall::{KvSeparationOptions, OwnedWriteBatch, PersistMode};
+use jetwake::event::Failure;
+use tokio::time::Instant;
+
+use super::failure::{damage, from_engine};
+use super::journal;
+use crate::MAX_OPEN_TABLES;
+
+/// Bytes of a memtable; at most four are in memory while the engine falls behind.
+const MEMTABLE: u64 = 16 << 20;
+/// Bytes of small values that wait in memory.
+const SMALL_MEMTABLE: u64 = 4 << 20;
+/// Bytes of blocks read that are kept.
+const CACHE: u64 = 8 << 20;
+/// Bytes of journals before the engine writes out what pins the oldest.
+const JOURNALS: u64 = 64 << 20;
+/// Values from this size on are written to files of their own once, and not again when the
+/// engine merges its tables.
+const SEPARATE: u32 = 1024;
+
+/// Threads that write tables. One that begins a memtable for a keyspace waits for room in the queue that all of
+/// them read, and commits keep that full under load: one more than there are keyspaces, so that one still reads.
+const THREADS: usize = 3;
+
+/// Memtables that may wait to be written, and runs of tables to be merged, when a commit begins. The engine waits in
+/// the middle of one with four and thirty, and each commit may add two.
+const WAITING: (usize, usize) = (1, 26);
+/// Between two looks whether there is room.
+const ROOM: Duration = Duration::from_millis(5);
+/// Looks after which this thread merges tables itself.
+const LOOKS: u32 = 400;
+
+/// Bytes of the file that names the engine's format.
+const VERSION: u64 = 4;
+
+/// The key, in the small keyspace, of what a batch says of the syncs before it.
+pub(super) const SYNCS: &[u8] = b"s";
+
+/// What every batch says of the syncs before it, see [`journal`].
+#[derive(Clone, Copy)]
+pub(super) struct Syncs {
+    /// How many there were.
+    pub(super) number: u64,
+    /// The database's own mark, drawn when it was made; earlier versions wrote none.
+    pub(super) mark: Option<[u8; 8]>,
+}
+
+/// Receives the latency of each of a database's fsyncs, once the node is monitored.
+pub(super) type FsyncHook = Arc<OnceLock<Box<dyn Fn(std::time::Duration) + Send + Sync>>>;
+
+/// One database: large values in one keyspace, small ones in another.
+pub(super) struct Engine {
+    folder: PathBuf,
+    database: Database,
+    /// Records or blocks.
+    pub(super) large: Keyspace,
+    /// Bounds, tables and marks.
+    pub(super) small: Keyspace,
+    syncs: Cell<u64>,
+    mark: [u8; 8],
+    unsynced: Cell<bool>,
+    pub(super) fsyncs: FsyncHook,
+}
+
+impl Engine {
+    /// Opens the database in a folder, and makes it if it is not there.
+    ///
+    /// What it holds is on disk when this returns: a process that was killed may have left what
+    /// the system had not yet written.
+    pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
+        // The engine writes it last when it makes a database.
+        let version = fs::metadata(folder.join("version"));
+        match version.is_ok_and(|found| found.len() >= VERSION) {
+            true => journal::check(folder)?,
+            false => journal::clear_unfinished(folder)?,
+        }
+        let (database, large, small) = guarded(folder, || {
+            Self::databases(folder).map_err(|error| from_engine(folder, &error))
+        })?;
+        let folder = folder.to_owned();
+        let (syncs, unsynced) = (Cell::new(0), Cell::new(true));
+        let (mark, fsyncs) = ([0; 8], FsyncHook::default());
+        let mut this = Self { folder, database, large, small, syncs, mark, unsynced, fsyncs };
+        let before = this.get(&this.small, SYNCS)?.and_then(|value| read_syncs(SYNCS, value));
+        this.syncs.set(before.map_or(0, |before| before.number + 1));
+        let mark = before.and_then(|before| before.mark);
+        this.mark = mark.unwrap_or_else(|| {
+            // A system without randomness still has a clock.
+            let nanos = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
+            getrandom::u64().unwrap_or(nanos as u64).to_le_bytes()
+        });
+        this.end()?;
+        Ok(this)
+    }
+
+    fn databases(folder: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
+        let database = Database::builder(folder)
+            .cache_size(CACHE)
+            .max_cached_files(Some(MAX_OPEN_TABLES))
+            .worker_threads(THREADS)
+            .max_journaling_size(JOURNALS)
+            .journal_compression(CompressionType::None)
+            .open()?;
+        let large = database.keyspace("large", || {
+            let separate = KvSeparationOptions::default()
+                .compression(CompressionType::None)
+                .separation_threshold(SEPARATE);
+            options(MEMTABLE).with_kv_separation(Some(separate))
+        })?;
+        let small = database.keyspace("small", || options(SMALL_MEMTABLE))?;
+        Ok((database, large, small))
+    }
+
+    /// Syncs, and puts a batch behind all that there is: if anything before it goes bad, that is
+    /// told from a write that a crash cut short.
+    pub(super) fn end(&self) -> Result<(), Failure> {
+        self.sync()?;
+        self.commit(self.batch())?;
+        self.sync()
+    }
+
+    /// A set of changes that is performed as a whole or not at all.
+    pub(super) fn batch(&self) -> OwnedWriteBatch {
+        self.database.batch()
+    }
+
+    /// Performs a batch; reads see it, a power cut may take it.
+    pub(super) fn commit(&self, mut batch: OwnedWriteBatch) -> Result<(), Failure> {
+        self.await_room()?;
+        batch.insert(&self.small, SYNCS, seal(SYNCS, &self.syncs.get().to_be_bytes(), &self.mark));
+        self.unsynced.set(true);
+        batch.commit().map_err(|error| self.failure(&error))
+    }
+
+    /// Waits while the engine's threads are behind. In a commit it waits for them itself, and for ever if they have met
+    /// an error, as they do on a full disk.
+    fn await_room(&self) -> Result<(), Failure> {
+        let (memtables, runs) = WAITING;
+        let behind = |keyspace: &Keyspace| {
+            keyspace.tree.sealed_memtable_count() > memtables || keyspace.tree.l0_run_count() > runs
+        };
+        for look in 1_u32.. {
+            let Some(keyspace) = [&self.large, &self.small].into_iter().find(|one| behind(one))
+            else {
+                break;
+            };
+            // It says what they met.
+            let alive = self.database.persist(PersistMode::Buffer);
+            alive.map_err(|error| self.failure(&error))?;
+            std::thread::sleep(ROOM);
+            if look.is_multiple_of(LOOKS) {
+                // They merge only when a table was written. Of those that were while they merged others, none may be
+                // left to remind them.
+                let merged = keyspace.tree.compact(Arc::new(Leveled::default()), 0);
+                merged.map_err(|error| self.failure(&error.into()))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes every batch so far survive a power cut.
+    pub(super) fn sync(&self) -> Result<(), Failure> {
+        if self.unsynced.get() {
+            let timed = self.fsyncs.get().map(|observe| (observe, Instant::now()));
+            self.database.persist(PersistMode::SyncData).map_err(|error| self.failure(&error))?;
+            if let Some((observe, began)) = timed {
+                observe(began.elapsed());
+            }
+            self.unsynced.set(false);
+            self.syncs.set(self.syncs.get() + 1);
+        }
+        Ok(())
+    }
+
+    /// The value at a key.
+    pub(super) fn get(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Bytes>, Failure> {
+        let found = keyspace.get(key).map_err(|error| self.failure(&error))?;
+        Ok(found.map(Bytes::from))
+    }
+
+    /// The keys and values of a range, in order.
+    pub(super) fn range<'a>(
+        &'a self,
+        keyspace: &Keyspace,
+        range: std::ops::RangeInclusive<&'a [u8]>,
+    ) -> impl Iterator<Item = Result<(Bytes, Bytes), Failure>> + use<'a> {
+        keyspace.range(range).map(|found| match found.into_inner() {
+            Ok((key, value)) => Ok((Bytes::from(key), Bytes::from(value))),
+            Err(error) => Err(self.failure(&error)),
+        })
+    }
+
+    /// The same, with nothing for a value in a file of its own that is not what was written.
+    pub(super) fn range_with_gaps<'a>(
+        &'a self,
+        keyspace: &Keyspace,
+        range: std::ops::RangeInclusive<&'a [u8]>,
+    ) -> impl Iterator<Item = Result<(Bytes, Option<Bytes>), Failure>> + use<'a> {
+        keyspace.range(range).map(|found| {
+            let seen = RefCell::new(None);
+            let found = found.into_inner_if(|key| seen.replace(Some(key.clone())).is_none());
+            match found {
+                Ok((key, value)) => Ok((Bytes::from(key), value.map(Bytes::from))),
+                Err(error) => match (seen.take(), self.failure(&error)) {
+                    (Some(key), Failure::Damaged(_)) => Ok((Bytes::from(key), None)),
+                    (_, failure) => Err(failure),
+                },
+            }
+        })
+    }
+
+    /// The total size of the values of a range. Values in files of their own are not read.
+    pub(super) fn size_of(
+        &self,
+        keyspace: &Keyspace,
+        range: std::ops::RangeInclusive<&[u8]>,
+    ) -> Result<u64, Failure> {
+        let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
+        guarded(&self.folder, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
+    }
+
+    /// Reads every table of a keyspace, but not the values in files of their own.
+    pub(super) fn check_tables(&self, keyspace: &Keyspace) -> Result<(), Failure> {
+        keyspace
+            .iter()
+            .try_for_each(|found| found.key().map(drop).map_err(|error| self.failure(&error)))
+    }
+
+    fn failure(&self, error: &fjall::Error) -> Failure {
+        from_engine(&self.folder, error)
+    }
+
+    /// Where it lies.
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+}
+
+/// Does something with what lies in a folder: the engine asserts what a damaged file may break.
+pub(super) fn guarded<T>(
+    folder: &Path,
+    work: impl FnOnce() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    // Whoever gets the failure relies on nothing that the work may have left half done.
+    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
+        let what = "the engine gave up on its files; it says more on standard error";
+        Err(Failure::Damaged(damage(folder, None, what)))
+    })
+}
+
+fn options(memtable: u64) -> KeyspaceCreateOptions {
+    KeyspaceCreateOptions::default()
+        .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
+        .max_memtable_size(memtable)
+}
+
+/// Puts a checksum before a value; it covers the key too, so that a value under a wrong key does
+/// not pass.
+pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
+    let sum = crc32c::crc32c_append(crc32c::crc32c(key), head);
+    let mut value = BytesMut::with_capacity(4 + head.len() + body.len());
+    value.put_u32_le(crc32c::crc32c_append(sum, body));
+    value.put_slice(head);
+    value.put_slice(body);
+    value.freeze()
+}
+
+/// Takes the checksum off; none if it is not that of the key and value.
+pub(super) fn unseal(key: &[u8], value: &Bytes) -> Option<Bytes> {
+    let sum = u32::from_le_bytes(*value.first_chunk()?);
+    let body = value.slice(4..);
+    (crc32c::crc32c_append(crc32c::crc32c(key), &body) == sum).then_some(body)
+}
+
+/// What a batch says of the syncs before it, if this is the item that does.
+pub(super) fn read_syncs(key: &[u8], value: impl Into<Bytes>) -> Option<Syncs> {
+    if key != SYNCS {
+        return None;
+    }
+    let body = unseal(key, &value.into())?;
+    let (number, mark) = body.split_first_chunk()?;
+    Some(Syncs { number: u64::from_be_bytes(*number), mark: mark.first_chunk().copied() })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    /// Red when a commit waits for threads that met an error: the engine looks at nothing but their work then.
+    #[test]
+    fn a_commit_does_not_wait_for_threads_that_are_gone() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine = Engine::open(folder.path()).unwrap();
+        let large = engine.large.clone();
+        // As long as it is held no table is written.
+        let held = large.tree.get_flush_lock();
+        let (told, committed) = channel();
+        std::thread::spawn(move || {
+            for key in 0_u32.. {
+                let mut batch = engine.batch();
+                batch.insert(&engine.large, key.to_be_bytes(), b"small");
+                let committed = engine.commit(batch).is_ok();
+                if told.send(committed).is_err() || !committed {
+                    return;
+                }
+                engine.large.rotate_memtable().unwrap();
+            }
+        });
+        // It goes on until there is no room left in memory.
+        while committed.recv_timeout(Duration::from_secs(2)).is_ok() {}
+        fs::remove_dir_all(folder.path().join("keyspaces")).unwrap();
+        drop(held);
+        assert_eq!(committed.recv_timeout(Duration::from_secs(30)), Ok(false));
+    }
+
+    /// Red when it counts as damage: the first batch of a start tells of two syncs more than the last before it.
+    #[test]
+    fn a_torn_first_batch_of_a_start_is_cut_off() {
+        let folder = tempfile::tempdir().unwrap();
+        for _ in 0..2 {
+            drop(Engine::open(folder.path()).unwrap());
+        }
+        let journal = folder.path().join("0.jnl");
+        let mut bytes = fs::read(&journal).unwrap();
+        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        bytes[end - 5..=end].fill(0);
+        fs::write(&journal, bytes).unwrap();
+        Engine::open(folder.path()).unwrap();
+    }
+
+    /// Red when the engine's threads wait for each other: while they write out tables, every commit asks
+    /// them for more than they can take.
+    #[test]
+    fn the_engine_goes_on_writing_tables_under_load() {
+        let folder = tempfile::tempdir().unwrap();
+        let engine = Engine::open(folder.path()).unwrap();
+        let large = vec![0xAB; 256 << 10];
+        let commit = |key: u32, value: &[u8]| {
+            let mut batch = engine.batch();
+            batch.insert(&engine.large, key.to_be_bytes(), value);
+            engine.commit(batch).unwrap();
+        };
+        for round in 0..5 {
+            for key in 0..80 {
+                commit(round * 80 + key, &large);
+            }
+            for key in 0..4000 {
+                commit(1_000_000 + key, b"small");
+            }
+        }
+        for _ in 0..100 {
+            if engine.database.write_buffer_size() <= MEMTABLE + SMALL_MEMTABLE {
+                return;
+            }
+            std::thread::sleep(Duration::from_millis(100));
+        }
+        panic!("{} bytes wait in memory", engine.database.write_buffer_size());
+    }
+}

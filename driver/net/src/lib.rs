@@ -1,0 +1,19 @@
+//! The network of a jetwake node, and the client that talks to it.
+//!
+//! [`transport`] connects a node to its peers, over TCP with mutual TLS or through a NATS server,
+//! and accepts clients. [`client`] publishes, reads and administers streams.
+
+pub mod client;
+#[doc(hidden)]
+pub mod randomness;
+#[doc(hidden)]
+pub mod text;
+pub mod transport;
+
+/// The `tracing` target of this crate, under the name that log filters already use.
+const LOG: &str = "jetwake_driver::transport";
+
+/// Reads the wall clock.
+fn wall_clock() -> jetwake::time::Time {
+    jetwake::time::Time::ZERO + std::time::UNIX_EPOCH.elapsed().unwrap_or_default()
+}

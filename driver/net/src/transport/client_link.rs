@@ -1,0 +1,270 @@
+//! The connection of one client, as the node sees it.
+//!
+//! Requests that are not answered yet are counted, with the bytes that they and their answers
+//! take. At the bound the client's connection is not read any further until answers have left.
+
+use std::net::SocketAddr;
+use std::sync::{Arc, Once};
+
+use bytes::Bytes;
+use jetwake::command::Answer;
+use jetwake::event::Request;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+
+use super::backpressure::Room;
+use super::body::{Answered, Asked, decode_requests};
+use super::connection::{ConnectionError, FrameReader};
+use super::counters::{Counters, Drops};
+use super::frame::{FrameError, Kind};
+use super::outbox::{Lane, NotTaken, Outbox};
+use super::requester::{Asker, ClientRequest, published_bytes};
+use super::rights::Rights;
+use super::{Bounds, Inbound};
+use crate::LOG;
+
+/// A client that is, or was, connected.
+#[derive(Debug)]
+pub struct ClientLink {
+    /// The name that it gave, for logs.
+    pub name: String,
+    /// Where it is.
+    pub address: SocketAddr,
+    outbox: Outbox,
+    room: Room,
+    bounds: Arc<Bounds>,
+    rights: Rights,
+    drops: Arc<Drops>,
+    /// Only the first denied request of a connection is logged.
+    first_denial: Once,
+}
+
+impl ClientLink {
+    pub(super) fn new(
+        name: String,
+        address: SocketAddr,
+        largest: u64,
+        bounds: Arc<Bounds>,
+    ) -> Self {
+        // What is open is bounded, and so are the answers to it.
+        let outbox = Outbox::new(usize::MAX);
+        outbox.open(largest);
+        let (rights, drops, first_denial) = (Rights::Full, Arc::default(), Once::new());
+        Self { name, address, outbox, room: Room::default(), bounds, rights, drops, first_denial }
+    }
+
+    /// Limits the client to `rights`, and counts its other requests in `drops`.
+    pub(super) fn with_rights(self, rights: Rights, drops: Arc<Drops>) -> Self {
+        Self { rights, drops, ..self }
+    }
+
+    /// Reads requests and writes answers until the client goes.
+    pub(super) async fn serve(
+        self: &Arc<Self>,
+        mut frames: FrameReader<impl AsyncRead + Unpin>,
+        writer: impl AsyncWrite + Unpin,
+        inbound: &mpsc::Sender<Inbound>,
+        counters: &Counters,
+    ) -> Result<(), ConnectionError> {
+        frames.take_items_of(self.bounds.request);
+        let sent = |length| {
+            counters.bytes_sent.add(length as u64);
+            self.room.look_again();
+        };
+        let ended = tokio::select! {
+            read = self.read(&mut frames, inbound, counters) => read,
+            written = self.outbox.write_to(writer, sent) => written.map_err(Into::into),
+        };
+        self.outbox.close();
+        ended
+    }
+
+    async fn read(
+        self: &Arc<Self>,
+        frames: &mut FrameReader<impl AsyncRead + Unpin>,
+        inbound: &mpsc::Sender<Inbound>,
+        counters: &Counters,
+    ) -> Result<(), ConnectionError> {
+        loop {
+            while let Some(frame) = frames.arrived()? {
+                match frame.kind {
+                    Kind::Requests => {
+                        let requests = decode_requests(&frame, self.bounds.client_requests)?;
+                        counters.requests.add(requests.len() as u64);
+                        let mut requests = requests.into_iter().peekable();
+                        while requests.peek().is_some() {
+                            self.wait_for_room().await;
+                            let Some(batch) = self.open(&mut requests) else { continue };
+                            inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;
+                        }
+                    }
+                    Kind::Ping => {
+                        // Who reads no answers is not read either.
+                        self.wait_for_room().await;
+                        self.outbox.push_empty(Kind::Pong);
+                    }
+                    found => return Err(FrameError::Unexpected { found }.into()),
+                }
+            }
+            let length = frames.read_more().await?;
+            counters.bytes_received.add(length as u64);
+        }
+    }
+
+    /// Opens the next requests, until they weigh as much as a client may have open: a few of them can ask
+    /// for much. Answers those that the client's rights deny, and returns none if that is all of them.
+    fn open(
+        self: &Arc<Self>,
+        asked: &mut impl Iterator<Item = Asked<Bytes, Request>>,
+    ) -> Option<Inbound> {
+        let mut requests = Vec::with_capacity(asked.size_hint().0);
+        let mut weight: usize = 0;
+        while weight < self.bounds.client_bytes
+            && let Some(Asked { id, stream, request }) = asked.next()
+        {
+            if let Some(why) = self.rights.denial(&request) {
+                self.deny(id, &why);
+                continue;
+            }
+            let own = self.weight(&request);
+            weight = weight.saturating_add(own);
+            requests.push(ClientRequest { weight: own, id, stream, request });
+        }
+        self.room.take(requests.len(), weight);
+        let client: Arc<dyn Asker> = self.clone();
+        (!requests.is_empty()).then_some(Inbound::Requests { client, requests })
+    }
+
+    fn deny(&self, id: u64, why: &str) {
+        self.drops.requests_denied.add(1);
+        self.first_denial.call_once(|| {
+            tracing::warn!(target: LOG, client = self.name, address = %self.address, "{why}");
+        });
+        let json = serde_json::json!({ "error": { "code": 403, "description": why } }).to_string();
+        self.drops.count_refusal(json.as_bytes());
+        self.room.take(1, 0);
+        self.answer(id, 0, &Answer::Json(json.into()));
+    }
+
+    fn weight(&self, request: &Request) -> usize {
+        match request {
+            // However little is asked for, it gets one message at least.
+            Request::Read { .. } | Request::ReadLast { .. } | Request::Info => self.bounds.read,
+            other => published_bytes(other).unwrap_or(0),
+        }
+    }
+
+    async fn wait_for_room(&self) {
+        let Bounds { client_requests, client_bytes, .. } = *self.bounds;
+        let has_room = |count, weight: usize| {
+            count < client_requests && weight.saturating_add(self.outbox.waiting()) < client_bytes
+        };
+        self.room.wait(has_room).await;
+    }
+}
+
+impl Asker for ClientLink {
+    fn answer(&self, id: u64, weight: usize, answer: &Answer) {
+        // Our own clients wait for an answer to each request.
+        let told = match answer {
+            Answer::Silent(json) => Some(Answer::Json(json.clone())),
+            _ => None,
+        };
+        let answer = told.as_ref().unwrap_or(answer);
+        let sent = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
+        if sent.is_err() {
+            self.drops.answers.add(1);
+        }
+        if sent == Err(NotTaken::TooLarge) {
+            let answer = &Answer::Json(Bytes::from_static(TOO_LARGE));
+            // A client that does not even take this much has asked for silence.
+            let _ = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
+        }
+        self.room.give_back(weight);
+    }
+}
+
+/// Said instead of an answer that the client would not take.
+const TOO_LARGE: &[u8] = br#"{"error":{"code":500,"description":"the answer is larger than the client takes: ask for fewer bytes"}}"#;
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use futures_util::FutureExt;
+    use jetwake::ids::{ByteCount, Sequence};
+    use tokio::io::AsyncReadExt;
+
+    use super::super::body::decode_answers;
+    use super::super::frame;
+    use super::*;
+
+    #[test]
+    fn a_frame_of_large_reads_is_opened_piece_by_piece() {
+        let bounds = Bounds { client_bytes: 100, read: 60, ..Bounds::default() };
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let link = Arc::new(ClientLink::new("c".into(), address, 1_000, Arc::new(bounds)));
+        let (first, bytes) = (Sequence::new(1), ByteCount::new(1 << 20));
+        let read = |id| {
+            let request = Request::Read { first, most: 10, bytes };
+            Asked { id, stream: Bytes::from_static(b"S"), request }
+        };
+        let mut asked = (0..5).map(read).collect::<Vec<_>>().into_iter();
+        let mut pieces = Vec::new();
+        while asked.len() > 0 {
+            let Some(Inbound::Requests { requests, .. }) = link.open(&mut asked) else { panic!() };
+            pieces.push(requests.len());
+        }
+        assert_eq!(pieces, [2, 2, 1]);
+    }
+
+    #[test]
+    fn denied_requests_are_counted_and_take_no_room() {
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let link = ClientLink::new("c".into(), address, 1_000, Arc::default());
+        let link = Arc::new(link.with_rights(Rights::ReadOnly, Arc::default()));
+        let asked = |request| Asked { id: 0, stream: Bytes::from_static(b"S"), request };
+        link.open(
+            &mut [Request::Snapshot, Request::Info, Request::Campaign].map(asked).into_iter(),
+        );
+        assert_eq!(link.drops.requests_denied.get(), 2);
+        assert!(link.room.wait(|open, _| open == 1).now_or_never().is_some());
+    }
+
+    /// Red when a client that asks whether the node is there, and reads no answer, takes all its memory.
+    #[test]
+    fn who_reads_no_answers_is_not_read() {
+        let bounds = Bounds { client_bytes: 1000, ..Bounds::default() };
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let link = Arc::new(ClientLink::new("c".into(), address, 1_000, Arc::new(bounds)));
+        let mut pings = BytesMut::new();
+        for _ in 0..1000 {
+            frame::encode::<u8>(&mut pings, Kind::Ping, &[]).expect("a ping serializes");
+        }
+        let (near, _far) = tokio::io::duplex(1);
+        let (reader, writer) = tokio::io::split(near);
+        let frames = FrameReader::new(pings[..].chain(reader));
+        let ((inbound, _loop), counters) = (mpsc::channel(1), Counters::default());
+        let served = link.serve(frames, writer, &inbound, &counters).now_or_never();
+        assert!(served.is_none(), "the connection ended: {served:?}");
+        let waiting = link.outbox.waiting();
+        assert!((1000..1100).contains(&waiting), "{waiting} bytes wait at a bound of 1000");
+    }
+
+    /// Red when its client waits for ever, or is sent what it does not know.
+    #[test]
+    fn a_client_is_told_what_upstream_does_not_say() {
+        let bounds = Arc::new(Bounds::default());
+        let address = "127.0.0.1:1".parse().expect("an address");
+        let link = ClientLink::new("c".into(), address, 1_000, bounds);
+        let json = Bytes::from_static(b"{\"stream\":\"S\",\"seq\":1}");
+        link.room.take(1, 5);
+        link.answer(7, 5, &Answer::Silent(json.clone()));
+        let mut written = Vec::new();
+        let writing = link.outbox.write_to(&mut written, |_| link.outbox.close());
+        writing.now_or_never().expect("there is room").expect("memory takes it");
+        let frame = frame::decode(&mut written[..].into(), usize::MAX);
+        let (frame, mut answers) = (frame.expect("sound").expect("whole"), Vec::new());
+        decode_answers(&frame, &mut answers).expect("answers");
+        assert_eq!(answers, [Answered { id: 7, answer: Answer::Json(json) }]);
+    }
+}

@@ -1,0 +1,109 @@
+//! What a node's transport has counted since it started.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+
+/// One count that only grows.
+#[derive(Debug, Default)]
+pub struct Count(AtomicU64);
+
+impl Count {
+    #[doc(hidden)]
+    pub fn add(&self, many: u64) {
+        self.0.fetch_add(many, Ordering::Relaxed);
+    }
+
+    /// The count as it stands.
+    pub fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// What a node's transport has counted since it started.
+#[derive(Debug, Default)]
+pub struct Counters {
+    /// Connections of peers and clients that were let in.
+    pub connections_accepted: Count,
+    /// Connections that did not get past their handshake.
+    pub connections_refused: Count,
+    /// Frames that ended their connection: no frame, too long, another version, a wrong
+    /// checksum, a body that does not decode.
+    pub frames_refused: Count,
+    /// Bytes read from peers and clients.
+    pub bytes_received: Count,
+    /// Bytes written to peers and clients.
+    pub bytes_sent: Count,
+    /// Messages for peers put into send queues.
+    pub messages_sent: Count,
+    /// Messages from peers.
+    pub messages_received: Count,
+    /// Messages from peers to subjects that nobody here listens to.
+    pub messages_unheard: Count,
+    /// Messages from peers that the node refused: of another format, or not to be believed.
+    pub messages_refused: Count,
+    /// Messages dropped because their peer was not connected.
+    pub messages_unconnected: Count,
+    /// Messages dropped because their peer's send queue was full.
+    pub messages_over_bound: Count,
+    /// Requests of clients.
+    pub requests: Count,
+}
+
+impl fmt::Display for Counters {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "connections accepted {} refused {}, frames refused {}, bytes received {} sent {}, \
+             messages received {} unheard {} refused {} sent {} unconnected {} over bound {}, \
+             requests {}",
+            self.connections_accepted.get(),
+            self.connections_refused.get(),
+            self.frames_refused.get(),
+            self.bytes_received.get(),
+            self.bytes_sent.get(),
+            self.messages_received.get(),
+            self.messages_unheard.get(),
+            self.messages_refused.get(),
+            self.messages_sent.get(),
+            self.messages_unconnected.get(),
+            self.messages_over_bound.get(),
+            self.requests.get(),
+        )
+    }
+}
+
+/// Further counts of what the transport refused or dropped. [`Counters`] is exhaustive and cannot
+/// take them.
+#[derive(Debug, Default)]
+#[doc(hidden)]
+pub struct Drops {
+    /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
+    pub messages_unsendable: Count,
+    /// Messages from NATS clients that were dropped because a subscription's queue was full.
+    pub client_messages: Count,
+    /// Answers that could not be sent to their client.
+    pub answers: Count,
+    /// Requests that the role of the client's certificate does not allow.
+    pub requests_denied: Count,
+    refusals: Mutex<BTreeMap<u16, u64>>,
+}
+
+impl Drops {
+    /// Counts an answer by its `err_code` if it is an error. The transport calls this for the
+    /// answers that it makes itself, and a monitored event loop for the others.
+    #[doc(hidden)]
+    pub fn count_refusal(&self, json: &[u8]) {
+        if let Some(error) = crate::client::refusal(json) {
+            let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+            *refusals.entry(error.err_code).or_default() += 1;
+        }
+    }
+
+    /// The number of refused requests by `err_code`.
+    #[doc(hidden)]
+    pub fn refusals(&self) -> BTreeMap<u16, u64> {
+        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}

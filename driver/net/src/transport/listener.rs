@@ -1,0 +1,285 @@
+//! The connections that others dial: peers that send, and clients that ask.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use jetwake::ids::PeerId;
+use rustix::net::sockopt;
+use tokio::io::{AsyncRead, AsyncWrite, ReadHalf, WriteHalf};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::body::{Hello, Role, decode_messages};
+use super::client_link::ClientLink;
+use super::connection::{ConnectionError, FrameReader, write_frame};
+use super::frame::{FrameError, Kind};
+use super::reload::distrusted;
+use super::rights::Rights;
+use super::tls::{Connection, Proof};
+use super::{Inbound, MAX_HANDSHAKES, Shared};
+use crate::LOG;
+
+/// How long to wait after the system could not accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// After how long a handshake gives way to others.
+const LONG: Duration = Duration::from_secs(1);
+
+/// How long nothing has to be said before the other side is asked whether it is there, how long it is waited
+/// for an answer, and how often it is asked.
+const QUIET: Duration = Duration::from_secs(60);
+const ASK_AGAIN: Duration = Duration::from_secs(10);
+const QUESTIONS: u32 = 3;
+
+/// Accepts connections until it is dropped, and ends them then.
+pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
+    let mut handshakes = Handshakes::default();
+    let clients = Arc::new(Semaphore::new(shared.bounds.clients));
+    let peers = Arc::new(Incoming::default());
+    let mut tasks = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((stream, address)) => {
+                    let Some(displaced) = handshakes.begin() else {
+                        shared.counters.connections_refused.add(1);
+                        tracing::warn!(target: LOG, %address, "refused: too many handshakes at a time");
+                        continue;
+                    };
+                    let (shared, clients) = (Arc::clone(&shared), Arc::clone(&clients));
+                    let peers = Arc::clone(&peers);
+                    tasks.spawn(async move {
+                        let reloads = shared.security.subscribe();
+                        let handshake = timeout(shared.bounds.handshake, handshake(stream, &shared));
+                        let done = tokio::select! {
+                            done = handshake => {
+                                done.unwrap_or(Err(ConnectionError::Silent(shared.bounds.handshake)))
+                            }
+                            _ = displaced => Err(ConnectionError::Displaced),
+                        };
+                        let ended = match done {
+                            Ok((accepted, proof)) => {
+                                shared.counters.connections_accepted.add(1);
+                                tokio::select! {
+                                    biased;
+                                    why = distrusted(reloads, proof.as_ref()) => Err(why),
+                                    ended = accepted.serve(address, &shared, &clients, &peers) => ended,
+                                }
+                            }
+                            Err(error) => {
+                                shared.counters.connections_refused.add(1);
+                                Err(error)
+                            }
+                        };
+                        tell(&shared, address, ended);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(target: LOG, "cannot accept a connection: {error}");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(_) = tasks.join_next() => {}
+        }
+    }
+}
+
+fn tell(shared: &Shared, address: SocketAddr, ended: Result<(), ConnectionError>) {
+    match ended {
+        Err(ConnectionError::Frame(error)) => {
+            shared.counters.frames_refused.add(1);
+            tracing::warn!(target: LOG, %address, "connection closed: {error}");
+        }
+        Err(error @ (ConnectionError::Closed | ConnectionError::Stopping)) => {
+            tracing::debug!(target: LOG, %address, "connection ended: {error}");
+        }
+        Err(error) => tracing::info!(target: LOG, %address, "connection ended: {error}"),
+        Ok(()) => tracing::debug!(target: LOG, %address, "connection ended"),
+    }
+}
+
+/// The handshakes that go on, the oldest first, and since when.
+#[derive(Default)]
+struct Handshakes(VecDeque<(Instant, oneshot::Sender<()>)>);
+
+impl Handshakes {
+    /// Begins one, which ends when this comes true: at the bound the oldest gives way, so that nobody
+    /// locks others out by saying nothing. None if that one has just begun: of many who come at once, some
+    /// have to get through.
+    fn begin(&mut self) -> Option<oneshot::Receiver<()>> {
+        self.0.retain(|(_, handshake)| !handshake.is_closed());
+        if self.0.len() >= MAX_HANDSHAKES {
+            let (_, oldest) = self.0.pop_front_if(|(since, _)| since.elapsed() >= LONG)?;
+            // It may have come to its end just now.
+            let _ = oldest.send(());
+        }
+        let (end, displaced) = oneshot::channel();
+        self.0.push_back((Instant::now(), end));
+        Some(displaced)
+    }
+}
+
+/// The peers whose connections are read.
+#[derive(Default)]
+struct Incoming(Mutex<BTreeMap<PeerId, Arc<Notify>>>);
+
+impl Incoming {
+    /// Takes the place of the peer's older connection, if there is one: it is most likely dead.
+    fn take_place(&self, peer: PeerId) -> Arc<Notify> {
+        let replaced = Arc::new(Notify::new());
+        let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(older) = connections.insert(peer, Arc::clone(&replaced)) {
+            older.notify_one();
+        }
+        replaced
+    }
+}
+
+/// A connection after the handshake of the side that was dialed.
+struct Accepted {
+    frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
+    writer: WriteHalf<Box<dyn Connection>>,
+    hello: Hello,
+    rights: Rights,
+}
+
+async fn handshake(
+    stream: TcpStream,
+    shared: &Shared,
+) -> Result<(Accepted, Option<Proof>), ConnectionError> {
+    stream.set_nodelay(true)?;
+    keep_alive(&stream)?;
+    let security = shared.security.borrow().clone();
+    let (connection, proof) = security.accept(stream).await?;
+    let (reader, mut writer) = tokio::io::split(connection);
+    let mut frames = FrameReader::new(reader);
+    let hello = frames.hello().await?;
+    match admit(&hello, proof.as_ref(), shared) {
+        Ok(()) => {
+            let largest = match hello.role {
+                Role::Peer => shared.hello.largest,
+                Role::Client => shared.bounds.request,
+            };
+            let answer = Hello { largest, ..shared.hello.clone() };
+            write_frame(&mut writer, Kind::Hello, &[answer]).await?;
+            let rights = proof.as_ref().map_or(Rights::Full, |proof| proof.identity.rights);
+            Ok((Accepted { frames, writer, hello, rights }, proof))
+        }
+        Err(why) => {
+            write_frame(&mut writer, Kind::Refusal, &[&why]).await?;
+            Err(ConnectionError::Identity(why))
+        }
+    }
+}
+
+/// Has the system ask whether the other side is there while nothing is said: a client may be idle for as
+/// long as it likes, but one that lost its power would keep its place for ever.
+fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, QUIET)?;
+    sockopt::set_tcp_keepintvl(stream, ASK_AGAIN)?;
+    Ok(sockopt::set_tcp_keepcnt(stream, QUESTIONS)?)
+}
+
+/// Whether the other side may come in.
+fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), String> {
+    let Hello { name, cluster, role, .. } = hello;
+    let own = &shared.hello.cluster;
+    if cluster != own {
+        return Err(format!("found a connection for cluster {cluster:?}, expected {own:?}"));
+    }
+    if *role == Role::Peer {
+        if !shared.peers.borrow().contains_key(&PeerId::from_name(name)) {
+            return Err(format!("server {name:?} is not among the peers of this node"));
+        }
+        shared.check_server(proof, name)?;
+    }
+    Ok(())
+}
+
+impl Accepted {
+    async fn serve(
+        self,
+        address: SocketAddr,
+        shared: &Arc<Shared>,
+        clients: &Semaphore,
+        peers: &Incoming,
+    ) -> Result<(), ConnectionError> {
+        let Self { mut frames, mut writer, hello, rights } = self;
+        match hello.role {
+            Role::Peer => {
+                let peer = PeerId::from_name(&hello.name);
+                tracing::debug!(target: LOG, peer = hello.name, %address, "accepted");
+                let replaced = peers.take_place(peer);
+                frames.take_items_of(shared.hello.largest);
+                let mut known = shared.peers.subscribe();
+                tokio::select! {
+                    ended = receive(peer, &mut frames, &mut writer, shared) => ended,
+                    () = replaced.notified() => Err(ConnectionError::Replaced),
+                    _ = known.wait_for(|known| !known.contains_key(&peer)) => {
+                        Err(ConnectionError::Reconfigured)
+                    }
+                }
+            }
+            Role::Client => {
+                let Ok(_permit) = clients.try_acquire() else {
+                    let why = format!("there are {} clients already", shared.bounds.clients);
+                    write_frame(&mut writer, Kind::Refusal, &[&why]).await?;
+                    return Err(ConnectionError::Identity(why));
+                };
+                tracing::debug!(target: LOG, client = hello.name, %address, "accepted");
+                let bounds = Arc::clone(&shared.bounds);
+                let link = ClientLink::new(hello.name, address, hello.largest, bounds);
+                let link = link.with_rights(rights, Arc::clone(&shared.drops));
+                Arc::new(link).serve(frames, writer, &shared.inbound, &shared.counters).await
+            }
+        }
+    }
+}
+
+/// Hands on what a peer sends. A peer that is alive pings: one that is silent is gone.
+async fn receive(
+    peer: PeerId,
+    frames: &mut FrameReader<impl AsyncRead + Unpin>,
+    writer: &mut (impl AsyncWrite + Unpin),
+    shared: &Shared,
+) -> Result<(), ConnectionError> {
+    let silence = shared.bounds.ping * 4;
+    loop {
+        while let Some(frame) = frames.arrived()? {
+            match frame.kind {
+                Kind::Messages => {
+                    let messages = decode_messages(&frame)?;
+                    shared.counters.messages_received.add(messages.len() as u64);
+                    let batch = Inbound::Messages { from: Some(peer), messages };
+                    shared.inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;
+                }
+                Kind::Ping => write_frame::<()>(writer, Kind::Pong, &[]).await?,
+                found => return Err(FrameError::Unexpected { found }.into()),
+            }
+        }
+        let length = timeout(silence, frames.read_more())
+            .await
+            .unwrap_or(Err(ConnectionError::Silent(silence)))?;
+        shared.counters.bytes_received.add(length as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_system_asks_whether_an_idle_client_is_there() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (stream, _) = listener.accept().await.unwrap();
+        keep_alive(&stream).unwrap();
+        assert!(sockopt::socket_keepalive(&stream).unwrap());
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), QUIET);
+    }
+}

@@ -1,0 +1,213 @@
+//! The connection to one peer: dialed, kept, and dialed again.
+//!
+//! A node dials each of its peers and sends on that connection; what the peer sends comes by the
+//! connection that the peer dialed. So there is never a question whose connection counts.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use jetwake::ids::PeerId;
+use jetwake::random::Random;
+use tokio::io::{ReadHalf, WriteHalf};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::body::Hello;
+use super::connection::{ConnectionError, FrameReader, write_frame};
+use super::frame::{FrameError, Kind};
+use super::outbox::Outbox;
+use super::reload::distrusted;
+use super::tls::{Connection, Proof, Security};
+use super::{Inbound, Shared};
+use crate::LOG;
+
+/// Pings that may go unanswered before a connection counts as dead.
+const MISSED_PINGS: u32 = 3;
+
+/// A peer, connected or not.
+#[derive(Debug)]
+pub(super) struct PeerLink {
+    pub(super) name: String,
+    pub(super) id: PeerId,
+    pub(super) address: String,
+    pub(super) outbox: Outbox,
+}
+
+/// A connection after the handshake of the side that dialed.
+pub(crate) struct Dialed {
+    pub(crate) frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
+    pub(crate) writer: WriteHalf<Box<dyn Connection>>,
+    /// What the other side said of itself.
+    pub(crate) hello: Hello,
+}
+
+/// Dials an address and introduces itself. The other side's certificate must hold the name.
+pub(crate) async fn dial(
+    security: &Security,
+    name: &str,
+    address: &str,
+    own: &Hello,
+) -> Result<Dialed, ConnectionError> {
+    let (dialed, proof) = handshake(security, name, address, own).await?;
+    // A caller that dials by host accepts any server there. One that dials by name compares the
+    // name in the hello itself.
+    if let Some(proof) = proof.filter(|_| dialed.hello.name == name) {
+        proof.identity.check_server(name, &[]).map_err(ConnectionError::Identity)?;
+    }
+    Ok(dialed)
+}
+
+async fn handshake(
+    security: &Security,
+    name: &str,
+    address: &str,
+    own: &Hello,
+) -> Result<(Dialed, Option<Proof>), ConnectionError> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let (connection, proof) = security.connect(stream, name).await?;
+    if let Some(client) = proof.as_ref().filter(|proof| !proof.identity.is_server) {
+        let text = format!("found the client {:?}, expected a server", client.identity.common_name);
+        return Err(ConnectionError::Identity(text));
+    }
+    let (reader, mut writer) = tokio::io::split(connection);
+    write_frame(&mut writer, Kind::Hello, &[own]).await?;
+    let mut frames = FrameReader::new(reader);
+    let hello = frames.hello().await?;
+    if hello.cluster != own.cluster {
+        let (found, expected) = (&hello.cluster, &own.cluster);
+        let text = format!("found a server of cluster {found:?}, expected {expected:?}");
+        return Err(ConnectionError::Identity(text));
+    }
+    frames.take_items_of(own.largest);
+    Ok((Dialed { frames, writer, hello }, proof))
+}
+
+/// Keeps a peer connected at its current address whenever it is among the node's peers. One task
+/// serves all of a peer's links in turn, so that `Connected` and `Disconnected` stay in order.
+pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
+    let mut peers = shared.peers.subscribe();
+    loop {
+        let Ok(link) = (peers.wait_for(|peers| peers.contains_key(&id)).await)
+            .map(|peers| Arc::clone(&peers[&id]))
+        else {
+            return;
+        };
+        let mut connected = false;
+        let is_current = |current: &Arc<PeerLink>| Arc::ptr_eq(current, &link);
+        tokio::select! {
+            () = link.redial(&shared, &mut connected) => return,
+            _ = peers.wait_for(|peers| !peers.get(&id).is_some_and(is_current)) => {}
+        }
+        link.outbox.close();
+        if connected {
+            let why = ConnectionError::Reconfigured;
+            tracing::info!(target: LOG, peer = link.name, address = link.address, "disconnected: {why}");
+            if shared.inbound.send(Inbound::Disconnected(id)).await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+impl PeerLink {
+    /// Dials again and again until the node stops. `connected` tracks what the loop last learned.
+    async fn redial(&self, shared: &Shared, connected: &mut bool) {
+        let bounds = &shared.bounds;
+        let mut random = Random::new(shared.seed ^ u64::from_le_bytes(*self.id.as_bytes()));
+        let mut pause = bounds.reconnect_min;
+        let mut failures = 0_u32;
+        loop {
+            let reloads = shared.security.subscribe();
+            let attempt = timeout(bounds.handshake, self.dial(shared)).await;
+            match attempt.unwrap_or(Err(ConnectionError::Silent(bounds.handshake))) {
+                Ok((dialed, proof)) => {
+                    tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");
+                    (failures, pause) = (0, bounds.reconnect_min);
+                    self.outbox.open(dialed.hello.largest);
+                    if shared.inbound.send(Inbound::Connected(self.id)).await.is_err() {
+                        return;
+                    }
+                    *connected = true;
+                    let ended = tokio::select! {
+                        ended = self.serve(dialed, shared) => ended,
+                        ended = distrusted(reloads, proof.as_ref()) => ended,
+                    };
+                    self.outbox.close();
+                    tracing::warn!(target: LOG, peer = self.name, address = self.address, "lost: {ended}");
+                    if shared.inbound.send(Inbound::Disconnected(self.id)).await.is_err() {
+                        return;
+                    }
+                    *connected = false;
+                }
+                Err(error) => {
+                    failures = failures.saturating_add(1);
+                    self.tell(failures, &error);
+                }
+            }
+            sleep(random.duration(pause / 2..pause * 3 / 2)).await;
+            pause = (pause * 2).min(bounds.reconnect_max);
+        }
+    }
+
+    /// Tells of the first failure and of every further one that doubles their number.
+    fn tell(&self, failures: u32, error: &ConnectionError) {
+        let (peer, address) = (&self.name, &self.address);
+        if failures.is_power_of_two() {
+            tracing::warn!(target: LOG, peer, address, failures, "cannot connect: {error}");
+        } else {
+            tracing::debug!(target: LOG, peer, address, failures, "cannot connect: {error}");
+        }
+    }
+
+    async fn dial(&self, shared: &Shared) -> Result<(Dialed, Option<Proof>), ConnectionError> {
+        let security = shared.security.borrow().clone();
+        let (dialed, proof) =
+            handshake(&security, &self.name, &self.address, &shared.hello).await?;
+        if dialed.hello.name != self.name {
+            let (found, expected) = (&dialed.hello.name, &self.name);
+            let text = format!("found server {found:?}, expected {expected:?}");
+            return Err(ConnectionError::Identity(text));
+        }
+        shared.check_server(proof.as_ref(), &self.name).map_err(ConnectionError::Identity)?;
+        Ok((dialed, proof))
+    }
+
+    async fn serve(&self, mut dialed: Dialed, shared: &Shared) -> ConnectionError {
+        let sent = |length| shared.counters.bytes_sent.add(length as u64);
+        tokio::select! {
+            error = self.watch(&mut dialed.frames, shared.bounds.ping) => {
+                if matches!(error, ConnectionError::Frame(_)) {
+                    shared.counters.frames_refused.add(1);
+                }
+                error
+            }
+            written = self.outbox.write_to(dialed.writer, sent) => {
+                written.err().map_or(ConnectionError::Stopping, Into::into)
+            }
+        }
+    }
+
+    /// Pings, until no pong comes any more.
+    async fn watch(
+        &self,
+        frames: &mut FrameReader<ReadHalf<Box<dyn Connection>>>,
+        ping: Duration,
+    ) -> ConnectionError {
+        let mut missed = 0;
+        loop {
+            match timeout(ping, frames.next_frame()).await {
+                Ok(Ok(frame)) if frame.kind == Kind::Pong => missed = 0,
+                Ok(Ok(frame)) => return FrameError::Unexpected { found: frame.kind }.into(),
+                Ok(Err(error)) => return error,
+                Err(_) if missed == MISSED_PINGS => {
+                    return ConnectionError::Silent(ping * MISSED_PINGS);
+                }
+                Err(_) => {
+                    missed += 1;
+                    self.outbox.push_empty(Kind::Ping);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! Who may speak: TLS 1.3 with certificates of one authority on both sides.
+//!
+//! A server's certificate must belong to the name that the server gives, whether it dials or is
+//! dialed. A client may have any name; its certificate sets its rights. Without TLS a name is not
+//! verified, and every client has all rights.
+
+use std::fmt;
+use std::io::ErrorKind;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use jetwake::time::Time;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio_rustls::rustls::client::danger::ServerCertVerifier;
+use tokio_rustls::rustls::crypto::ring;
+use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio_rustls::rustls::server::danger::ClientCertVerifier;
+use tokio_rustls::rustls::{self, CertificateError, ClientConfig, ServerConfig, version};
+use tokio_rustls::{TlsAcceptor, TlsConnector};
+
+use super::expiry::Expiry;
+use super::identity::Identity;
+use super::pem;
+use super::trust::{REVOCATIONS, Trust, explain};
+use crate::LOG;
+use crate::wall_clock;
+
+/// The files that TLS needs, all PEM.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TlsFiles {
+    /// The authority that signs every certificate of the cluster, and its revocation list if any.
+    pub ca: PathBuf,
+    /// The certificate of this node or client.
+    pub certificate: PathBuf,
+    /// The private key that belongs to it.
+    pub key: PathBuf,
+}
+
+/// TLS files that cannot be used.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum TlsError {
+    /// A file that cannot be read, or is not what it should be.
+    #[error("{}: expected {expected}: {why}", .path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// What it should hold.
+        expected: &'static str,
+        /// What was wrong.
+        why: String,
+    },
+    /// The certificate and the key do not fit each other.
+    #[error("{} and {}: {why}", .certificate.display(), .key.display())]
+    Pair {
+        /// The certificate's file.
+        certificate: PathBuf,
+        /// The key's file.
+        key: PathBuf,
+        /// What was wrong.
+        why: rustls::Error,
+    },
+}
+
+impl TlsError {
+    pub(super) fn file(path: &Path, expected: &'static str, why: impl fmt::Display) -> Self {
+        Self::File { path: path.to_owned(), expected, why: why.to_string() }
+    }
+}
+
+/// How connections are made: in the open, or under TLS.
+#[derive(Clone)]
+pub enum Security {
+    /// Plain TCP; everybody who reaches the port is believed.
+    Plaintext,
+    /// Mutual TLS.
+    Tls(Tls),
+}
+
+/// Certificates ready for use.
+#[derive(Clone)]
+pub struct Tls {
+    acceptor: TlsAcceptor,
+    connector: TlsConnector,
+    trust: Arc<Trust>,
+    expiries: [Expiry; 2],
+    /// The holder of the own certificate, and its file.
+    own: Arc<(Identity, PathBuf)>,
+}
+
+impl fmt::Debug for Security {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Plaintext => "Plaintext",
+            Self::Tls(_) => "Tls",
+        })
+    }
+}
+
+/// A connection with its security settled.
+pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+impl Security {
+    /// Reads and checks the files. Logs a warning if the certificate or its CA expires within 30
+    /// days.
+    ///
+    /// # Errors
+    /// [`TlsError`] names the file. An expired or revoked certificate is an error.
+    pub fn load(files: &TlsFiles) -> Result<Self, TlsError> {
+        let provider = Arc::new(ring::default_provider());
+        let authorities = pem::certificates(&files.ca)?;
+        let trust = Arc::new(Trust::new(&files.ca, &authorities)?);
+        let chain = pem::certificates(&files.certificate)?;
+        let key = pem::key(&files.key)?;
+        let expiries = Expiry::of(files, &chain, &authorities)?;
+        let now = wall_clock();
+        expiries.iter().try_for_each(|expiry| expiry.check(now))?;
+        check_own(files, &trust, &chain)?;
+        let own = Identity::of(&chain[0])
+            .map_err(|why| TlsError::file(&files.certificate, "a valid certificate", why))?;
+        let own = Arc::new((own, files.certificate.clone()));
+        let pair = |why| TlsError::Pair {
+            certificate: files.certificate.clone(),
+            key: files.key.clone(),
+            why,
+        };
+        let server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&[&version::TLS13])
+            .map_err(pair)?
+            .with_client_cert_verifier(trust.clone())
+            .with_single_cert(chain.clone(), key.clone_key())
+            .map_err(pair)?;
+        let client = ClientConfig::builder_with_provider(provider)
+            .with_protocol_versions(&[&version::TLS13])
+            .map_err(pair)?
+            .with_webpki_verifier(Arc::clone(&trust.servers))
+            .with_client_auth_cert(chain, key)
+            .map_err(pair)?;
+        let (acceptor, connector) = (Arc::new(server).into(), Arc::new(client).into());
+        let security = Self::Tls(Tls { acceptor, connector, trust, expiries, own });
+        security.warn_of_expiry();
+        Ok(security)
+    }
+
+    /// The time at which the certificate or its CA expires, whichever is first; none without TLS.
+    pub fn expires(&self) -> Option<Time> {
+        self.expiries().iter().map(|expiry| expiry.at).min()
+    }
+
+    /// Checks that peers would accept the own certificate as that of the server `name`.
+    #[doc(hidden)]
+    pub fn check_server(&self, name: &str, peers: &[String]) -> Result<(), TlsError> {
+        let Self::Tls(tls) = self else { return Ok(()) };
+        let (own, path) = &*tls.own;
+        own.check_server(name, peers)
+            .map_err(|why| TlsError::file(path, "this server's certificate", why))
+    }
+
+    pub(super) fn warn_of_expiry(&self) {
+        self.expiries().iter().for_each(|expiry| expiry.warn(wall_clock()));
+    }
+
+    fn expiries(&self) -> &[Expiry] {
+        match self {
+            Self::Plaintext => &[],
+            Self::Tls(tls) => &tls.expiries,
+        }
+    }
+
+    /// The server's side of a new connection. Under TLS it also returns the client's certificate.
+    pub(super) async fn accept(
+        &self,
+        stream: TcpStream,
+    ) -> std::io::Result<(Box<dyn Connection>, Option<Proof>)> {
+        match self {
+            Self::Plaintext => Ok((Box::new(stream), None)),
+            Self::Tls(tls) => {
+                let stream = tls.acceptor.accept(stream).await?;
+                let proof = Proof::new(stream.get_ref().1.peer_certificates(), None)?;
+                Ok((Box::new(stream), Some(proof)))
+            }
+        }
+    }
+
+    /// The client's side of a new connection: the server's certificate must hold this name.
+    pub(super) async fn connect(
+        &self,
+        stream: TcpStream,
+        name: &str,
+    ) -> std::io::Result<(Box<dyn Connection>, Option<Proof>)> {
+        match self {
+            Self::Plaintext => Ok((Box::new(stream), None)),
+            Self::Tls(tls) => {
+                let name = ServerName::try_from(name.to_owned()).map_err(std::io::Error::other)?;
+                let stream = tls.connector.connect(name.clone(), stream);
+                let stream = stream.await.map_err(in_handshake)?;
+                let proof = Proof::new(stream.get_ref().1.peer_certificates(), Some(name))?;
+                Ok((Box::new(stream), Some(proof)))
+            }
+        }
+    }
+
+    /// Verifies the certificate of an open connection again, as of the time of its handshake: a
+    /// peer that has renewed its certificate since then keeps its connections.
+    pub(super) fn recheck(&self, proof: Option<&Proof>) -> Result<(), String> {
+        let Self::Tls(Tls { trust, .. }) = self else { return Ok(()) };
+        let Some(Proof { certificate, intermediates, dialed, verified, .. }) = proof else {
+            return Err("this node now requires TLS".into());
+        };
+        let error = match dialed {
+            None => trust.verify_client_cert(certificate, intermediates, *verified).err(),
+            Some(name) => trust
+                .servers
+                .verify_server_cert(certificate, intermediates, name, &[], *verified)
+                .err(),
+        };
+        error.map_or(Ok(()), |error| Err(explain(&error).unwrap_or_else(|| error.to_string())))
+    }
+}
+
+/// Reports at once why the other side would reject a node's or client's own certificate.
+fn check_own(
+    files: &TlsFiles,
+    trust: &Trust,
+    chain: &[CertificateDer<'_>],
+) -> Result<(), TlsError> {
+    use CertificateError::{BadSignature, Revoked, UnknownIssuer};
+    let Some((own, intermediates)) = chain.split_first() else { return Ok(()) };
+    let (certificate, ca) = (&files.certificate, files.ca.display());
+    match trust.verify_client_cert(own, intermediates, UnixTime::now()) {
+        Err(rustls::Error::InvalidCertificate(Revoked)) => {
+            let why = format!("it is revoked in {ca}");
+            return Err(TlsError::file(certificate, "a valid certificate", why));
+        }
+        Err(why @ rustls::Error::InvalidCertRevocationList(_)) => {
+            return Err(TlsError::file(&files.ca, REVOCATIONS, why));
+        }
+        // Not an error: the other side's CA file may differ from this one.
+        Err(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            let certificate = certificate.display();
+            tracing::warn!(target: LOG, "{certificate} is from another certificate authority (CA) than {ca}");
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A node in plain TCP takes the first bytes of TLS for a bad frame, and hangs up.
+fn in_handshake(error: std::io::Error) -> std::io::Error {
+    match error.kind() {
+        ErrorKind::UnexpectedEof => std::io::Error::new(
+            error.kind(),
+            "the other side ended the TLS handshake: does it run with --insecure-plaintext?",
+        ),
+        _ => error,
+    }
+}
+
+/// The other side's certificate, verified by a handshake.
+pub(super) struct Proof {
+    pub(super) identity: Identity,
+    certificate: CertificateDer<'static>,
+    intermediates: Vec<CertificateDer<'static>>,
+    /// The name that this side dialed; none if it accepted the connection.
+    dialed: Option<ServerName<'static>>,
+    verified: UnixTime,
+}
+
+impl Proof {
+    fn new(
+        chain: Option<&[CertificateDer<'static>]>,
+        dialed: Option<ServerName<'static>>,
+    ) -> std::io::Result<Self> {
+        let Some([certificate, intermediates @ ..]) = chain else {
+            return Err(std::io::Error::other("the other side presented no certificate"));
+        };
+        Ok(Self {
+            identity: Identity::of(certificate).map_err(std::io::Error::other)?,
+            certificate: certificate.clone(),
+            intermediates: intermediates.to_vec(),
+            dialed,
+            verified: UnixTime::now(),
+        })
+    }
+}
+
+/// Whether a certificate can hold this server name.
+pub fn can_be_certified(name: &str) -> bool {
+    name.parse::<IpAddr>().is_err() && ServerName::try_from(name).is_ok()
+}

@@ -1,0 +1,43 @@
+//! Runs a [`jetwake`] node on tokio: the driver turns sockets, disk and timers into events, and
+//! performs the node's commands. It decides nothing itself.
+//!
+//! A server from a settings file, as `jetwake node --config` runs it:
+//!
+//! ```no_run
+//! use jetwake_tokio::server::Server;
+//! use jetwake_tokio::settings::ServerConfig;
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let config = ServerConfig::read("n1.toml".as_ref())?;
+//! let server = Server::start_with(&config, None).await?;
+//! println!("listening on {}", server.address());
+//! server.run(std::future::pending()).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | module | purpose |
+//! |---|---|
+//! | [`server`] | assembles a node from its [`settings`] |
+//! | [`runtime`] | the event loop, for an assembly of your own |
+//! | [`client`] | [`Publisher`](client::publisher::Publisher) publishes and follows the leader; [`Client`](client::Client) talks to one node |
+//! | [`disk`], [`transport`], [`clock`] | the parts that the event loop drives |
+//! | [`trace_file`] | records a run for replay |
+
+pub mod clock;
+mod log_throttle;
+mod monitor;
+mod open_files;
+pub mod runtime;
+pub mod server;
+pub mod settings;
+pub mod trace_file;
+
+pub use jetwake_disk as disk;
+use jetwake_net::randomness;
+#[doc(hidden)]
+pub use jetwake_net::text;
+pub use jetwake_net::{client, transport};
+
+/// The `tracing` target of this crate, under the name that log filters already use.
+const LOG: &str = "jetwake_driver::runtime";

@@ -1,0 +1,266 @@
+//! Puts a node together: settings, disk, sockets, core.
+//!
+//! A server that can reload its peers and certificates, as `jetwake node` does on SIGHUP:
+//!
+//! ```no_run
+//! use jetwake_tokio::server::Server;
+//! use jetwake_tokio::settings::ServerConfig;
+//!
+//! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+//! let path = "n1.toml".as_ref();
+//! let server = Server::start_with(&ServerConfig::read(path)?, None).await?;
+//! let reloader = server.reloader();
+//! // At any time, also from another thread while the server runs:
+//! let need_restart = reloader.reload(&ServerConfig::read(path)?)?;
+//! server.run(std::future::pending()).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[cfg(feature = "nats")]
+use jetwake::config::Config;
+use jetwake::config::ConfigError;
+use jetwake::event::Event;
+use jetwake::ids::{GroupName, PeerId};
+use jetwake::node::Node;
+use thiserror::Error;
+use tokio::sync::mpsc;
+
+use crate::LOG;
+use crate::clock::Clock;
+use crate::disk::{Disk, DiskError};
+use crate::monitor::{Fsyncs, Monitor};
+use crate::open_files;
+use crate::randomness;
+use crate::runtime::{Observer, Runtime, RuntimeError};
+use crate::settings::{ServerConfig, Settings};
+use crate::trace_file::TraceFile;
+use crate::transport::Way;
+use crate::transport::tls::{Security, TlsError};
+use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
+
+/// Why a node cannot start, or cannot reload its settings.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The core does not accept its configuration.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// The data folder cannot be used.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The certificates cannot be used.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+    /// The address cannot be listened on.
+    #[error(transparent)]
+    Transport(#[from] TransportError),
+    /// The system does not let the process have as many files open as it needs.
+    #[error(
+        "the system allows {allowed} open files, expected {expected} and one for each client: raise the hard \
+         limit (`ulimit -Hn`)"
+    )]
+    OpenFiles {
+        /// The limit.
+        allowed: usize,
+        /// What a node with these groups and peers may have open itself.
+        expected: usize,
+    },
+    /// The run cannot be recorded.
+    #[error("trace {}: {why}", .path.display())]
+    Trace {
+        /// The file.
+        path: PathBuf,
+        /// What the operating system said.
+        why: std::io::Error,
+    },
+}
+
+/// A node that is ready to run.
+pub struct Server {
+    runtime: Runtime<Disk>,
+    inbound: mpsc::Receiver<Inbound>,
+    disk: mpsc::UnboundedReceiver<Event>,
+    /// Weak, as the loop has to learn when the disk is gone.
+    happened: mpsc::WeakUnboundedSender<Event>,
+    address: SocketAddr,
+    reloader: Reloader,
+}
+
+impl Server {
+    /// Opens the disk, listens, and tells the core what the disk holds. Reads the whole log, so
+    /// it may take its time. If a file for it is named, the run is recorded.
+    ///
+    /// # Errors
+    /// [`StartError`] names the field, file or address that stands in the way.
+    pub async fn start(settings: &Settings, trace: Option<&Path>) -> Result<Self, StartError> {
+        Self::start_with(&settings.clone().into(), trace).await
+    }
+
+    /// Like [`start`](Self::start), with the options that only [`ServerConfig`] has.
+    ///
+    /// # Errors
+    /// [`StartError`] names the field, file or address that prevents the start.
+    pub async fn start_with(
+        server: &ServerConfig,
+        trace: Option<&Path>,
+    ) -> Result<Self, StartError> {
+        let settings = &server.settings;
+        let seed = settings.seed.unwrap_or_else(randomness::draw);
+        let security = match &settings.tls {
+            Some(files) => Security::load(files)?,
+            None => Security::Plaintext,
+        };
+        if let Err(error) = check_certificate(settings, &security) {
+            tracing::error!(target: LOG, "the peers will refuse this node: {error}");
+        }
+        let config = settings.config(seed);
+        #[cfg(feature = "nats")]
+        let config = match &settings.way {
+            Way::Nats(access) => {
+                let limits = access.bound(&settings.name, config.limits).await;
+                Config { limits: limits.map_err(TransportError::from)?, ..config }
+            }
+            _ => config,
+        };
+        let node = Node::new(config).map_err(|error| settings.name_field(error))?;
+        let observer = match trace {
+            Some(path) => {
+                let trace = TraceFile::create(path, node.config())
+                    .map_err(|why| StartError::Trace { path: path.to_owned(), why })?;
+                Some(Box::new(trace) as Box<dyn Observer + Send>)
+            }
+            None => None,
+        };
+        let names: Vec<GroupName> =
+            settings.groups.iter().map(|group| group.name.clone()).collect();
+        let mut transport = settings.transport(security, seed);
+        transport.bounds.clients = room_for_clients(&transport, names.len())?;
+        let (happened, disk_events) = mpsc::unbounded_channel();
+        let weak = happened.downgrade();
+        // Once the loop has ended nobody wants to know any more.
+        let report = move |event| drop(happened.send(event));
+        // Before the disk is opened, so that health checks get a 503 while the node reads it.
+        let start_monitor = |address| Monitor::start(address, &settings.dir);
+        let monitor = server.http.as_deref().map(start_monitor).transpose()?;
+        let (disk, opened) = Disk::open(&settings.dir, &names, report)?;
+        if let Some(monitor) = &monitor {
+            let Fsyncs { log, store } = monitor.fsyncs().clone();
+            disk.observe_fsyncs(
+                move |took| log.lock().observe(took),
+                move |took| store.lock().observe(took),
+            );
+        }
+        let (transport, inbound) = Transport::start(transport).await?;
+        #[cfg(feature = "nats")]
+        let mut transport = transport;
+        #[cfg(feature = "nats")]
+        if let Some(service) = &settings.nats_clients {
+            transport.serve_nats_clients(service.clone()).await?;
+        }
+        let address = transport.address();
+        let reloader =
+            Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
+        let told = settings.assigned();
+        let mut runtime =
+            Runtime::new(node, Clock::start(), transport, disk, told, opened, observer);
+        if let Some(monitor) = monitor {
+            runtime.monitor(monitor);
+        }
+        Ok(Self { runtime, inbound, disk: disk_events, happened: weak, address, reloader })
+    }
+
+    /// Where it listens.
+    pub const fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns a handle that applies new settings while the server runs.
+    pub fn reloader(&self) -> Reloader {
+        self.reloader.clone()
+    }
+
+    /// Tells the node, while it runs, what its peers say that they can.
+    pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
+        let happened = self.happened.clone();
+        move |peer, binary_snapshots| {
+            if let Some(happened) = happened.upgrade() {
+                // Once the loop has ended nobody wants to know any more.
+                let _ = happened.send(Event::Announced { peer, binary_snapshots });
+            }
+        }
+    }
+
+    /// Runs until `stop` comes true.
+    ///
+    /// # Errors
+    /// [`RuntimeError`] if a part that the node cannot do without is gone.
+    pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
+        self.runtime.run(self.inbound, self.disk, stop).await
+    }
+}
+
+/// Applies new peers and certificates to a running [`Server`].
+#[derive(Clone)]
+pub struct Reloader {
+    started: Arc<ServerConfig>,
+    transport: transport::Reloader,
+}
+
+impl Reloader {
+    /// Applies the peers of `config`, and reads its certificate files again. Leadership and the
+    /// members of groups do not change. Blocks while it reads the files.
+    ///
+    /// Returns the names of the other settings that differ from those at the start, such as
+    /// `listen` or `timers.heartbeat`. They take effect only at a restart.
+    ///
+    /// # Errors
+    /// The certificates cannot be used, or `config` is another server's. Nothing has changed.
+    pub fn reload(&self, config: &ServerConfig) -> Result<Vec<String>, StartError> {
+        let (old, new) = (&self.started.settings, &config.settings);
+        if new.name != old.name {
+            let why = format!("found {:?}, but this server runs as {:?}", new.name, old.name);
+            return Err(ConfigError { field: "name".into(), why }.into());
+        }
+        let security = new.tls.as_ref().map(Security::load).transpose()?;
+        security.iter().try_for_each(|security| check_certificate(new, security))?;
+        // Switching between TLS and plain TCP would cut the node off from its peers.
+        if let Some(security) = security.filter(|_| old.tls.is_some()) {
+            self.transport.set_security(security);
+        }
+        // Peers behind a NATS server have no addresses to dial.
+        if std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way) {
+            self.transport.set_peers(new.peers.clone());
+        }
+        Ok(self.started.needing_restart(config))
+    }
+}
+
+/// Checks that the certificate is this server's, if there are peers that verify it.
+fn check_certificate(settings: &Settings, security: &Security) -> Result<(), TlsError> {
+    let peers: Vec<String> = settings.peers.keys().cloned().collect();
+    match settings.way == Way::Direct && !peers.is_empty() {
+        true => security.check_server(&settings.name, &peers),
+        false => Ok(()),
+    }
+}
+
+/// How many clients may come, of those that the settings allow.
+fn room_for_clients(settings: &TransportSettings, groups: usize) -> Result<usize, StartError> {
+    let (allowed, wanted) = (open_files::raise_limit(), settings.bounds.clients);
+    let expected = open_files::without_clients(groups, settings.peers.len());
+    let room = allowed.saturating_sub(expected);
+    if room == 0 {
+        return Err(StartError::OpenFiles { allowed, expected });
+    }
+    if room < wanted {
+        tracing::warn!(
+            target: LOG, "the system allows {allowed} open files: {room} clients may come, and not {wanted}"
+        );
+    }
+    Ok(wanted.min(room))
+}

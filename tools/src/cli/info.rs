@@ -1,0 +1,352 @@
+//! `jetwake info`: what each node knows of a stream.
+
+use std::collections::BTreeSet;
+use std::io::Write;
+use std::time::Duration;
+
+use crate::client::{Access, Client, ClientError, NodeAddress};
+use crate::decode::JsonEscaper;
+use crate::text::printable;
+use anyhow::anyhow;
+use clap::Args;
+use jetwake::wire::ApiError;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+
+use super::access::AccessArguments;
+use super::{Failure, block_on, tell};
+
+/// How long a node may take to answer.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Number of further requests, `APPLY_WAIT` apart, within which a replica must apply its backlog.
+const APPLY_PROBES: u32 = 10;
+const APPLY_WAIT: Duration = Duration::from_millis(50);
+
+/// Show the state of a stream, or of all streams, on each of the given nodes.
+///
+/// Prints one line for each node and stream: the leader as the node knows it, the number of
+/// members, the contents of the node's replica, and its health. Disk damage, repair progress and
+/// settings that differ between nodes follow below that line. Fails if a node does not answer, or
+/// does not keep the named stream.
+#[derive(Args)]
+pub(super) struct InfoArguments {
+    /// The stream. Without it, all streams of the given nodes are listed.
+    stream: Option<String>,
+
+    /// Print each node's whole answer, one JSON object a line.
+    #[arg(long)]
+    json: bool,
+
+    /// Exit with 1 unless every node answers and every replica on the nodes is healthy.
+    #[arg(long)]
+    check: bool,
+
+    #[command(flatten)]
+    access: AccessArguments,
+}
+
+/// A node that has answered every request so far.
+struct Node<'a> {
+    address: &'a NodeAddress,
+    client: Client,
+}
+
+/// One node's view of one stream.
+struct Replica {
+    stream: String,
+    server: String,
+    /// None if the node does not keep the stream.
+    info: Option<Value>,
+}
+
+pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
+    let InfoArguments { stream, json, check, access } = arguments;
+    let (addresses, access) = access.load()?;
+    let named = stream.as_deref();
+    if named == Some("") {
+        return Err(Failure::Usage("the stream's name is empty".into()));
+    }
+    let (replicas, failed) = block_on(survey(&addresses, &access, named, check))?;
+    let out = &mut std::io::stdout();
+    let printed = match json {
+        true => print_json(out, &replicas),
+        false => print_table(out, &replicas, named.is_none()),
+    };
+    let mut unhealthy = 0;
+    for replica in replicas.iter().filter(|_| check) {
+        if let Some(problem) = replica.problem(&replicas) {
+            unhealthy += 1;
+            tell(&printable(&format!("{} on {}: {problem}", replica.stream, replica.server)));
+        }
+    }
+    // The verdict comes first: a closed pipe counts as success.
+    let nodes = addresses.len();
+    match (failed, unhealthy, named) {
+        (0, 0, _) => Ok(printed?),
+        (0, 1, _) => Err(anyhow!("1 replica is not healthy").into()),
+        (0, ..) => Err(anyhow!("{unhealthy} replicas are not healthy").into()),
+        (.., None) => Err(anyhow!("{failed} of {nodes} nodes did not answer").into()),
+        (.., Some(stream)) => {
+            Err(anyhow!("{failed} of {nodes} nodes told nothing of {stream:?}").into())
+        }
+    }
+}
+
+/// Asks each node about the named stream, or about all streams that any of the nodes keeps. Returns
+/// the answers, sorted by stream, and the number of nodes that failed.
+async fn survey(
+    addresses: &[NodeAddress],
+    access: &Access,
+    named: Option<&str>,
+    check: bool,
+) -> Result<(Vec<Replica>, usize), Failure> {
+    let mut failed = 0;
+    let mut fail = |error: anyhow::Error| {
+        failed += 1;
+        tell(&format!("error: {}", printable(&error.to_string())));
+    };
+    let mut nodes = Vec::new();
+    let mut streams: Option<BTreeSet<String>> = named.map(|name| [name.to_owned()].into());
+    for address in addresses {
+        let connected = async {
+            let client = patiently(address, Client::connect(address, access)).await?;
+            let mut node = Node { address, client };
+            if named.is_none()
+                && let Some(listed) = node.streams().await?
+            {
+                streams.get_or_insert_default().extend(listed);
+            }
+            Ok(node)
+        };
+        match connected.await {
+            Ok(node) => nodes.push(node),
+            Err(error) => fail(error),
+        }
+    }
+    if streams.is_none() && !nodes.is_empty() {
+        return Err(anyhow!("these nodes are too old to list their streams: name a stream").into());
+    }
+    let mut replicas = Vec::new();
+    for mut node in nodes {
+        for stream in streams.iter().flatten() {
+            let asked =
+                if check { node.settled_info(stream).await } else { node.info(stream).await };
+            match asked {
+                Ok(None) if named.is_some() => {
+                    fail(anyhow!("node {}: {}", node.address, ApiError::STREAM_NOT_FOUND));
+                }
+                Ok(info) => {
+                    let server = node.client.server().to_owned();
+                    replicas.push(Replica { stream: stream.clone(), server, info });
+                }
+                Err(error) => {
+                    fail(error);
+                    break;
+                }
+            }
+        }
+    }
+    replicas.sort_by(|a, b| a.stream.cmp(&b.stream));
+    Ok((replicas, failed))
+}
+
+/// Waits for a node's answer, and names the node in an error.
+async fn patiently<T>(
+    node: &NodeAddress,
+    asked: impl Future<Output = Result<T, ClientError>>,
+) -> anyhow::Result<T> {
+    timeout(PATIENCE, asked)
+        .await
+        .map_err(|_| anyhow!("node {node}: no answer within {PATIENCE:?}"))?
+        .map_err(|error| match error {
+            ClientError::Refused(error) => anyhow!("node {node}: {error}"),
+            error => error.into(),
+        })
+}
+
+impl Node<'_> {
+    /// The node's info on a stream; none if it does not keep the stream.
+    async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
+        let asked = async {
+            match self.client.info(stream).await {
+                Err(ClientError::Refused(error)) if error.is(&ApiError::STREAM_NOT_FOUND) => {
+                    Ok(None)
+                }
+                answer => answer.map(Some),
+            }
+        };
+        patiently(self.address, asked).await
+    }
+
+    /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left to
+    /// apply, as it nearly always has under load, and applies them promptly.
+    async fn settled_info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
+        let is_applying = |info: &Value| health(info).starts_with("applying");
+        let index = |info: &Value, name| info["jetwake"][name].as_u64();
+        let Some(mut info) = self.info(stream).await? else { return Ok(None) };
+        let backlog = index(&info, "commit");
+        for _ in 0..APPLY_PROBES {
+            if !is_applying(&info) {
+                break;
+            }
+            sleep(APPLY_WAIT).await;
+            let Some(later) = self.info(stream).await? else { return Ok(None) };
+            info = later;
+            if is_applying(&info) && index(&info, "applied") >= backlog {
+                info["jetwake"]["health"] = "healthy".into();
+                info["jetwake"]["healthy"] = true.into();
+            }
+        }
+        Ok(Some(info))
+    }
+
+    /// The streams that the node keeps; none if its version cannot list them.
+    async fn streams(&mut self) -> anyhow::Result<Option<Vec<String>>> {
+        let address = self.address;
+        let Some(listed) = self.info("").await? else {
+            tell(&format!("warning: node {address} is too old to list its streams"));
+            return Ok(None);
+        };
+        let names = serde_json::from_value(listed["streams"].clone());
+        names.map(Some).map_err(|_| anyhow!("node {address}: expected a list of streams"))
+    }
+}
+
+fn health(info: &Value) -> &str {
+    match info["jetwake"]["removed"] == true {
+        true => "removed from this stream",
+        false => info["jetwake"]["health"].as_str().unwrap_or("-"),
+    }
+}
+
+impl Replica {
+    /// The reason why this replica fails `--check`, if it does.
+    fn problem(&self, all: &[Self]) -> Option<&str> {
+        let Some(info) = &self.info else {
+            let others = all.iter().filter(|other| other.stream == self.stream);
+            let infos = others.filter_map(|other| Some(&other.info.as_ref()?["jetwake"]));
+            let is_member = infos
+                .filter(|info| info["removed"] != true)
+                .any(|info| texts(&info["members"]).any(|member| member == self.server));
+            return is_member.then_some("the node is a member, but does not keep the stream");
+        };
+        let healthy = info["jetwake"]["healthy"] == true && info["jetwake"]["removed"] != true;
+        (!healthy).then(|| health(info))
+    }
+}
+
+fn texts(array: &Value) -> impl Iterator<Item = &str> {
+    array.as_array().into_iter().flatten().filter_map(Value::as_str)
+}
+
+fn print_json(out: &mut impl Write, replicas: &[Replica]) -> std::io::Result<()> {
+    for Replica { server, info, .. } in replicas {
+        let Some(mut info) = info.clone() else { continue };
+        if let Some(own) = info.get_mut("jetwake").and_then(Value::as_object_mut) {
+            own.insert("node".into(), server.as_str().into());
+        }
+        writeln!(JsonEscaper(&mut *out), "{info}")?;
+    }
+    Ok(())
+}
+
+fn print_table(out: &mut impl Write, replicas: &[Replica], all: bool) -> std::io::Result<()> {
+    let width =
+        replicas.iter().map(|it| printable(&it.stream).chars().count()).fold(12, usize::max);
+    let mut line = |stream: &str, server: &str, rest: &str| {
+        if all {
+            write!(out, "{:width$} ", printable(stream))?;
+        }
+        writeln!(out, "{:12} {}", printable(server), printable(rest))
+    };
+    let titles = ["members", "messages", "bytes", "first", "last", "deleted"];
+    line("stream", "node", &columns("leader", titles, "health"))?;
+    for Replica { stream, server, info } in replicas {
+        let Some(info) = info else {
+            line(stream, server, &columns("-", ["-"; 6], "does not keep this stream"))?;
+            continue;
+        };
+        let numbers = [
+            "/jetwake/cluster_size",
+            "/state/messages",
+            "/state/bytes",
+            "/state/first_seq",
+            "/state/last_seq",
+            "/state/num_deleted",
+        ];
+        let numbers =
+            numbers.map(|at| info.pointer(at).and_then(Value::as_u64).unwrap_or_default());
+        let leader = info["cluster"]["leader"].as_str().filter(|name| !name.is_empty());
+        line(stream, server, &columns(leader.unwrap_or("-"), numbers, health(info)))?;
+        for remark in remarks(&info["jetwake"]) {
+            line(stream, server, &remark)?;
+        }
+    }
+    Ok(())
+}
+
+fn columns(leader: &str, numbers: [impl std::fmt::Display; 6], health: &str) -> String {
+    let [members, messages, bytes, first, last, deleted] = numbers;
+    format!(
+        "{leader:12} {members:>7} {messages:>12} {bytes:>14} {first:>12} {last:>12} {deleted:>10}  \
+         {health}"
+    )
+}
+
+/// The lines below a replica's line, from the `jetwake` object of its info.
+fn remarks(own: &Value) -> Vec<String> {
+    let mut remarks: Vec<_> = texts(&own["settings_differ"]).map(str::to_owned).collect();
+    remarks.extend(own["aside"].as_str().map(|why| format!("stands aside: {why}")));
+    if own["new"] == true {
+        remarks.push("is new here: it waits to be added, or for what it lacks".into());
+        return remarks;
+    }
+    remarks.extend(texts(&own["found"]).map(|found| format!("found at its start: {found}")));
+    if let Some(lost) = own["impaired"]["lost"].as_str() {
+        remarks.push(format!("is impaired and promises nothing: its disk lost {lost}"));
+        remarks.extend(own["impaired"]["waits"].as_str().map(|waits| format!("repair: {waits}")));
+    }
+    remarks
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn replica(server: &str, own: Option<Value>) -> Replica {
+        let info = own.map(|own| json!({ "jetwake": own }));
+        Replica { stream: "S".into(), server: server.into(), info }
+    }
+
+    #[test]
+    fn removed_nodes_and_members_without_the_stream_fail_the_check() {
+        let differs = json!({ "healthy": true, "members": ["a", "b"], "settings_differ": ["x"] });
+        let removed = json!({ "healthy": true, "removed": true, "members": ["c"] });
+        let all = [
+            replica("a", Some(differs)),
+            replica("b", None),
+            replica("c", None),
+            replica("d", Some(removed)),
+        ];
+        let missing = "the node is a member, but does not keep the stream";
+        let expected = [None, Some(missing), None, Some("removed from this stream")];
+        assert_eq!(all.each_ref().map(|one| one.problem(&all)), expected);
+    }
+
+    #[test]
+    fn text_from_nodes_is_escaped() {
+        let own = json!({ "health": "\x1b[2J", "settings_differ": ["max_msgs\u{9b} differs"] });
+        let replicas = [replica("n\x07", Some(own))];
+        let (mut table, mut lines) = (Vec::new(), Vec::new());
+        print_table(&mut table, &replicas, false).unwrap();
+        let table = String::from_utf8(table).unwrap();
+        assert!(table.ends_with("  \\x1b[2J\nn\\x07        max_msgs\\u{9b} differs\n"), "{table}");
+        print_json(&mut lines, &replicas).unwrap();
+        let line = String::from_utf8(lines).unwrap();
+        assert!(!line.trim_end().contains(char::is_control), "{line:?}");
+        let read: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!(read["jetwake"]["settings_differ"][0], "max_msgs\u{9b} differs");
+    }
+}

@@ -1,0 +1,80 @@
+//! The log on stderr: its level, its format, and the lines of the storage engine.
+
+use std::fmt::Debug;
+use std::io::stderr;
+
+use crate::decode::JsonEscaper;
+use crate::text::printable;
+use clap::{Args, ValueEnum};
+use tracing::field::Field;
+use tracing::level_filters::LevelFilter;
+use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
+use tracing_subscriber::prelude::*;
+
+use super::{Failure, flag_or_variable, uses_colours};
+
+/// Libraries that use the `log` crate and report routine work at the info level.
+const VERBOSE_LIBRARIES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
+
+#[derive(Args)]
+pub(super) struct LogArguments {
+    /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `node` and
+    /// `adopt`, otherwise warn] [env: JETWAKE_LOG]
+    #[arg(long, global = true, value_name = "LEVEL")]
+    log: Option<LevelFilter>,
+
+    /// The format of log lines; json writes one object per line [default: text] [env:
+    /// JETWAKE_LOG_FORMAT]
+    #[arg(long, global = true, value_enum, value_name = "FORMAT")]
+    log_format: Option<LogFormat>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum LogFormat {
+    Text,
+    Json,
+}
+
+impl LogArguments {
+    /// Installs the logger, which also receives the records of the `log` crate.
+    pub(super) fn install(self, default: LevelFilter) -> Result<LogFormat, Failure> {
+        let level = flag_or_variable(self.log, "JETWAKE_LOG", str::parse)?.unwrap_or(default);
+        let format = flag_or_variable(self.log_format, "JETWAKE_LOG_FORMAT", |text| {
+            LogFormat::from_str(text, true).map_err(|_| "expected text or json")
+        })?;
+        let format = format.unwrap_or(LogFormat::Text);
+        let library_level = match level {
+            LevelFilter::INFO => LevelFilter::WARN,
+            LevelFilter::DEBUG => LevelFilter::INFO,
+            level => level,
+        };
+        let libraries = VERBOSE_LIBRARIES.map(|name| (name, library_level));
+        let filter = Targets::new().with_default(level).with_targets(libraries);
+        let lines = tracing_subscriber::fmt::layer().with_target(false);
+        let lines = match format {
+            LogFormat::Text => lines
+                .with_ansi(uses_colours(&stderr()))
+                .fmt_fields(debug_fn(write_field))
+                .with_writer(stderr)
+                .boxed(),
+            LogFormat::Json => lines
+                .json()
+                .flatten_event(true)
+                .with_writer(|| JsonEscaper(stderr().lock()))
+                .boxed(),
+        };
+        tracing_subscriber::registry().with(lines).with(filter).init();
+        Ok(format)
+    }
+}
+
+/// Writes one field of a text line. Any field may quote a peer or a client, so all are escaped.
+fn write_field(out: &mut Writer<'_>, field: &Field, value: &dyn Debug) -> std::fmt::Result {
+    let value = format!("{value:?}");
+    match field.name() {
+        "message" => out.write_str(&printable(&value)),
+        "log.module_path" | "log.file" | "log.line" => Ok(()),
+        name => write!(out, " {name}={}", printable(&value)),
+    }
+}

@@ -1,0 +1,223 @@
+//! The command line: one file a command.
+//!
+//! What is wrong with the command line itself exits 2, with what was expected; everything else
+//! that fails exits 1. Results go to stdout, all else to stderr.
+
+mod access;
+#[cfg(feature = "nats")]
+mod adopt;
+mod certify;
+mod completions;
+mod decode;
+mod demo;
+mod get;
+mod info;
+mod log;
+#[cfg(feature = "nats")]
+mod nats_access;
+mod node;
+mod peer;
+mod print;
+mod publish;
+mod replay;
+#[cfg(feature = "nats")]
+mod shadow;
+mod sim;
+#[cfg(feature = "nats")]
+mod tap;
+
+use std::fmt::Display;
+use std::io::{IsTerminal, Write};
+use std::process::ExitCode;
+
+use crate::decode::shorten;
+use crate::text::printable;
+use crate::transport::redact_urls;
+use clap::{Parser, Subcommand};
+use rustix::fs::Mode;
+use tracing::level_filters::LevelFilter;
+
+use log::{LogArguments, LogFormat};
+
+/// Maximum bytes of the error that ends the program; it can quote input of any length.
+const MAX_ERROR_BYTES: usize = 16 * 1024;
+
+/// Replicated streams of messages, by the protocols that NATS JetStream clusters use among
+/// themselves.
+#[derive(Parser)]
+#[command(name = "jetwake", version, max_term_width = 100, after_help = FIRST_STEPS)]
+struct CommandLine {
+    #[command(flatten)]
+    log: LogArguments,
+
+    #[command(subcommand)]
+    command: Command,
+}
+
+const FIRST_STEPS: &str = "\
+Three nodes by hand, on one machine:
+  jetwake certify --dir certs n1 n2 n3 --client me
+  jetwake node --name n1 --listen 127.0.0.1:4101 --dir data/n1 --stream 'ORDERS=orders.>' \\
+      --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
+      --ca certs/ca.pem --certificate certs/n1.pem --key certs/n1.key
+  (n2 and n3 likewise)
+  export JETWAKE_NODES=n1=127.0.0.1:4101,n2=127.0.0.1:4102,n3=127.0.0.1:4103
+  export JETWAKE_CA=certs/ca.pem JETWAKE_CERTIFICATE=certs/me.pem JETWAKE_KEY=certs/me.key
+  jetwake pub  ORDERS orders.new 'two of the blue ones'
+  jetwake get  ORDERS
+  jetwake info ORDERS";
+
+#[derive(Subcommand)]
+enum Command {
+    Demo(demo::DemoArguments),
+    Node(Box<node::NodeArguments>),
+    Pub(publish::PublishArguments),
+    Get(get::GetArguments),
+    Info(info::InfoArguments),
+    Peer(peer::PeerArguments),
+    #[cfg(feature = "nats")]
+    Adopt(Box<adopt::AdoptArguments>),
+    Certify(certify::CertifyArguments),
+    Replay(replay::ReplayArguments),
+    Sim(sim::SimArguments),
+    Decode(crate::decode::DecodeArguments),
+    #[cfg(feature = "nats")]
+    Tap(tap::TapArguments),
+    #[cfg(feature = "nats")]
+    Shadow(Box<shadow::ShadowArguments>),
+    Completions(completions::CompletionsArguments),
+}
+
+/// Why a command did not succeed.
+enum Failure {
+    /// The command line is wrong: exits 2.
+    Usage(String),
+    /// Anything else: exits 1.
+    Other(anyhow::Error),
+}
+
+impl<E: Into<anyhow::Error>> From<E> for Failure {
+    fn from(error: E) -> Self {
+        Self::Other(error.into())
+    }
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
+    let CommandLine { log, command } = match CommandLine::try_parse() {
+        Ok(parsed) => parsed,
+        Err(help) if !help.use_stderr() => help.exit(),
+        // The error quotes the argument, which may be a URL with a password.
+        Err(error) => {
+            tell(error.to_string().trim_end());
+            return ExitCode::from(2);
+        }
+    };
+    let (usual, stores_payloads) = match command {
+        Command::Node(_) => (LevelFilter::INFO, true),
+        #[cfg(feature = "nats")]
+        Command::Adopt(_) => (LevelFilter::INFO, true),
+        #[cfg(feature = "nats")]
+        Command::Shadow(_) | Command::Tap(_) => (LevelFilter::WARN, true),
+        _ => (LevelFilter::WARN, false),
+    };
+    if stores_payloads {
+        // The storage engine creates its files with the default mode.
+        rustix::process::umask(Mode::from_raw_mode(0o077));
+    }
+    let format = match log.install(usual) {
+        Ok(format) => format,
+        Err(failure) => return report(failure, LogFormat::Text),
+    };
+    run(command).map_or_else(|failure| report(failure, format), |()| ExitCode::SUCCESS)
+}
+
+fn run(command: Command) -> Result<(), Failure> {
+    match command {
+        Command::Demo(arguments) => demo::run(arguments),
+        Command::Node(arguments) => node::run(*arguments),
+        Command::Pub(arguments) => publish::run(arguments),
+        Command::Get(arguments) => get::run(arguments),
+        Command::Info(arguments) => info::run(arguments),
+        Command::Peer(arguments) => peer::run(arguments),
+        #[cfg(feature = "nats")]
+        Command::Adopt(arguments) => adopt::run(*arguments),
+        Command::Certify(arguments) => certify::run(arguments),
+        Command::Replay(arguments) => replay::run(arguments),
+        Command::Sim(arguments) => sim::run(arguments),
+        Command::Decode(arguments) => decode::run(&arguments),
+        #[cfg(feature = "nats")]
+        Command::Tap(arguments) => tap::run(arguments),
+        #[cfg(feature = "nats")]
+        Command::Shadow(arguments) => shadow::run(*arguments),
+        Command::Completions(arguments) => completions::run(&arguments),
+    }
+}
+
+/// Prints the error that ends the program, and returns the exit code.
+fn report(failure: Failure, format: LogFormat) -> ExitCode {
+    let (error, hint, code) = match failure {
+        Failure::Usage(why) => (why, "\n\nFor more information, try '--help'.", 2),
+        // The reader of the output has read enough, which is not a failure.
+        Failure::Other(error) if error.downcast_ref().is_some_and(is_closed_pipe) => {
+            return ExitCode::SUCCESS;
+        }
+        Failure::Other(error) => (format!("{error:#}"), "", 1),
+    };
+    let error = redact_urls(&error);
+    let error = shorten(&error, MAX_ERROR_BYTES);
+    if format == LogFormat::Json && LevelFilter::current() != LevelFilter::OFF {
+        tracing::error!("{error}");
+    } else {
+        tell(&format!("error: {error}{hint}"));
+    }
+    ExitCode::from(code)
+}
+
+fn is_closed_pipe(error: &std::io::Error) -> bool {
+    error.kind() == std::io::ErrorKind::BrokenPipe
+}
+
+/// Prints lines on stderr, without control characters or credentials in URLs. A write error is
+/// ignored, because there is nowhere to report it.
+fn tell(text: &str) {
+    let text = redact_urls(text);
+    let lines: Vec<_> = text.split('\n').map(printable).collect();
+    let _ = writeln!(std::io::stderr(), "{}", lines.join("\n"));
+}
+
+/// Whether output is coloured: on a terminal, unless `NO_COLOR` is set or `TERM` is `dumb`.
+fn uses_colours(output: &impl IsTerminal) -> bool {
+    output.is_terminal()
+        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+        && std::env::var_os("TERM").is_none_or(|value| value != "dumb")
+}
+
+/// Returns the flag's value if it was given, and otherwise parses an environment variable. An empty
+/// variable counts as unset.
+fn flag_or_variable<T, E: Display>(
+    flag: Option<T>,
+    name: &str,
+    parse: impl FnOnce(&str) -> Result<T, E>,
+) -> Result<Option<T>, Failure> {
+    let value = std::env::var_os(name).filter(|value| flag.is_none() && !value.is_empty());
+    let Some(value) = value else { return Ok(flag) };
+    let invalid = |why: &dyn Display| Failure::Usage(format!("{name}={value:?}: {why}"));
+    let text = value.to_str().ok_or_else(|| invalid(&"expected UTF-8"))?;
+    parse(text.trim()).map(Some).map_err(|why| invalid(&why))
+}
+
+/// Runs a future on a runtime of one thread.
+fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
+}
+
+/// Splits `NAME=VALUE`.
+fn name_and_value(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=') {
+        Some((name, value)) if !name.is_empty() && !value.is_empty() => {
+            Ok((name.to_owned(), value.to_owned()))
+        }
+        _ => Err("expected NAME=VALUE".into()),
+    }
+}

@@ -1,0 +1,359 @@
+//! `jetwake node`: runs one server.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::server::{Reloader, Server};
+use crate::settings::{
+    Given, GivenStream, GivenTransport, ServerConfig, SettingsError, Span, resolve_path,
+};
+#[cfg(feature = "nats")]
+use crate::transport::nats::NatsAccess;
+use anyhow::Context;
+use clap::Args;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+use tokio::sync::oneshot;
+
+use super::access::TlsArguments;
+#[cfg(feature = "nats")]
+use super::nats_access::NatsArguments;
+use super::{Failure, block_on, name_and_value};
+
+/// Run one server of a cluster.
+///
+/// Settings come from a file, from flags, or from both; a flag overrides the file. When the node is
+/// ready it prints "listening on ADDRESS" on stdout, and nothing else ever. It stops on SIGINT and
+/// SIGTERM. On SIGHUP it reads its settings again and applies the peers and certificates.
+#[derive(Args)]
+#[command(after_help = EXAMPLE)]
+pub(super) struct NodeArguments {
+    /// A settings file in TOML (an example is below), or one stream in JSON as for --stream.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+
+    /// The name of this server; the other servers must use the same. Its certificate must hold it.
+    #[arg(long)]
+    name: Option<String>,
+
+    /// The cluster's name; servers and clients of another cluster are refused [default: jetwake]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+
+    /// Where to listen for servers and clients; port 0 lets the system choose.
+    #[arg(long, value_name = "HOST:PORT")]
+    listen: Option<String>,
+
+    /// Serve /healthz and /metrics over plain HTTP at this address; with port 0, the log shows the
+    /// port.
+    #[arg(long, value_name = "HOST:PORT")]
+    http: Option<String>,
+
+    /// The other servers; repeat the flag or separate them by commas. An entry for this server is
+    /// ignored, so that all servers may be given the same list. The name alone will do where
+    /// a NATS server stands between them.
+    #[arg(long = "peer", value_name = "NAME[=HOST:PORT]", value_parser = peer, value_delimiter = ',')]
+    peers: Vec<(String, String)>,
+
+    /// How servers reach each other: tcp, or nats for a NATS server between them [default: tcp]
+    #[arg(long, value_name = "WAY")]
+    transport: Option<GivenTransport>,
+
+    #[cfg(feature = "nats")]
+    #[command(flatten)]
+    nats: NatsArguments,
+
+    /// Let clients of the NATS server publish to the streams, and ask JetStream's API about them; the
+    /// account must not have JetStream itself.
+    #[cfg(feature = "nats")]
+    #[arg(long, requires = "servers", help_heading = "NATS server")]
+    nats_clients: bool,
+
+    /// The folder for the data; made if it is not there, and held by one node at a time.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+
+    /// A stream and its subjects, or a file with the JSON that `nats stream add --output` writes;
+    /// repeat it for each. Must be the same on every server. Each server stores a replica, whatever
+    /// the file's num_replicas says.
+    #[arg(long = "stream", value_name = "NAME=SUBJECT[,SUBJECT...]|FILE", value_parser = stream)]
+    streams: Vec<StreamFlag>,
+
+    /// An interval, such as heartbeat=50ms; repeat it for each. There are election_min (4s),
+    /// election_max (9s), heartbeat (1s), lost_quorum (10s), log_catchup_stall (2s),
+    /// catchup_start (5s), catchup_silence (30s), catchup_retry (2s), comparison_rest (10m; 0s for no
+    /// comparison of replicas) and comparison_turn (1s).
+    #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
+    timers: Vec<(String, Span)>,
+
+    /// A limit, such as message=64KiB, stored_bytes=-1 (none) or batch_time=5s; repeat it for each.
+    /// K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers of 1024. The
+    /// error for an unknown name lists all names.
+    #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
+    limits: Vec<(String, toml::Value)>,
+
+    #[command(flatten)]
+    tls: TlsArguments,
+
+    /// Record every event in a file, for `jetwake replay`.
+    #[arg(long, value_name = "FILE", help_heading = "For tests and tools")]
+    trace: Option<PathBuf>,
+
+    /// Stop as well when stdin ends: a node does not outlive a parent that holds the other end.
+    #[arg(long, help_heading = "For tests and tools")]
+    until_stdin_closes: bool,
+
+    /// Where all randomness of the node comes from [default: drawn from the system]
+    #[arg(long, value_name = "NUMBER", help_heading = "For tests and tools")]
+    seed: Option<u64>,
+}
+
+const EXAMPLE: &str = r#"A settings file (docs/configuration.md has every key). Relative paths start at its directory, and
+~/ is the home directory:
+
+name = "n1"
+listen = "127.0.0.1:4101"
+dir = "data/n1"
+# http = "127.0.0.1:8222"       # /healthz and /metrics
+# insecure_plaintext = true     # instead of [tls]; stands up here, above the first [section]
+
+[peers]
+n2 = "127.0.0.1:4102"
+n3 = "127.0.0.1:4103"
+
+[[stream]]
+name = "ORDERS"
+subjects = ["orders.>"]
+# max_age = "7d"                # options have the names of NATS's JSON
+# max_bytes = "1GB"             # -1 for no limit; also max_msgs, max_msg_size
+# discard = "new"
+# allow_atomic = true           # also allow_msg_ttl, allow_rollup_hdrs, deny_purge, ...
+# file = "orders.json"          # as for --stream; other keys override it
+# subject_transform = { src = "orders.*", dest = "orders.{{partition(8,1)}}.$1" }
+# servers = ["n1", "n2", "n3"]  # who keeps it from the beginning, if not all
+# joins = true                  # this server waits for `jetwake peer add`
+
+[tls]
+ca = "certs/ca.pem"
+certificate = "certs/n1.pem"
+key = "certs/n1.key"
+
+# [timers]                      # as for --timer
+# election_min = "4s"
+
+# [limits]                      # as for --limit
+# message = "1MiB"
+
+# [nats]                        # needs transport = "nats" above [peers]
+# servers = ["nats://127.0.0.1:4222"]   # also credentials, nkey, user, password, ca,
+#                               # certificate, key, prefix
+
+# [nats_clients]                # NATS clients publish; as [nats], with domain for prefix
+# servers = ["nats://127.0.0.1:4222"]"#;
+
+/// The value of `--stream`.
+#[derive(Clone)]
+enum StreamFlag {
+    Inline(Box<GivenStream>),
+    File(PathBuf),
+}
+
+fn peer(text: &str) -> Result<(String, String), String> {
+    let text = text.trim();
+    if text.contains('=') { name_and_value(text) } else { Ok((text.to_owned(), String::new())) }
+}
+
+fn stream(text: &str) -> Result<StreamFlag, String> {
+    // A missing file is reported as such if the text looks like a path.
+    if Path::new(text).is_file() || (!text.contains('=') && text.contains(['.', '/'])) {
+        return Ok(StreamFlag::File(text.into()));
+    }
+    let (name, subjects) =
+        name_and_value(text).map_err(|error| format!("{error}, or a JSON file"))?;
+    Ok(StreamFlag::Inline(Box::new(GivenStream {
+        name,
+        subjects: subjects.split(',').map(str::to_owned).collect(),
+        subject_transform: None,
+        duplicate_window: None,
+        max_msg_size: None,
+        max_msgs: None,
+        max_bytes: None,
+        max_msgs_per_subject: None,
+        allow_atomic: false,
+        servers: Vec::new(),
+        joins: false,
+    })))
+}
+
+pub(super) fn timer(text: &str) -> Result<(String, Span), String> {
+    let (name, value) = name_and_value(text)?;
+    Ok((name, value.parse()?))
+}
+
+fn limit(text: &str) -> Result<(String, toml::Value), String> {
+    let (name, value) = name_and_value(text)?;
+    Ok((name, value.parse::<i64>().map_or_else(|_| value.into(), Into::into)))
+}
+
+pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
+    let trace = arguments.trace.take().map(|path| flag_path("trace", &path)).transpose()?;
+    let until_stdin_closes = arguments.until_stdin_closes;
+    let sources = sources(arguments)?;
+    let config = sources.load().map_err(|error| sources.failure(error))?;
+    block_on(async {
+        let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
+        let server = Server::start_with(&config, trace.as_deref()).await?;
+        tokio::spawn(reload_on(hangup, server.reloader(), move || sources.load()));
+        let settings = &config.settings;
+        tracing::info!(name = settings.name, dir = %settings.dir.display(), "ready");
+        announce(&server)?;
+        server.run(stop).await?;
+        Ok(())
+    })
+}
+
+/// Expands a leading `~` that the shell left in a flag, as in `--dir=~/data`.
+pub(super) fn flag_path(flag: &str, path: &Path) -> Result<PathBuf, SettingsError> {
+    resolve_path(flag, Path::new(""), path)
+}
+
+/// Prints the only line on stdout.
+pub(super) fn announce(server: &Server) -> anyhow::Result<()> {
+    let mut out = std::io::stdout();
+    writeln!(out, "listening on {}", server.address()).and_then(|()| out.flush()).context("stdout")
+}
+
+/// Loads and applies the settings at each signal.
+pub(super) async fn reload_on(
+    mut hangup: Signal,
+    reloader: Reloader,
+    load: impl Fn() -> Result<ServerConfig, SettingsError> + Send + Sync + 'static,
+) {
+    let reload = Arc::new(move || anyhow::Ok(reloader.reload(&load()?)?));
+    while hangup.recv().await.is_some() {
+        // A slow file system must not delay heartbeats.
+        let reload = Arc::clone(&reload);
+        match tokio::task::spawn_blocking(move || reload()).await.unwrap_or_else(|e| Err(e.into()))
+        {
+            Ok(pending) => {
+                if !pending.is_empty() {
+                    let pending = pending.join(", ");
+                    tracing::warn!("SIGHUP: these changed settings need a restart: {pending}");
+                }
+                tracing::info!("SIGHUP: settings reloaded");
+            }
+            Err(error) => tracing::error!("SIGHUP: reload failed, nothing changed: {error:#}"),
+        }
+    }
+}
+
+/// The files and flags that a node's settings come from.
+struct Sources {
+    file: Option<PathBuf>,
+    flags: Given,
+    stream_files: Vec<PathBuf>,
+    http: Option<String>,
+}
+
+impl Sources {
+    fn load(&self) -> Result<ServerConfig, SettingsError> {
+        let mut config =
+            ServerConfig::load(self.file.as_deref(), self.flags.clone(), &self.stream_files)?;
+        config.http = self.http.clone().or(config.http);
+        Ok(config)
+    }
+
+    fn failure(&self, error: SettingsError) -> Failure {
+        match (&error, &self.file) {
+            (SettingsError::Field { .. }, None) => {
+                Failure::Usage(format!("{error} (by a flag, or in a file given by --config)"))
+            }
+            (SettingsError::Field { .. }, Some(file)) => {
+                let file = format!("config file {}, with flags", file.display());
+                Failure::Other(anyhow::Error::new(error).context(file))
+            }
+            _ => error.into(),
+        }
+    }
+}
+
+fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
+    let (mut streams, mut stream_files) = (Vec::new(), Vec::new());
+    for stream in arguments.streams {
+        match stream {
+            StreamFlag::Inline(stream) => streams.push(*stream),
+            StreamFlag::File(path) => stream_files.push(path),
+        }
+    }
+    let insecure_plaintext = arguments.tls.insecure_plaintext;
+    #[cfg(feature = "nats")]
+    let (nats, nats_clients) =
+        nats_flags(arguments.transport, arguments.nats, arguments.nats_clients);
+    let flags = Given {
+        name: arguments.name,
+        cluster: arguments.cluster,
+        listen: arguments.listen,
+        dir: arguments.dir,
+        seed: arguments.seed,
+        peers: arguments.peers.into_iter().filter(|(name, _)| !name.is_empty()).collect(),
+        streams,
+        transport: arguments.transport,
+        #[cfg(feature = "nats")]
+        nats,
+        #[cfg(feature = "nats")]
+        nats_clients,
+        tls: arguments.tls.files()?,
+        insecure_plaintext,
+        timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
+        limits: arguments.limits.into_iter().collect(),
+    };
+    Ok(Sources { file: arguments.config, flags, stream_files, http: arguments.http })
+}
+
+/// The NATS servers of the peers and of the clients, which are one if they are named by flags.
+#[cfg(feature = "nats")]
+fn nats_flags(
+    way: Option<GivenTransport>,
+    arguments: NatsArguments,
+    clients: bool,
+) -> (Option<NatsAccess>, Option<NatsAccess>) {
+    let access = arguments.access();
+    let clients = access.clone().filter(|_| clients);
+    // Peers that dial each other need none.
+    let peers = access.filter(|_| clients.is_none() || way == Some(GivenTransport::Nats));
+    (peers, clients)
+}
+
+/// Comes true when the process is asked to end.
+pub(super) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Failure> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let stdin = until_stdin_closes.then(stdin_closes).transpose()?;
+    let stdin = async {
+        match stdin {
+            Some(closed) => drop(closed.await),
+            None => std::future::pending().await,
+        }
+    };
+    Ok(async move {
+        let why = tokio::select! {
+            _ = interrupt.recv() => "SIGINT",
+            _ = terminate.recv() => "SIGTERM",
+            () = stdin => "stdin closed",
+        };
+        tracing::info!("stopping: {why}");
+    })
+}
+
+/// Comes true when stdin ends.
+fn stdin_closes() -> std::io::Result<oneshot::Receiver<()>> {
+    let (closed, receiver) = oneshot::channel();
+    std::thread::Builder::new().name("stdin".into()).spawn(move || {
+        let mut ignored = [0; 1024];
+        while matches!(std::io::stdin().read(&mut ignored), Ok(1..)) {}
+        // If nobody waits any more the node has stopped already.
+        let _ = closed.send(());
+    })?;
+    Ok(receiver)
+}

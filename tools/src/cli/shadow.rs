@@ -1,0 +1,126 @@
+//! `jetwake shadow`: compares the servers' replicas of a stream, and keeps a copy.
+
+use std::io::{Write, stdout};
+use std::path::PathBuf;
+
+use crate::decode::JsonEscaper;
+use crate::shadow::{self, News, ShadowError, ShadowOptions};
+use crate::text::printable;
+use clap::Args;
+use jetwake::ids::Sequence;
+use serde_json::json;
+
+use super::nats_access::NatsArguments;
+use super::print::{Format, Printer};
+use super::{Failure, block_on};
+
+/// Compare what the servers of a cluster have of a stream, and keep a copy of it here.
+///
+/// Each server is read by itself, and every message is compared: subject, header, payload and time. A line
+/// is written for each range of sequences in which servers differ. The copy takes what a majority of the
+/// stream's servers has, and keeps it when the stream lets it go. A second run on the folder goes on where
+/// the first one ended.
+///
+/// Exits 1 if anything differs.
+#[derive(Args)]
+#[command(after_help = AFTER)]
+pub(super) struct ShadowArguments {
+    /// The stream.
+    #[arg(long)]
+    stream: String,
+
+    /// The folder of the copy; made if it is not there. Without it nothing is kept.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+
+    /// Stop once all that the stream has now is compared; otherwise on SIGINT.
+    #[arg(long)]
+    once: bool,
+
+    /// Compare from the first message on, also what was compared before, and the copy with it.
+    #[arg(long)]
+    again: bool,
+
+    /// Write JSON lines for other programs: {"compares":...}, {"diverges":...} and {"waits":...} as it
+    /// happens, and {"summary":...} at the end.
+    #[arg(long)]
+    json: bool,
+
+    /// Print the messages of the copy from this sequence on, and ask no server.
+    #[arg(
+        long,
+        value_name = "SEQUENCE",
+        requires = "dir",
+        conflicts_with_all = ["once", "again", "json", "servers"]
+    )]
+    print: Option<u64>,
+
+    /// How to print a message.
+    #[arg(long, value_enum, default_value_t = Format::Text, requires = "print")]
+    format: Format,
+
+    #[command(flatten)]
+    nats: NatsArguments,
+}
+
+const AFTER: &str = "\
+Examples:
+  jetwake shadow --stream ORDERS --server nats://127.0.0.1:4222 --creds app.creds --dir orders
+  jetwake shadow --stream ORDERS --server nats://127.0.0.1:4222 --creds app.creds --once --json
+  jetwake shadow --stream ORDERS --dir orders --print 1 --format json
+
+The user is one of the stream's account, and needs no more than to publish on
+  $JS.API.STREAM.INFO.ORDERS            $JS.API.CONSUMER.CREATE.ORDERS
+  $JS.API.CONSUMER.DELETE.ORDERS.*      $JS.API.CONSUMER.MSG.NEXT.ORDERS.*
+and to subscribe to _INBOX.>. Each server is read through a consumer of its own, with one replica in its \
+memory, which is gone a minute after this ends at the latest.
+
+What it cannot see: servers that are away; the order of the fields in a header; and messages that are \
+deleted before they are read. A stream that lets messages go once consumers have them (work queue, \
+interest) is refused, as reading it would take them.";
+
+/// Runs the command.
+pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
+    let ShadowArguments { stream, dir, once, again, json, print: first, format, nats } = arguments;
+    if let (Some(first), Some(dir)) = (first, &dir) {
+        let mut out = Printer::new(format);
+        let take = |message: &_| out.print(message).map(|()| true);
+        let read = shadow::read_copy(dir, &stream, Sequence::new(first), take);
+        block_on(async { read.await.map_err(failure) })?;
+        return Ok(out.flush()?);
+    }
+    let Some(access) = nats.access() else {
+        return Err(Failure::Usage("--server: missing, expected a URL".into()));
+    };
+    let mut out = JsonEscaper(stdout().lock());
+    let tell = |news: &News| {
+        match json {
+            true => writeln!(out, "{}", json!(news))?,
+            false => writeln!(out, "{}", printable(&news.to_string()))?,
+        }
+        out.flush()
+    };
+    let options = ShadowOptions { stream, dir, once, again };
+    let stop = async { drop(tokio::signal::ctrl_c().await) };
+    let found = shadow::run(&access, options, tell, stop);
+    let found = block_on(async { found.await.map_err(failure) })?;
+    match json {
+        true => writeln!(out, "{}", json!({ "summary": found }))?,
+        false => {
+            writeln!(out, "{} messages compared, through sequence {}", found.compared, found.last)?
+        }
+    }
+    match found.divergences {
+        0 => Ok(()),
+        1 => Err(anyhow::anyhow!("the servers differ in one range of sequences").into()),
+        ranges => Err(anyhow::anyhow!("the servers differ in {ranges} ranges of sequences").into()),
+    }
+}
+
+/// What failed, and by itself what our output said: it may have been read far enough.
+fn failure(error: ShadowError) -> Failure {
+    match error {
+        ShadowError::Io(error) => error.into(),
+        error => error.into(),
+    }
+}

@@ -1,0 +1,15 @@
+//! The `jetwake` command line, and the tools behind its commands.
+
+#[cfg(feature = "nats")]
+pub mod adopt;
+#[doc(hidden)]
+pub mod cli;
+pub mod decode;
+pub mod demo;
+pub mod replay;
+#[cfg(feature = "nats")]
+pub mod shadow;
+#[cfg(feature = "nats")]
+pub mod tap;
+
+use jetwake_tokio::{client, clock, disk, server, settings, text, transport};
