@@ -252,13 +252,14 @@ pub struct Timers {
 }
 
 /// How often the wait for the answer to a catchup of a log is doubled at most.
-const MOST_PATIENCE: u32 = 4;
+const MAX_STALL_DOUBLINGS: u32 = 4;
 
 impl Timers {
     /// How long a follower whose catchup stalled so often in a row waits for the answer: it may be large, and still
     /// on its way to where nobody listens any more.
-    pub(crate) fn log_catchup_patience(&self, stalls: u32) -> Duration {
-        let doubled = self.log_catchup_stall * (1 << stalls.saturating_sub(1).min(MOST_PATIENCE));
+    pub(crate) fn log_catchup_timeout(&self, stalls: u32) -> Duration {
+        let doubled =
+            self.log_catchup_stall * (1 << stalls.saturating_sub(1).min(MAX_STALL_DOUBLINGS));
         doubled.min(self.lost_quorum / 4 * 3).max(self.log_catchup_stall)
     }
 }

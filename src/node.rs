@@ -70,12 +70,12 @@ pub use invariants::InvariantViolation;
 #[doc(hidden)]
 pub use invariants::InvariantViolation as Unsound;
 
-use group::{Group, Machine, NewGroup};
+use group::{Group, NewGroup, StateMachine};
 use info::Names;
 use timers::Timers;
 
 /// How often in a row the deadline of a group may stay the same although it was handled.
-const DEADLINES_OF_A_MOMENT: u32 = 8;
+const MAX_DEADLINE_REPEATS: u32 = 8;
 
 /// One server's part in all its groups.
 #[derive(Debug)]
@@ -149,12 +149,12 @@ impl Node {
         {
             node.out.canary = node.config.limits.canary;
         }
-        for (place, config) in (0_u32..).zip(node.config.groups.clone()) {
+        for (index, config) in (0_u32..).zip(node.config.groups.clone()) {
             if let GroupKind::Meta(meta) = &config.kind {
-                node.meta = Some(GroupId(place));
+                node.meta = Some(GroupId(index));
                 node.cluster.clone_from(&meta.cluster);
             }
-            node.add_group(GroupId(place), NewGroup::from(&config));
+            node.add_group(GroupId(index), NewGroup::from(&config));
         }
         Ok(node)
     }
@@ -168,9 +168,9 @@ impl Node {
         let mut group = Group::new(id, new, me, &mut self.context());
         group.account = account;
         match &mut group.machine {
-            Machine::Stream(stream) => stream.set_domain(&self.config.domain),
-            Machine::Meta(meta) => meta.name_servers(self.peers.clone()),
-            Machine::Plain(_) | Machine::Consumer(_) => {}
+            StateMachine::Stream(stream) => stream.set_domain(&self.config.domain),
+            StateMachine::Meta(meta) => meta.name_servers(self.peers.clone()),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
         self.groups.push(Some(Box::new(group)));
     }
@@ -237,27 +237,27 @@ impl Node {
             }
             Event::Applied { group, through } => {
                 let says = StateMachineEvent::Processed { through, applied: through };
-                self.with(group, |group, cx| group.hear_machine(cx, says));
+                self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
             }
             Event::SnapshotTaken { group, index, data } => {
                 self.with(group, |group, cx| group.handle_snapshot_taken(cx, index, data));
             }
             Event::Machine { group, says } => {
-                self.with(group, |group, cx| group.hear_machine(cx, says));
+                self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
             }
             Event::DeadlineReached => self.deadline_reached(),
             Event::Assigned { group, sync } => {
                 self.with(group, |group, _| group.assigned(sync));
             }
             Event::ConfigurationLogged { group } => {
-                self.with(group, |group, _| group.log_configures());
+                self.with(group, |group, _| group.configure_from_log());
             }
             Event::SnapshotLoaded { load, part } => {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::ServersNamed(names) => self.name_servers(names),
-            Event::ServerTold { peer, server } => self.server_told(peer, *server),
+            Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
             Event::WallClockBehind { by } => self.wall_clock_behind(by),
         }
         self.settle();
@@ -269,10 +269,10 @@ impl Node {
             self.receive(Some(self.me), &subject, reply, &payload);
         }
         self.follow_assignments();
-        self.tell_resized();
-        self.let_assignments_go();
+        self.report_resized();
+        self.replace_meta_log();
         self.open_blank();
-        self.erase_what_let_go();
+        self.erase_removed_replicas();
         while let Some((group, token)) = self.budget.woken() {
             self.with(group, |group, cx| group.budget_available(cx, token));
         }
@@ -280,9 +280,9 @@ impl Node {
 
     /// A server says whether it reads binary snapshots.
     fn announced(&mut self, peer: PeerId, binary_snapshots: bool) {
-        for place in 0..self.groups.len() {
+        for index in 0..self.groups.len() {
             // Groups are numbered by `u32`.
-            let group = GroupId(place as u32);
+            let group = GroupId(index as u32);
             self.with(group, |group, cx| group.announced(cx, peer, binary_snapshots));
         }
     }
@@ -305,11 +305,11 @@ impl Node {
     }
 
     /// What a server tells of itself is for the meta group, if it is a member.
-    fn server_told(&mut self, peer: PeerId, server: Server) {
+    fn handle_server_report(&mut self, peer: PeerId, server: Server) {
         let member = |meta: &GroupId| self.group_at(*meta).is_some_and(|group| group.has(peer));
         if let Some(meta) = self.meta.filter(member) {
             self.peers.insert(peer, server.name.clone());
-            self.with(meta, |group, _| group.server_told(peer, server));
+            self.with(meta, |group, _| group.handle_server_report(peer, server));
         }
     }
 
@@ -361,8 +361,8 @@ impl Node {
     /// How far a consumer is; none if the group is not that of one.
     pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
         match &self.group_at(group)?.machine {
-            Machine::Consumer(consumer) => Some(consumer),
-            Machine::Plain(_) | Machine::Stream(_) | Machine::Meta(_) => None,
+            StateMachine::Consumer(consumer) => Some(consumer),
+            StateMachine::Plain(_) | StateMachine::Stream(_) | StateMachine::Meta(_) => None,
         }
     }
 
@@ -402,7 +402,7 @@ impl Node {
             self.resized.push(id);
         }
         match &group.machine {
-            Machine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
+            StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
             _ => self.pace.uncounted.remove(&id),
         };
         self.timers.set(id, group.deadline());
@@ -430,8 +430,9 @@ impl Node {
                 group.handle_info_request(cx, names, started, reply);
             });
         }
-        if self.group_at(id).is_some_and(|group| group.info.gatherings.await_at(subject)) {
-            return self.with(id, |group, cx| group.hear_told(cx, from, subject, payload));
+        if self.group_at(id).is_some_and(|group| group.info.fanouts.await_at(subject)) {
+            return self
+                .with(id, |group, cx| group.handle_info_response(cx, from, subject, payload));
         }
         self.with(id, |group, cx| group.handle_message(cx, from, subject, reply, payload));
     }
@@ -453,32 +454,33 @@ impl Node {
             return self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
         }
         if let Request::Api { client, subject, payload } = &request {
-            let asked = (client, subject, payload);
-            if self.take_question(id, group, asked) {
+            let api_request = (client, subject, payload);
+            if self.handle_api_query(id, group, api_request) {
                 return;
             }
             if self.group_at(group).is_some_and(|group| group.meta().is_some()) {
-                return self.take_wish(group, id, asked);
+                return self.handle_api_change(group, id, api_request);
             }
         }
         self.with_names(group, |group, cx, names| group.request(cx, names, id, request));
     }
 
     fn deadline_reached(&mut self) {
-        let mut again = 0;
+        let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now
         {
             self.with_names(group, |group, cx, names| {
                 group.handle_deadline(cx);
                 group.answer_due(cx, names);
-                group.gather_on(cx);
+                group.retry_fanouts(cx);
             });
             // A group whose deadline does not move would be asked for ever: that is a bug here. Two
             // of one group may fall on one moment, though, and the next of one on that of the other.
-            again = if self.timers.first() == Some((time, group, wake)) { again + 1 } else { 0 };
+            repeats =
+                if self.timers.first() == Some((time, group, wake)) { repeats + 1 } else { 0 };
             assert!(
-                again < DEADLINES_OF_A_MOMENT,
+                repeats < MAX_DEADLINE_REPEATS,
                 "{wake:?} of group {group} at {time} was handled and did not move"
             );
         }

@@ -28,12 +28,12 @@ use crate::wire::{
 };
 
 /// Names in one answer (upstream: `JSApiNamesLimit`).
-const NAMES: u64 = 1024;
+const MAX_LIST_NAMES: u64 = 1024;
 /// Streams or consumers told of in one answer (upstream: `JSApiListLimit`).
-const TOLD: u64 = 256;
+const MAX_LIST_ITEMS: u64 = 256;
 
 /// What a question is answered from.
-struct Asked<'a> {
+struct Query<'a> {
     request: RequestId,
     meta: &'a Meta,
     servers: Servers,
@@ -47,32 +47,32 @@ struct Asked<'a> {
 /// What becomes of a question.
 enum Outcome {
     Answer(Bytes),
-    Gather(Box<Gathering>),
+    FanOut(Box<Gathering>),
 }
 
 impl Node {
     /// Answers a question, or asks others for the answer; whether it is one.
-    pub(super) fn take_question(
+    pub(super) fn handle_api_query(
         &mut self,
         id: RequestId,
         group: GroupId,
         (client, subject, payload): (&Bytes, &Bytes, &Bytes),
     ) -> bool {
         // What cannot be read is refused by who takes wishes.
-        let Ok(question) = ApiRequest::parse(subject, payload, &self.config.limits) else {
+        let Ok(api_request) = ApiRequest::parse(subject, payload, &self.config.limits) else {
             return false;
         };
-        if !question.is_question() {
+        if !api_request.is_question() {
             return false;
         }
-        let kind = question.response_type();
+        let kind = api_request.response_type();
         let client = read_client(client, &self.context());
         let outcome = client
-            .and_then(|client| self.answer_to(id, group, client.unwrap_or_default(), question));
+            .and_then(|client| self.answer_to(id, group, client.unwrap_or_default(), api_request));
         match outcome {
             Ok(Outcome::Answer(answer)) => self.out.answer(id, Answer::Json(answer)),
-            Ok(Outcome::Gather(gathering)) => {
-                self.with(group, |group, cx| group.gather(cx, *gathering));
+            Ok(Outcome::FanOut(fanout)) => {
+                self.with(group, |group, cx| group.fan_out(cx, *fanout));
             }
             Err(error) => self.out.answer(id, Answer::Json(api::refusal(kind, error))),
         }
@@ -84,7 +84,7 @@ impl Node {
         request: RequestId,
         group: GroupId,
         client: ClientInfo,
-        question: ApiRequest,
+        api_request: ApiRequest,
     ) -> Result<Outcome, ApiError> {
         let group = self.group_at(group).ok_or(ApiError::BAD_REQUEST)?;
         let meta = group.meta().ok_or(ApiError::BAD_REQUEST)?;
@@ -93,21 +93,21 @@ impl Node {
         }
         let servers = group.servers(self.now, &self.config.timers);
         let (kind, now) =
-            (question.response_type(), GoTime::from_time(self.pace.wall.at(self.now)));
-        let asked = Asked { request, meta, servers, cluster: &self.cluster, client, kind, now };
-        let gather = |gathering| Outcome::Gather(Box::new(gathering));
-        match question {
-            ApiRequest::StreamInfo(name) => asked.one_stream(&name).map(gather),
-            ApiRequest::StreamNames(part) => Ok(Outcome::Answer(asked.stream_names(&part))),
-            ApiRequest::StreamList(part) => Ok(gather(asked.list_streams(&part))),
+            (api_request.response_type(), GoTime::from_time(self.pace.wall.at(self.now)));
+        let query = Query { request, meta, servers, cluster: &self.cluster, client, kind, now };
+        let fan_out = |fanout| Outcome::FanOut(Box::new(fanout));
+        match api_request {
+            ApiRequest::StreamInfo(name) => query.one_stream(&name).map(fan_out),
+            ApiRequest::StreamNames(part) => Ok(Outcome::Answer(query.stream_names(&part))),
+            ApiRequest::StreamList(part) => Ok(fan_out(query.list_streams(&part))),
             ApiRequest::ConsumerInfo { stream, consumer } => {
-                asked.one_consumer(stream, consumer).map(gather)
+                query.one_consumer(stream, consumer).map(fan_out)
             }
             ApiRequest::ConsumerNames(stream, part) => {
-                asked.consumer_names(&stream, &part).map(Outcome::Answer)
+                query.consumer_names(&stream, &part).map(Outcome::Answer)
             }
             ApiRequest::ConsumerList(stream, part) => {
-                asked.list_consumers(stream, &part).map(gather)
+                query.list_consumers(stream, &part).map(fan_out)
             }
             _ => Err(ApiError::BAD_REQUEST),
         }
@@ -116,31 +116,31 @@ impl Node {
 
 impl Group {
     /// Asks those who have what a client wants to know of.
-    fn gather(&mut self, context: &mut Context<'_>, gathering: Gathering) {
-        if gathering.is_complete() {
-            return self.tell(context, gathering);
+    fn fan_out(&mut self, context: &mut Context<'_>, fanout: Gathering) {
+        if fanout.is_complete() {
+            return self.answer_fanout(context, fanout);
         }
-        if !self.info.gatherings.have_room(&gathering, context.limits.meta_requests) {
-            let refused = api::refusal(gathering.kind, ApiError::INSUFFICIENT_RESOURCES);
-            return context.out.answer(gathering.request, Answer::Json(refused));
+        if !self.info.fanouts.have_room(&fanout, context.limits.meta_requests) {
+            let refused = api::refusal(fanout.kind, ApiError::INSUFFICIENT_RESOURCES);
+            return context.out.answer(fanout.request, Answer::Json(refused));
         }
         let inbox = info_reply_subject(context.random);
         context.out.subscribe(self.id, inbox.clone());
-        ask(context, &inbox, &gathering);
-        self.info.gatherings.begin(context.now, inbox, gathering);
+        send_info_requests(context, &inbox, &fanout);
+        self.info.fanouts.begin(context.now, inbox, fanout);
     }
 
     /// A server tells of a stream or consumer.
-    pub(super) fn hear_told(
+    pub(super) fn handle_info_response(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
         inbox: &Subject,
         payload: &Bytes,
     ) {
-        match self.info.gatherings.hear(inbox, payload, context.limits) {
+        match self.info.fanouts.hear(inbox, payload, context.limits) {
             Ok(false) => {}
-            Ok(true) => self.end_gathering(context, inbox),
+            Ok(true) => self.finish_fanout(context, inbox),
             Err(error) => {
                 context.out.report(self.id, Report::Refused { from, why: format!("{error}") });
             }
@@ -148,38 +148,38 @@ impl Group {
     }
 
     /// Asks again where nothing was told, or gives it up.
-    pub(super) fn gather_on(&mut self, context: &mut Context<'_>) {
-        let Some(overdue) = self.info.gatherings.overdue(context.now) else { return };
+    pub(super) fn retry_fanouts(&mut self, context: &mut Context<'_>) {
+        let Some(overdue) = self.info.fanouts.overdue(context.now) else { return };
         for inbox in overdue {
-            self.end_gathering(context, &inbox);
+            self.finish_fanout(context, &inbox);
         }
-        for (inbox, gathering) in self.info.gatherings.iter() {
-            ask(context, inbox, gathering);
+        for (inbox, fanout) in self.info.fanouts.iter() {
+            send_info_requests(context, inbox, fanout);
         }
     }
 
-    fn end_gathering(&mut self, context: &mut Context<'_>, inbox: &Subject) {
+    fn finish_fanout(&mut self, context: &mut Context<'_>, inbox: &Subject) {
         context.out.unsubscribe(inbox);
-        if let Some(gathering) = self.info.gatherings.end(inbox) {
-            self.tell(context, gathering);
+        if let Some(fanout) = self.info.fanouts.end(inbox) {
+            self.answer_fanout(context, fanout);
         }
     }
 
-    fn tell(&self, context: &mut Context<'_>, gathering: Gathering) {
+    fn answer_fanout(&self, context: &mut Context<'_>, fanout: Gathering) {
         let Some(meta) = self.meta() else { return };
-        let request = gathering.request;
-        context.out.answer(request, Answer::Json(gathering.answer(meta.assignments())));
+        let request = fanout.request;
+        context.out.answer(request, Answer::Json(fanout.answer(meta.assignments())));
     }
 }
 
 /// Asks for what is not known yet.
-fn ask(context: &mut Context<'_>, inbox: &Subject, gathering: &Gathering) {
-    for subject in gathering.subjects() {
+fn send_info_requests(context: &mut Context<'_>, inbox: &Subject, fanout: &Gathering) {
+    for subject in fanout.subjects() {
         context.out.publish(subject, Some(inbox.clone()), Bytes::new());
     }
 }
 
-impl<'a> Asked<'a> {
+impl<'a> Query<'a> {
     fn key(&self, name: &str) -> StreamKey {
         StreamKey { account: self.client.service_account().into(), name: name.into() }
     }
@@ -205,13 +205,13 @@ impl<'a> Asked<'a> {
         let total = all.len() as u64;
         let offset = part.offset.min(total);
         // No list is longer than memory.
-        let (skip, most) = (offset as usize, limit as usize);
+        let (skip, max) = (offset as usize, limit as usize);
         let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
         let page = Page { total: number(total), offset: number(offset), limit: number(limit) };
-        (page, all.into_iter().skip(skip).take(most).collect())
+        (page, all.into_iter().skip(skip).take(max).collect())
     }
 
-    fn gather(&self, page: Page, untold: Untold, told: Told) -> Gathering {
+    fn fan_out(&self, page: Page, untold: Untold, told: Told) -> Gathering {
         let (request, client, kind) = (self.request, self.client.clone(), self.kind);
         Gathering { request, client, kind, page, untold, told }
     }
@@ -231,12 +231,12 @@ impl<'a> Asked<'a> {
             return Err(ApiError::STREAM_OFFLINE);
         }
         let told = Told::Streams([(name.into(), None)].into());
-        Ok(self.gather(Page::default(), Untold::default(), told))
+        Ok(self.fan_out(Page::default(), Untold::default(), told))
     }
 
     fn list_streams(&self, part: &Part) -> Gathering {
         let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
-        let (page, named) = self.page(self.streams(part), part, TOLD);
+        let (page, named) = self.page(self.streams(part), part, MAX_LIST_ITEMS);
         for (key, stream) in named {
             let lost = self.lost(&stream.assignment.group);
             if stream.offline().is_some() || lost.is_some() {
@@ -247,30 +247,30 @@ impl<'a> Asked<'a> {
                 told.insert(key.name.clone(), lost.map(assigned).map(Box::new));
             }
         }
-        self.gather(page, untold, Told::Streams(told))
+        self.fan_out(page, untold, Told::Streams(told))
     }
 
     fn one_consumer(&self, stream: String, name: String) -> Result<Gathering, ApiError> {
-        let there = self.stream(&self.key(&stream))?;
-        let consumer = there.consumer(&name).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+        let assigned = self.stream(&self.key(&stream))?;
+        let consumer = assigned.consumer(&name).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         if let Some(why) = consumer.offline() {
             return Err(ApiError::CONSUMER_OFFLINE_REASON.with(&[("err", &why)]));
         }
         let peers = &consumer.assignment.group.peers;
-        if there.offline().is_some() || self.servers.all_offline(peers) {
+        if assigned.offline().is_some() || self.servers.all_offline(peers) {
             return Err(ApiError::CONSUMER_OFFLINE);
         }
         let told = Told::Consumers(stream, [(name, None)].into());
-        Ok(self.gather(Page::default(), Untold::default(), told))
+        Ok(self.fan_out(Page::default(), Untold::default(), told))
     }
 
     fn list_consumers(&self, stream: String, part: &Part) -> Result<Gathering, ApiError> {
-        let there = self.stream(&self.key(&stream))?;
+        let assigned = self.stream(&self.key(&stream))?;
         let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
-        let (page, named) = self.page(there.consumers().collect(), part, TOLD);
+        let (page, named) = self.page(assigned.consumers().collect(), part, MAX_LIST_ITEMS);
         for consumer in named {
             let (name, lost) = (&consumer.assignment.name, self.lost(&consumer.assignment.group));
-            let offline = there.offline().or(consumer.offline()).is_some();
+            let offline = assigned.offline().or(consumer.offline()).is_some();
             if offline || lost.is_some() {
                 untold.add(name, consumer.offline());
             }
@@ -279,19 +279,19 @@ impl<'a> Asked<'a> {
                 told.insert(name.clone(), lost.map(assigned).map(Box::new));
             }
         }
-        Ok(self.gather(page, untold, Told::Consumers(stream, told)))
+        Ok(self.fan_out(page, untold, Told::Consumers(stream, told)))
     }
 
     fn stream_names(&self, part: &Part) -> Bytes {
-        let (page, named) = self.page(self.streams(part), part, NAMES);
+        let (page, named) = self.page(self.streams(part), part, MAX_LIST_NAMES);
         let streams: Vec<&String> = named.into_iter().map(|(key, _)| &key.name).collect();
         let untold = Untold::default();
         StreamList { response_type: self.kind, page, streams, untold }.to_bytes()
     }
 
     fn consumer_names(&self, stream: &str, part: &Part) -> Result<Bytes, ApiError> {
-        let there = self.stream(&self.key(stream))?;
-        let (page, named) = self.page(there.consumers().collect(), part, NAMES);
+        let assigned = self.stream(&self.key(stream))?;
+        let (page, named) = self.page(assigned.consumers().collect(), part, MAX_LIST_NAMES);
         let consumers: Vec<&String> = named.into_iter().map(|one| &one.assignment.name).collect();
         let untold = Untold::default();
         Ok(ConsumerList { response_type: self.kind, page, consumers, untold }.to_bytes())

@@ -12,8 +12,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Node;
-use super::group::{Machine, NewGroup};
-use super::replica_gc::Copies;
+use super::group::{NewGroup, StateMachine};
+use super::replica_gc::RemovedReplicas;
 use crate::cluster::assignments::{Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::info_request::Topic;
@@ -32,8 +32,8 @@ pub(super) struct Assigned {
     streams: BTreeMap<StreamKey, Running>,
     consumers: BTreeMap<(StreamKey, String), Running>,
     /// The stream of each of these groups, and the consumer that it is of, if it is not the stream's own.
-    places: BTreeMap<GroupId, (StreamKey, Option<String>)>,
-    pub(super) copies: Copies,
+    owners: BTreeMap<GroupId, (StreamKey, Option<String>)>,
+    pub(super) removed: RemovedReplicas,
     /// Groups of which nothing is on disk, until it is known that they are assigned still: one that is gone
     /// would begin anew.
     blank: Vec<(GroupId, Opened)>,
@@ -49,18 +49,18 @@ struct Running {
 impl Assigned {
     /// The stream that a group belongs to.
     pub(super) fn stream_of(&self, group: GroupId) -> Option<&StreamKey> {
-        self.places.get(&group).filter(|(_, consumer)| consumer.is_none()).map(|(key, _)| key)
+        self.owners.get(&group).filter(|(_, consumer)| consumer.is_none()).map(|(key, _)| key)
     }
 
     /// The consumer that a group belongs to.
     pub(super) fn consumer_of(&self, group: GroupId) -> Option<(&StreamKey, &str)> {
-        let (key, consumer) = self.places.get(&group)?;
+        let (key, consumer) = self.owners.get(&group)?;
         Some((key, consumer.as_deref()?))
     }
 
     /// The group of a stream, or of a consumer of it, is open.
     fn put(&mut self, key: StreamKey, consumer: Option<String>, running: Running) {
-        self.places.insert(running.group, (key.clone(), consumer.clone()));
+        self.owners.insert(running.group, (key.clone(), consumer.clone()));
         match consumer {
             Some(name) => self.consumers.insert((key, name), running),
             None => self.streams.insert(key, running),
@@ -75,7 +75,7 @@ impl Assigned {
 
     /// A group is no longer open here; its name, if it was.
     pub(super) fn take(&mut self, group: GroupId) -> Option<GroupName> {
-        let running = match self.places.remove(&group)? {
+        let running = match self.owners.remove(&group)? {
             (key, Some(name)) => self.consumers.remove(&(key, name)),
             (key, None) => self.streams.remove(&key),
         };
@@ -127,7 +127,7 @@ impl Node {
     }
 
     /// What a snapshot of the meta group does not name is erased: it may take the place of what does.
-    pub(super) fn let_assignments_go(&mut self) {
+    pub(super) fn replace_meta_log(&mut self) {
         let meta = self.meta.filter(|meta| {
             self.group_at(*meta).is_some_and(|group| group.raft.received().is_some())
         });
@@ -158,7 +158,7 @@ impl Node {
             for name in changes.gone {
                 // Such a name was never opened, and is on no disk.
                 let Ok(name) = GroupName::new(name) else { continue };
-                if !self.assigned.copies.forget(&name) && !self.names.contains_key(&name) {
+                if !self.assigned.removed.forget(&name) && !self.names.contains_key(&name) {
                     self.out.push(Command::EraseGroup(name));
                 }
             }
@@ -183,7 +183,7 @@ impl Node {
         if let Err(why) = self.check_described(key) {
             self.stop_stream(key, format!("stopped - {why}"));
         }
-        self.settle_stream_itself(key);
+        self.settle_stream_group(key);
         let names: Vec<String> = self.assigned.consumers_of(key).map(String::from).collect();
         for name in names {
             self.settle_consumer(key, &name);
@@ -204,14 +204,14 @@ impl Node {
     /// Brings the group of a consumer to what is assigned.
     fn settle_consumer(&mut self, key: &StreamKey, name: &str) {
         let wanted = self.wanted_consumer(key, name);
-        let place = (key.clone(), String::from(name));
-        if let Some(running) = self.assigned.consumers.get(&place) {
+        let owner = (key.clone(), String::from(name));
+        if let Some(running) = self.assigned.consumers.get(&owner) {
             let group = running.group;
             match wanted {
                 Some((wanted, members)) if running.name.as_str() == wanted.group.name => {
-                    self.assigned.copies.note(group, &wanted.group, self.me);
+                    self.assigned.removed.note(group, &wanted.group, self.me);
                     return self.with(group, |group, _| {
-                        if let Machine::Consumer(consumer) = &mut group.machine {
+                        if let StateMachine::Consumer(consumer) = &mut group.machine {
                             consumer.reconfigure(wanted.config);
                         }
                         group.want_members(&members, &wanted.group);
@@ -224,7 +224,7 @@ impl Node {
             }
         }
         if let Some((wanted, members)) = self.wanted_consumer(key, name)
-            && let Err(why) = self.open_consumer(place, wanted, &members)
+            && let Err(why) = self.open_consumer(owner, wanted, &members)
         {
             self.stop_stream(key, format!("stopped - consumer {name:?}: {why}"));
         }
@@ -241,39 +241,39 @@ impl Node {
         let consumer = stream.consumer(name).filter(|consumer| consumer.offline().is_none())?;
         let consumer = &consumer.assignment;
         let members = || wanted_peers(consumer, &stream.assignment.config).to_vec();
-        let here = self.assigned.copies.wants(&consumer.group, self.me);
+        let here = self.assigned.removed.wants(&consumer.group, self.me);
         here.then(|| (consumer.clone(), members()))
     }
 
     fn open_consumer(
         &mut self,
-        place: (StreamKey, String),
+        owner: (StreamKey, String),
         consumer: ConsumerAssignment,
         members: &[PeerId],
     ) -> Result<(), String> {
         let ConsumerAssignment { config, group, created, .. } = consumer;
         // Whoever comes has an empty disk, and takes part in nothing before those that are there let it.
         let kind = GroupKind::Consumer(config);
-        let (stream, name) = place.clone();
+        let (stream, name) = owner.clone();
         let topic =
             Topic { account: stream.account, stream: stream.name, consumer: Some(name), created };
         let running = self.open_group(group.clone(), kind, topic, None)?;
         let id = running.group;
-        self.assigned.copies.note(id, &group, self.me);
-        let (key, name) = place;
+        self.assigned.removed.note(id, &group, self.me);
+        let (key, name) = owner;
         self.assigned.put(key, Some(name), running);
         self.with(id, |running, _| running.want_members(members, &group));
         Ok(())
     }
 
-    fn settle_stream_itself(&mut self, key: &StreamKey) {
+    fn settle_stream_group(&mut self, key: &StreamKey) {
         let wanted = self.wanted_stream(key);
         if let Some(running) = self.assigned.streams.get(key) {
             let same = |wanted: &StreamAssignment| running.name.as_str() == wanted.group.name;
             let group = running.group;
             match wanted {
                 Some(wanted) if same(&wanted) => {
-                    self.assigned.copies.note(group, &wanted.group, self.me);
+                    self.assigned.removed.note(group, &wanted.group, self.me);
                     return self.with(group, |group, _| group.follow_assignment(&wanted));
                 }
                 _ => {
@@ -294,7 +294,7 @@ impl Node {
     fn wanted_stream(&self, key: &StreamKey) -> Option<StreamAssignment> {
         let stream = self.assignments()?.stream(key)?;
         let group = &stream.assignment.group;
-        let here = stream.offline().is_none() && self.assigned.copies.wants(group, self.me);
+        let here = stream.offline().is_none() && self.assigned.removed.wants(group, self.me);
         here.then(|| stream.assignment.clone())
     }
 
@@ -315,7 +315,7 @@ impl Node {
         };
         let running = self.open_group(stream.group.clone(), kind, topic, sync)?;
         let id = running.group;
-        self.assigned.copies.note(id, &stream.group, self.me);
+        self.assigned.removed.note(id, &stream.group, self.me);
         self.assigned.put(key.clone(), None, running);
         self.with(id, |group, _| group.follow_assignment(&stream));
         Ok(())
@@ -363,7 +363,7 @@ impl Node {
         let Some(mut group) = self.groups.get_mut(id.0 as usize).and_then(Option::take) else {
             return;
         };
-        self.assigned.copies.closed(id);
+        self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
         let bytes = group.stored_bytes();

@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::group::{Group, Machine, done};
+use super::group::{Group, StateMachine, done};
 use super::{error_answer, refusal};
 use crate::command::{Answer, Report};
 use crate::consumer::{Consumer, Decided};
@@ -19,14 +19,14 @@ use crate::wire::{ApiError, ConsumerOp, EntryKind};
 
 impl Group {
     /// A step that who delivers asks for: proposed, and answered when it is committed.
-    pub(super) fn take_step(
+    pub(super) fn handle_consumer_action(
         &mut self,
         context: &mut Context<'_>,
         id: RequestId,
-        wish: &ConsumerAction,
+        action: &ConsumerAction,
     ) {
-        let Machine::Consumer(consumer) = &mut self.machine else { return };
-        let step = match consumer.decide(context.wall_time(), wish, context.limits) {
+        let StateMachine::Consumer(consumer) = &mut self.machine else { return };
+        let step = match consumer.decide(context.wall_time(), action, context.limits) {
             Ok(Some(step)) => step,
             Ok(None) => return context.out.answer(id, done()),
             Err(error) => return context.out.answer(id, error_answer(error)),
@@ -41,7 +41,7 @@ impl Group {
 
     pub(super) fn apply_steps(&mut self, context: &mut Context<'_>, committed: &Committed) {
         let own = self.leading == Some(committed.entry.term);
-        let Machine::Consumer(consumer) = &mut self.machine else { return };
+        let StateMachine::Consumer(consumer) = &mut self.machine else { return };
         for (kind, entry) in committed.entry.entries.views() {
             if kind != EntryKind::Normal {
                 continue;
@@ -63,7 +63,7 @@ impl Group {
 
     /// Makes a snapshot of the state; whether it did, though it may be refused.
     pub(super) fn snapshot_consumer(&mut self, context: &mut Context<'_>) -> bool {
-        let Machine::Consumer(consumer) = &self.machine else { return false };
+        let StateMachine::Consumer(consumer) = &self.machine else { return false };
         let (index, data) = (consumer.applied(), consumer.snapshot());
         if let Err(why) = self.raft.take_snapshot(context, index, data, true) {
             context.out.report(self.id, Report::SnapshotRefused(why));
@@ -72,7 +72,7 @@ impl Group {
     }
 
     pub(super) fn consumer_leadership_changed(&mut self, context: &mut Context<'_>, leads: bool) {
-        let Machine::Consumer(consumer) = &mut self.machine else { return };
+        let StateMachine::Consumer(consumer) = &mut self.machine else { return };
         for request in consumer.leadership_lost() {
             context.out.answer(request, error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
@@ -87,13 +87,13 @@ fn outcome(consumer: &Consumer, decided: &Decided) -> Answer {
     let ConsumerOp::Delivered { consumer: delivery, stream, count, .. } = &decided.step else {
         return done();
     };
-    let mut told = json!({
+    let mut response = json!({
         "consumer_seq": delivery,
         "stream_seq": stream,
         "deliveries": count,
     });
     if consumer.exceeds(*count) {
-        told["exceeded"] = true.into();
+        response["exceeded"] = true.into();
     }
-    Answer::Json(Bytes::from(told.to_string().into_bytes()))
+    Answer::Json(Bytes::from(response.to_string().into_bytes()))
 }

@@ -7,11 +7,11 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::info::Names;
-use super::info_requests::Questions;
+use super::info_requests::PendingInfoRequests;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
-use super::resizing::Wanted;
+use super::resizing::ResizeTarget;
 use super::{Wake, error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
@@ -34,28 +34,28 @@ use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, WireError};
 pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) raft: Raft,
-    pub(super) machine: Machine,
+    pub(super) machine: StateMachine,
     /// The leadership that the machine was told of.
     pub(super) leading: Option<Term>,
     /// Clients that asked for the snapshot that is under way.
-    pub(super) snapshot_asked: Vec<RequestId>,
+    pub(super) snapshot_requests: Vec<RequestId>,
     /// Bytes that a snapshot must free before another one is thought of.
     snapshot_at: u64,
     /// Whether the last snapshot was made of messages that were fetched anew since: followers are not to get it.
-    pub(super) snapshot_differs: bool,
-    pub(super) info: Questions,
+    pub(super) snapshot_stale: bool,
+    pub(super) info: PendingInfoRequests,
     /// Whose storage it takes up.
     pub(super) account: AccountNumber,
     /// Clients that asked for a change of the members.
     changes: Changes,
     /// The members that the meta group wants it to have.
-    pub(super) wanted: Option<Wanted>,
+    pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<MemberSettings>,
 }
 
 #[derive(Debug)]
-pub(super) enum Machine {
+pub(super) enum StateMachine {
     Plain(Plain),
     Stream(Box<Stream>),
     Consumer(Box<Consumer>),
@@ -105,22 +105,22 @@ fn check_stream_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireError>
 impl Group {
     pub(super) fn new(id: GroupId, new: NewGroup, me: PeerId, context: &mut Context<'_>) -> Self {
         let NewGroup { name, members, kind, topic, sync, preferred, founding } = new;
-        let info = Questions::new(topic);
+        let info = PendingInfoRequests::new(topic);
         let (form, machine) = match kind {
-            GroupKind::Plain => (StateForm::InParts, Machine::Plain(Plain::default())),
+            GroupKind::Plain => (StateForm::InParts, StateMachine::Plain(Plain::default())),
             GroupKind::Stream(stream) => {
                 let mut stream = Stream::new(id, &name, me, stream, context);
                 if let Some(sync) = sync {
                     stream.set_sync(sync);
                 }
-                (StateForm::Whole(check_stream_snapshot), Machine::Stream(Box::new(stream)))
+                (StateForm::Whole(check_stream_snapshot), StateMachine::Stream(Box::new(stream)))
             }
             GroupKind::Consumer(config) => {
-                let consumer = Machine::Consumer(Box::new(Consumer::new(config)));
+                let consumer = StateMachine::Consumer(Box::new(Consumer::new(config)));
                 (StateForm::Whole(|data, _| consumer::check_snapshot(data)), consumer)
             }
             GroupKind::Meta(config) => {
-                let meta = Machine::Meta(Box::new(Meta::new(me, config)));
+                let meta = StateMachine::Meta(Box::new(Meta::new(me, config)));
                 (StateForm::Whole(meta::check_snapshot), meta)
             }
         };
@@ -130,9 +130,9 @@ impl Group {
         }
         raft.set_founding(founding);
         match machine {
-            Machine::Stream(_) => raft.keeps_messages_apart(),
-            Machine::Meta(_) => raft.names_what_may_go(),
-            Machine::Plain(_) | Machine::Consumer(_) => {}
+            StateMachine::Stream(_) => raft.keeps_messages_apart(),
+            StateMachine::Meta(_) => raft.names_what_may_go(),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
         let snapshot_at = context.limits.log_before_snapshot.get();
         Self {
@@ -140,9 +140,9 @@ impl Group {
             raft,
             machine,
             leading: None,
-            snapshot_asked: Vec::new(),
+            snapshot_requests: Vec::new(),
             snapshot_at,
-            snapshot_differs: false,
+            snapshot_stale: false,
             info,
             account: AccountNumber::default(),
             changes: Changes::default(),
@@ -163,12 +163,12 @@ impl Group {
     /// When the group wants to be woken, and why.
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         let machine = match &self.machine {
-            Machine::Plain(_) | Machine::Consumer(_) => None,
-            Machine::Stream(stream) => stream.deadline(),
-            Machine::Meta(meta) => meta.deadline().map(|time| (time, Wake::Recovery)),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => None,
+            StateMachine::Stream(stream) => stream.deadline(),
+            StateMachine::Meta(meta) => meta.deadline().map(|time| (time, Wake::Recovery)),
         };
         let info = self.info.deadline().map(|time| (time, Wake::Info));
-        let wanted = self.wanted.as_ref().and_then(Wanted::deadline);
+        let wanted = self.wanted.as_ref().and_then(ResizeTarget::deadline);
         let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
         let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
@@ -177,7 +177,7 @@ impl Group {
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.raft.handle_deadline(context);
-        if let Machine::Stream(stream) = &mut self.machine
+        if let StateMachine::Stream(stream) = &mut self.machine
             && stream.deadline().is_some_and(|(time, _)| time <= context.now)
         {
             stream.handle_deadline(context);
@@ -191,10 +191,12 @@ impl Group {
         }
         self.begin_as_assigned(context.limits, &disk);
         let mark = disk.store;
-        let spoilt = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
+        let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
         match &mut self.machine {
-            Machine::Plain(_) | Machine::Consumer(_) => self.raft.open(context, disk, None),
-            Machine::Stream(stream) => {
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {
+                self.raft.open(context, disk, None)
+            }
+            StateMachine::Stream(stream) => {
                 // Nothing may be led before the store was read.
                 self.raft.set_may_lead(false);
                 // A store that has to be emptied has applied nothing.
@@ -204,9 +206,9 @@ impl Group {
                 let configured = disk.configured.clone();
                 self.raft.open(context, disk, applied);
                 stream.remember_configuration(context.limits, configured.as_ref());
-                stream.open(context, mark, only_adds.as_ref(), spoilt);
+                stream.open(context, mark, only_adds.as_ref(), store_damaged);
             }
-            Machine::Meta(meta) => {
+            StateMachine::Meta(meta) => {
                 meta.open(context.now + context.timers.lost_quorum);
                 self.raft.open(context, disk, None);
             }
@@ -228,7 +230,7 @@ impl Group {
         if let Some(sender) = self.settings.as_ref().and_then(|settings| settings.sender(subject)) {
             return self.handle_announcement(context, from, sender, payload);
         }
-        let Machine::Stream(stream) = &mut self.machine else {
+        let StateMachine::Stream(stream) = &mut self.machine else {
             return self.raft.handle_message(context, from, subject, reply, payload);
         };
         match Kind::borrowed(subject) {
@@ -250,13 +252,13 @@ impl Group {
     /// An entry that another member hands to its leader.
     fn take_forwarded(&mut self, context: &mut Context<'_>, from: Option<PeerId>, payload: &Bytes) {
         let taken = match &mut self.machine {
-            Machine::Plain(plain) => {
+            StateMachine::Plain(plain) => {
                 self.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
             }
-            Machine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
+            StateMachine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
             // Every entry of a stream rests on what its leader knows to be in flight.
-            Machine::Stream(_) => Err("a stream's entries are made by its leader".into()),
-            Machine::Consumer(_) => Err("a consumer's steps are made by its leader".into()),
+            StateMachine::Stream(_) => Err("a stream's entries are made by its leader".into()),
+            StateMachine::Consumer(_) => Err("a consumer's steps are made by its leader".into()),
         };
         if let Err(why) = taken {
             context.out.report(self.id, Report::Refused { from, why });
@@ -265,7 +267,7 @@ impl Group {
 
     /// A write of the group's log or store failed.
     pub(super) fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_failure(context, failure);
         }
         self.raft.handle_failure(context, failure);
@@ -278,7 +280,7 @@ impl Group {
         failure: &Failure,
     ) {
         match &mut self.machine {
-            Machine::Stream(stream) if !self.raft.owns_load(load) => {
+            StateMachine::Stream(stream) if !self.raft.owns_load(load) => {
                 stream.handle_read_failed(context, load, &format!("{failure}"));
             }
             _ => self.raft.handle_load_failed(context, load, failure),
@@ -302,13 +304,13 @@ impl Group {
                 context.out.answer(id, Answer::Json(answer.to_bytes()));
             }
             (machine, Request::AddPeer { peer }) => {
-                if let (Machine::Stream(stream), None) = (machine, self.raft.joining()) {
+                if let (StateMachine::Stream(stream), None) = (machine, self.raft.joining()) {
                     stream.forget_of(context, peer);
                 }
-                self.changes.ask(context, &mut self.raft, id, Change::Add(peer));
+                self.changes.begin(context, &mut self.raft, id, Change::Add(peer));
             }
             (_, Request::RemovePeer { peer }) => {
-                self.changes.ask(context, &mut self.raft, id, Change::Remove(peer));
+                self.changes.begin(context, &mut self.raft, id, Change::Remove(peer));
             }
             (_, Request::Campaign) => {
                 let answer = match self.raft.campaign_now(context) {
@@ -321,7 +323,7 @@ impl Group {
                 self.raft.set_observer(context, observer);
                 context.out.answer(id, done());
             }
-            (Machine::Plain(plain), Request::Forward { payload }) => {
+            (StateMachine::Plain(plain), Request::Forward { payload }) => {
                 let taken = if self.raft.leads() {
                     let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
                     let kind = EntryKind::Normal;
@@ -333,7 +335,7 @@ impl Group {
                 let answer = taken.map_or_else(|error| error_answer(refusal(error)), |()| done());
                 context.out.answer(id, answer);
             }
-            (Machine::Plain(plain), Request::Publish { payload, .. }) => {
+            (StateMachine::Plain(plain), Request::Publish { payload, .. }) => {
                 let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
                 match self.raft.propose(context, EntryKind::Normal, payload.len(), encode) {
                     Ok(()) => plain.proposed(id),
@@ -344,24 +346,24 @@ impl Group {
                 let info = self.describe(context, names);
                 context.out.answer(id, Answer::Json(info));
             }
-            (Machine::Meta(_), Request::Forward { payload }) => {
+            (StateMachine::Meta(_), Request::Forward { payload }) => {
                 let taken = self.forward_assignment(context, &payload);
                 let answer = taken.map_or_else(error_answer, |()| done());
                 context.out.answer(id, answer);
             }
-            (Machine::Meta(_), Request::Snapshot) => {
+            (StateMachine::Meta(_), Request::Snapshot) => {
                 self.snapshot_meta(context);
-                self.snapshot_asked.push(id);
+                self.snapshot_requests.push(id);
             }
-            (Machine::Consumer(_), Request::Snapshot) => {
+            (StateMachine::Consumer(_), Request::Snapshot) => {
                 self.snapshot_consumer(context);
-                self.snapshot_asked.push(id);
+                self.snapshot_requests.push(id);
             }
-            (Machine::Consumer(_), Request::Consumer(wish)) => {
-                self.take_step(context, id, &wish);
+            (StateMachine::Consumer(_), Request::Consumer(action)) => {
+                self.handle_consumer_action(context, id, &action);
             }
-            (Machine::Stream(_), request) => self.request_of_stream(context, id, request),
-            (Machine::Plain(_) | Machine::Meta(_) | Machine::Consumer(_), _) => {
+            (StateMachine::Stream(_), request) => self.handle_stream_request(context, id, request),
+            (StateMachine::Plain(_) | StateMachine::Meta(_) | StateMachine::Consumer(_), _) => {
                 context.out.answer(id, error_answer(ApiError::BAD_REQUEST));
             }
         }
@@ -379,23 +381,23 @@ impl Group {
             }
         }
         let applied = match &self.machine {
-            Machine::Stream(stream) => Some(stream.applied()),
-            Machine::Consumer(consumer) => Some(consumer.applied()),
-            Machine::Plain(_) | Machine::Meta(_) => None,
+            StateMachine::Stream(stream) => Some(stream.applied()),
+            StateMachine::Consumer(consumer) => Some(consumer.applied()),
+            StateMachine::Plain(_) | StateMachine::Meta(_) => None,
         };
         if let Some(applied) = applied {
             self.raft.machine_processed(applied, applied);
         }
-        self.keep_messages(context);
+        self.sync_store_before_install(context);
         self.settle_meta(context);
         self.raft.note_leader(context.now);
         self.follow_leadership(context);
         if self.review_settings(context) {
             self.take_notices(context);
         }
-        self.propose_to_follow(context);
+        self.propose_consumer_remaps(context);
         self.replace_snapshot(context);
-        self.shorten_log(context);
+        self.compact_log(context);
         self.answer_snapshots(context);
         self.admit_joining(context);
         self.changes.settle(context, &self.raft);
@@ -405,8 +407,8 @@ impl Group {
         self.replace_assignments(context);
         let Some(installed) = self.raft.take_installed(context) else { return };
         match &mut self.machine {
-            Machine::Plain(plain) => plain.install(self.id, installed, context.out),
-            Machine::Stream(stream) => {
+            StateMachine::Plain(plain) => plain.install(self.id, installed, context.out),
+            StateMachine::Stream(stream) => {
                 let position = installed.position;
                 let (index, term) = (position.index, position.term);
                 if let Err(error) = stream.install(context, index, term, &installed.data) {
@@ -414,13 +416,13 @@ impl Group {
                 }
                 self.raft.set_may_lead(stream.is_current());
             }
-            Machine::Consumer(consumer) => {
+            StateMachine::Consumer(consumer) => {
                 let index = installed.position.index;
                 if let Err(error) = consumer.install(index, &installed.data) {
                     self.raft.stop(context, format!("the snapshot of {index}: {error}"));
                 }
             }
-            Machine::Meta(meta) => {
+            StateMachine::Meta(meta) => {
                 let index = installed.position.index;
                 if let Err(error) = meta.install(index, &installed.data, context.limits) {
                     self.raft.stop(context, format!("the snapshot of {index}: {error}"));
@@ -431,26 +433,26 @@ impl Group {
 
     fn apply(&mut self, context: &mut Context<'_>) {
         loop {
-            if matches!(&self.machine, Machine::Stream(stream) if stream.paused(context)) {
+            if matches!(&self.machine, StateMachine::Stream(stream) if stream.paused(context)) {
                 return;
             }
             let Some(committed) = self.raft.next_committed(context) else { return };
             match &mut self.machine {
-                Machine::Plain(plain) => {
+                StateMachine::Plain(plain) => {
                     let own = self.leading == Some(committed.entry.term);
                     if plain.apply(self.id, &committed, own, context.out) {
                         self.raft.handed_out(committed.index);
                     }
                 }
-                Machine::Stream(stream) => {
+                StateMachine::Stream(stream) => {
                     self.raft.handed_out(committed.index);
                     stream.apply(context, committed.index, &committed.entry, &committed.record);
                 }
-                Machine::Consumer(_) => {
+                StateMachine::Consumer(_) => {
                     self.raft.handed_out(committed.index);
                     self.apply_steps(context, &committed);
                 }
-                Machine::Meta(_) => {
+                StateMachine::Meta(_) => {
                     self.raft.handed_out(committed.index);
                     self.apply_assignments(context, &committed);
                 }
@@ -460,7 +462,7 @@ impl Group {
 
     fn follow_leadership(&mut self, context: &mut Context<'_>) {
         self.info.had_leader |= self.raft.leader().is_some();
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.set_others(self.raft.others_ever());
             stream.set_members(context, self.raft.others());
             stream.set_leader(context, self.raft.leader());
@@ -470,18 +472,20 @@ impl Group {
             return;
         }
         match &mut self.machine {
-            Machine::Plain(plain) => plain.leadership_lost(context.out),
-            Machine::Stream(stream) if leading.is_some() => stream.leadership_gained(context),
-            Machine::Stream(stream) => stream.leadership_lost(context),
-            Machine::Consumer(_) => self.consumer_leadership_changed(context, leading.is_some()),
-            Machine::Meta(_) => self.meta_leadership_changed(context, leading.is_some()),
+            StateMachine::Plain(plain) => plain.leadership_lost(context.out),
+            StateMachine::Stream(stream) if leading.is_some() => stream.leadership_gained(context),
+            StateMachine::Stream(stream) => stream.leadership_lost(context),
+            StateMachine::Consumer(_) => {
+                self.consumer_leadership_changed(context, leading.is_some())
+            }
+            StateMachine::Meta(_) => self.meta_leadership_changed(context, leading.is_some()),
         }
         self.leading = leading;
     }
 
     /// Begins a snapshot when the log has grown enough, and another time when it has grown by as
     /// much again. Followers that are being fed are let finish, until it is twice as large.
-    fn shorten_log(&mut self, context: &mut Context<'_>) {
+    fn compact_log(&mut self, context: &mut Context<'_>) {
         // A snapshot that costs more than the log that it frees would keep the disk from the log.
         let step = context.limits.log_before_snapshot.get().max(self.raft.snapshot_bytes());
         let bytes = match self.raft.log_bytes() < step {
@@ -495,10 +499,10 @@ impl Group {
             return;
         }
         let made = match &mut self.machine {
-            Machine::Plain(_) => self.ask_for_snapshot(context),
-            Machine::Stream(stream) => stream.snapshot(context),
-            Machine::Consumer(_) => self.snapshot_consumer(context),
-            Machine::Meta(_) => self.snapshot_meta(context),
+            StateMachine::Plain(_) => self.ask_for_snapshot(context),
+            StateMachine::Stream(stream) => stream.snapshot(context),
+            StateMachine::Consumer(_) => self.snapshot_consumer(context),
+            StateMachine::Meta(_) => self.snapshot_meta(context),
         };
         // One that is refused costs as much, and would be refused again at once.
         if made {
@@ -511,12 +515,12 @@ impl Group {
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
         let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
         match &mut self.machine {
-            Machine::Plain(plain) => plain.leadership_lost(context.out),
-            Machine::Stream(stream) => stream.close(context),
-            Machine::Consumer(_) => self.consumer_leadership_changed(context, false),
-            Machine::Meta(_) => self.meta_leadership_changed(context, false),
+            StateMachine::Plain(plain) => plain.leadership_lost(context.out),
+            StateMachine::Stream(stream) => stream.close(context),
+            StateMachine::Consumer(_) => self.consumer_leadership_changed(context, false),
+            StateMachine::Meta(_) => self.meta_leadership_changed(context, false),
         }
-        for id in self.snapshot_asked.drain(..) {
+        for id in self.snapshot_requests.drain(..) {
             context.out.answer(id, not_available());
         }
         for id in self.changes.take_waiting() {
@@ -526,15 +530,15 @@ impl Group {
 
     fn answer_snapshots(&mut self, context: &mut Context<'_>) {
         let writes = match &self.machine {
-            Machine::Plain(_) => return,
-            Machine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
-            Machine::Consumer(_) | Machine::Meta(_) => self.raft.snapshotting(),
+            StateMachine::Plain(_) => return,
+            StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
+            StateMachine::Consumer(_) | StateMachine::Meta(_) => self.raft.snapshotting(),
         };
         // Who stands aside ends none.
-        if self.snapshot_asked.is_empty() || writes && !self.raft.stands_aside() {
+        if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {
             return;
         }
-        for id in self.snapshot_asked.drain(..) {
+        for id in self.snapshot_requests.drain(..) {
             let answer = format!("{{\"compacted\":{}}}", self.raft.status().first.previous());
             context.out.answer(id, Answer::Json(Bytes::from(answer.into_bytes())));
         }

@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use serde_json::{Value, json};
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use super::member_settings::MemberSettings;
 use crate::cluster::info::{View, cluster_info};
 use crate::consumer::Consumer;
@@ -51,7 +51,7 @@ impl Group {
     /// Whether the group has here what it has elsewhere.
     pub(super) fn health(&self, now: Time, timers: &Timers) -> Health {
         let raft = self.raft.health_at(now, timers.heartbeat * 2);
-        if let (Machine::Stream(stream), Health::Healthy | Health::Applying { .. }) =
+        if let (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. }) =
             (&self.machine, &raft)
             && let Some(why) = stream.no_space()
         {
@@ -59,7 +59,7 @@ impl Group {
         }
         match (&self.machine, raft) {
             // Who lacks messages lacks applied records too: say what they wait for.
-            (Machine::Stream(stream), Health::Healthy | Health::Applying { .. })
+            (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. })
                 if stream.is_catching_up() =>
             {
                 let progress = stream.catchup(now);
@@ -68,7 +68,7 @@ impl Group {
                 let of = done.saturating_add(left);
                 Health::CatchingUp { what: Lacking::Messages, done, of }
             }
-            (Machine::Stream(stream), Health::Healthy | Health::Applying { .. })
+            (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. })
                 if !stream.is_open() =>
             {
                 Health::Opening
@@ -85,7 +85,7 @@ impl Group {
     pub(super) fn describe(&self, context: &Context<'_>, names: Names<'_>) -> Bytes {
         let mut own = self.group_info(context, names, &self.raft.status());
         let json = match &self.machine {
-            Machine::Stream(stream) => {
+            StateMachine::Stream(stream) => {
                 add_stream_info(&mut own, stream, context.now, names);
                 self.add_settings_info(&mut own, names);
                 let mut info = stream_info(stream, &self.raft, context, names);
@@ -94,11 +94,11 @@ impl Group {
                 }
                 StreamInfoResponse::info(ResponseType::StreamInfo, info).to_bytes()
             }
-            Machine::Consumer(consumer) => {
+            StateMachine::Consumer(consumer) => {
                 let info = consumer_info(consumer, &self.raft, context, names);
                 ConsumerInfoResponse::info(ResponseType::ConsumerInfo, info).to_bytes()
             }
-            Machine::Plain(_) | Machine::Meta(_) => {
+            StateMachine::Plain(_) | StateMachine::Meta(_) => {
                 let cluster = cluster(&self.raft, &CatchupPeers::default(), context, names);
                 serde_json::to_vec(&json!({ "cluster": cluster })).unwrap_or_default().into()
             }

@@ -1,6 +1,6 @@
 //! Questions about a stream or consumer, put to all of its members, and those of the meta group's clients.
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use super::info::{Names, consumer_info, stream_info};
 use crate::cluster::info_fanout::Gatherings;
 use crate::cluster::info_request::{InfoRequests, Standing, Topic};
@@ -11,7 +11,7 @@ use crate::wire::{ConsumerInfo, StreamInfo};
 
 /// Questions that wait, and what decides who answers them.
 #[derive(Debug, Default)]
-pub(super) struct Questions {
+pub(super) struct PendingInfoRequests {
     /// Where they come; none in a group that is neither a stream's nor a consumer's.
     pub(super) subject: Option<Subject>,
     /// What they are about.
@@ -22,10 +22,10 @@ pub(super) struct Questions {
     /// Whether somebody has led it since.
     pub(super) had_leader: bool,
     /// What clients of the meta group wait for.
-    pub(super) gatherings: Gatherings,
+    pub(super) fanouts: Gatherings,
 }
 
-impl Questions {
+impl PendingInfoRequests {
     /// Those of a group of which others may ask this, if anything.
     pub(super) fn new(topic: Option<Topic>) -> Self {
         let subject = topic.as_ref().map(Topic::subject);
@@ -34,7 +34,7 @@ impl Questions {
 
     /// When an answer is due.
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.requests.deadline().into_iter().chain(self.gatherings.deadline()).min()
+        self.requests.deadline().into_iter().chain(self.fanouts.deadline()).min()
     }
 }
 
@@ -50,7 +50,7 @@ impl Group {
         let Some(reply) = reply else { return };
         let leads = self.raft.leader() == Some(self.raft.me());
         // Upstream's other members of a consumer do not even listen.
-        if matches!(self.machine, Machine::Consumer(_)) && !leads {
+        if matches!(self.machine, StateMachine::Consumer(_)) && !leads {
             return;
         }
         let (limits, timers) = (context.limits, context.timers);
@@ -62,9 +62,8 @@ impl Group {
             started,
         };
         let requests = &mut self.info.requests;
-        let most = limits.info_requests;
-        if let Some(reply) = requests.asked(context.now, reply, standing, timers.lost_quorum, most)
-        {
+        let max = limits.info_requests;
+        if let Some(reply) = requests.asked(context.now, reply, standing, timers.lost_quorum, max) {
             self.answer_info(context, names, reply);
         }
     }
@@ -83,16 +82,16 @@ impl Group {
         let Topic { stream, consumer: name, created, .. } = &self.info.topic;
         let created = *created;
         let payload = match &self.machine {
-            Machine::Stream(machine) => {
+            StateMachine::Stream(machine) => {
                 let info = stream_info(machine, &self.raft, context, names);
                 StreamInfo { created, ..info }.to_bytes()
             }
-            Machine::Consumer(machine) => {
+            StateMachine::Consumer(machine) => {
                 let (stream, name) = (stream.clone(), name.clone().unwrap_or_default());
                 let info = consumer_info(machine, &self.raft, context, names);
                 ConsumerInfo { stream, name, created, ..info }.to_bytes()
             }
-            Machine::Plain(_) | Machine::Meta(_) => return,
+            StateMachine::Plain(_) | StateMachine::Meta(_) => return,
         };
         context.out.publish(reply, None, payload);
     }

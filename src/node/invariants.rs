@@ -4,7 +4,7 @@
 use alloc::string::String;
 
 use super::Node;
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use crate::ids::GroupName;
 use crate::limits::Limits;
 
@@ -40,15 +40,15 @@ impl Node {
 impl Group {
     fn check_invariants(&self, limits: &Limits) -> Result<(), String> {
         let applied = match &self.machine {
-            Machine::Stream(stream) => {
+            StateMachine::Stream(stream) => {
                 stream.check_invariants()?;
                 Some(stream.applied())
             }
-            Machine::Consumer(consumer) => {
+            StateMachine::Consumer(consumer) => {
                 consumer.check_invariants()?;
                 Some(consumer.applied())
             }
-            Machine::Plain(_) | Machine::Meta(_) => None,
+            StateMachine::Plain(_) | StateMachine::Meta(_) => None,
         };
         self.raft.check_invariants(limits, applied)
     }

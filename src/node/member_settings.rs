@@ -19,7 +19,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use crate::command::{Command, Destination, Report, SettingDifference};
 use crate::context::Context;
 use crate::ids::{PeerId, Term};
@@ -134,8 +134,8 @@ impl Group {
     /// Handles [`Event::SelfManaged`](crate::event::Event::SelfManaged).
     pub(super) fn set_self_managed(&mut self, context: &mut Context<'_>) {
         self.raft.set_self_managed();
-        self.log_configures();
-        let Machine::Stream(stream) = &mut self.machine else { return };
+        self.configure_from_log();
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
         stream.take_first_sequence_from_log();
         let prefix = format!("$JSC.SETTINGS.{}.", PeerId::from_name(self.raft.name().as_str()));
         context.out.subscribe(self.id, format!("{prefix}*").into());
@@ -193,7 +193,7 @@ impl Group {
     /// Brings the stream's configuration, the announcements and the reports up to date. Returns
     /// whether the stream may have a configuration to propose.
     pub(super) fn review_settings(&mut self, context: &mut Context<'_>) -> bool {
-        let (Some(settings), Machine::Stream(stream), raft) =
+        let (Some(settings), StateMachine::Stream(stream), raft) =
             (&mut self.settings, &mut self.machine, &self.raft)
         else {
             return false;

@@ -28,7 +28,7 @@ struct Waiting {
 
 impl Changes {
     /// Begins a change, and remembers who asked. A removal is handed on by who does not lead.
-    pub(super) fn ask(
+    pub(super) fn begin(
         &mut self,
         context: &mut Context<'_>,
         raft: &mut Raft,

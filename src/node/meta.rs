@@ -8,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Node;
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use super::refusal as not_proposed;
 use crate::cluster::api::{self, ApiRequest};
 use crate::cluster::assignments::StreamKey;
@@ -31,7 +31,7 @@ use crate::wire::{
 };
 
 /// Who has a wish.
-struct Asker<'a> {
+struct Requester<'a> {
     request: RequestId,
     client: Option<ClientInfo>,
     subject: &'a Bytes,
@@ -41,26 +41,26 @@ struct Asker<'a> {
 
 impl Node {
     /// A client's wish: decided on by the meta group, and answered when that is committed.
-    pub(super) fn take_wish(
+    pub(super) fn handle_api_change(
         &mut self,
         meta: GroupId,
         request: RequestId,
         (client, subject, payload): (&Bytes, &Bytes, &Bytes),
     ) {
-        let wish = match ApiRequest::parse(subject, payload, &self.config.limits) {
-            Ok(wish) => wish,
+        let api_request = match ApiRequest::parse(subject, payload, &self.config.limits) {
+            Ok(api_request) => api_request,
             Err(refused) => return self.out.answer(request, Answer::Json(refused.to_bytes())),
         };
-        let kind = wish.response_type();
+        let kind = api_request.response_type();
         let refused = |error| Answer::Json(api::refusal(kind, error));
         let client = match read_client(client, &self.context()) {
             Ok(client) => client,
             Err(error) => return self.out.answer(request, refused(error)),
         };
-        let leader = self.leader_of_consumer(client.as_ref(), &wish);
-        let asker = Asker { request, client, subject, leader };
+        let leader = self.leader_of_consumer(client.as_ref(), &api_request);
+        let requester = Requester { request, client, subject, leader };
         self.with(meta, |group, cx| {
-            if let Err(error) = group.decide(cx, asker, wish) {
+            if let Err(error) = group.decide(cx, requester, api_request) {
                 cx.out.answer(request, refused(error));
             }
         });
@@ -68,8 +68,12 @@ impl Node {
 
     /// Who leads the consumer that is to be changed, if this server has a replica of it that hears the leader: one
     /// that fell silent may be gone.
-    fn leader_of_consumer(&self, client: Option<&ClientInfo>, wish: &ApiRequest) -> Option<PeerId> {
-        let ApiRequest::CreateConsumer { stream, config, .. } = wish else { return None };
+    fn leader_of_consumer(
+        &self,
+        client: Option<&ClientInfo>,
+        api_request: &ApiRequest,
+    ) -> Option<PeerId> {
+        let ApiRequest::CreateConsumer { stream, config, .. } = api_request else { return None };
         let account = ClientInfo::account_of(client).into();
         let key = StreamKey { account, name: stream.clone() };
         let group = self.assigned_consumer(&key, &config.name)?;
@@ -82,7 +86,7 @@ impl Group {
     /// The machine, if this is the meta group.
     pub(super) fn meta(&self) -> Option<&Meta> {
         match &self.machine {
-            Machine::Meta(meta) => Some(meta),
+            StateMachine::Meta(meta) => Some(meta),
             _ => None,
         }
     }
@@ -90,14 +94,14 @@ impl Group {
     /// What the meta group wants done on this server.
     pub(super) fn take_changes(&mut self) -> Option<Changes> {
         match &mut self.machine {
-            Machine::Meta(meta) => meta.take_changes(),
+            StateMachine::Meta(meta) => meta.take_changes(),
             _ => None,
         }
     }
 
     /// A stream that is assigned here cannot run.
     pub(super) fn stop_stream(&mut self, key: &StreamKey, why: String) {
-        if let Machine::Meta(meta) = &mut self.machine {
+        if let StateMachine::Meta(meta) = &mut self.machine {
             meta.stop_stream(key, why);
         }
     }
@@ -108,27 +112,27 @@ impl Group {
     }
 
     /// A member told of itself.
-    pub(super) fn server_told(&mut self, peer: PeerId, server: Server) {
-        if let Machine::Meta(meta) = &mut self.machine {
+    pub(super) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
+        if let StateMachine::Meta(meta) = &mut self.machine {
             meta.told(peer, server);
         }
     }
 
     /// Lets the machine do what it gathered, and tells the group how far it is.
     pub(super) fn settle_meta(&mut self, context: &Context<'_>) {
-        let Machine::Meta(meta) = &mut self.machine else { return };
+        let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.settle(context.now, self.raft.is_current());
         self.raft.machine_processed(meta.applied(), meta.settled());
     }
 
     /// Lets consumers follow their streams. What there is no room for now is proposed later.
-    pub(super) fn propose_to_follow(&mut self, context: &mut Context<'_>) {
+    pub(super) fn propose_consumer_remaps(&mut self, context: &mut Context<'_>) {
         while self.leading.is_some()
-            && let Machine::Meta(meta) = &mut self.machine
+            && let StateMachine::Meta(meta) = &mut self.machine
             && let Some(decided) = meta.next_to_follow(context.random)
             && self.propose_assignment(context, &decided.to_bytes()).is_ok()
         {
-            if let Machine::Meta(meta) = &mut self.machine {
+            if let StateMachine::Meta(meta) = &mut self.machine {
                 meta.follows(decided);
             }
         }
@@ -142,7 +146,7 @@ impl Group {
         load: LoadId,
         records: &[Bytes],
     ) {
-        if let Machine::Meta(meta) = &mut self.machine
+        if let StateMachine::Meta(meta) = &mut self.machine
             && self.raft.is_opening()
         {
             // What cannot be read is refused below.
@@ -157,7 +161,7 @@ impl Group {
 
     /// What a leader's snapshot says to be assigned counts before it takes the place of the log.
     pub(super) fn replace_assignments(&mut self, context: &mut Context<'_>) {
-        let Machine::Meta(meta) = &mut self.machine else { return };
+        let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.may_have_forgotten(self.raft.may_have_forgotten());
         if let Some((index, data)) = self.raft.received()
             && let Err(error) = meta.replace(index, data, context.limits)
@@ -168,7 +172,7 @@ impl Group {
 
     /// Makes a snapshot of what is assigned; whether it did, though it may be refused.
     pub(super) fn snapshot_meta(&mut self, context: &mut Context<'_>) -> bool {
-        let Machine::Meta(meta) = &self.machine else { return false };
+        let StateMachine::Meta(meta) = &self.machine else { return false };
         let Some(data) = meta.snapshot() else { return false };
         let taken = match data {
             Ok(data) => self.raft.take_snapshot(context, meta.settled(), data, true),
@@ -182,14 +186,14 @@ impl Group {
 
     pub(super) fn apply_assignments(&mut self, context: &mut Context<'_>, committed: &Committed) {
         let own = self.leading == Some(committed.entry.term);
-        let Machine::Meta(meta) = &mut self.machine else { return };
+        let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.may_have_forgotten(self.raft.may_have_forgotten());
         let normal = committed.entry.entries.iter().filter(|part| part.kind == EntryKind::Normal);
         let entries = normal.map(|part| part.data);
         match meta.apply(committed.index, entries, own, context.limits) {
             Ok(waiting) => {
                 for one in waiting {
-                    self.answer_wish(context, &one);
+                    self.answer_committed(context, &one);
                 }
             }
             Err(error) => self.raft.stop(context, format!("record {}: {error}", committed.index)),
@@ -197,7 +201,7 @@ impl Group {
     }
 
     pub(super) fn meta_leadership_changed(&mut self, context: &mut Context<'_>, leads: bool) {
-        let Machine::Meta(meta) = &mut self.machine else { return };
+        let StateMachine::Meta(meta) = &mut self.machine else { return };
         for one in meta.leadership_lost() {
             let answer = api::refusal(one.kind, ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(one.request, Answer::Json(answer));
@@ -218,7 +222,7 @@ impl Group {
             return self.raft.forward(context, payload.clone()).map_err(not_proposed);
         }
         self.propose_assignment(context, payload)?;
-        if let Machine::Meta(meta) = &mut self.machine {
+        if let StateMachine::Meta(meta) = &mut self.machine {
             meta.forwarded();
         }
         Ok(())
@@ -233,7 +237,7 @@ impl Group {
     ) -> Result<(), String> {
         decode(payload, context.limits).map_err(|error| format!("{error}"))?;
         self.raft.take_forwarded(context, from, payload)?;
-        if let Machine::Meta(meta) = &mut self.machine {
+        if let StateMachine::Meta(meta) = &mut self.machine {
             meta.forwarded();
         }
         Ok(())
@@ -249,28 +253,28 @@ impl Group {
     fn decide(
         &mut self,
         context: &mut Context<'_>,
-        asker: Asker<'_>,
-        wish: ApiRequest,
+        requester: Requester<'_>,
+        api_request: ApiRequest,
     ) -> Result<(), ApiError> {
         if !self.raft.leads() {
             return Err(ApiError::CLUSTER_NOT_LEADER);
         }
         let servers = self.servers(context.now, context.timers);
         let members: Vec<_> = self.raft.members().iter().collect();
-        let Machine::Meta(meta) = &self.machine else { return Err(ApiError::BAD_REQUEST) };
+        let StateMachine::Meta(meta) = &self.machine else { return Err(ApiError::BAD_REQUEST) };
         if meta.wishes_in_flight() >= context.limits.meta_requests {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
-        let asked = Asked {
-            request: asker.request,
-            client: &asker.client,
-            subject: core::str::from_utf8(asker.subject).unwrap_or_default(),
+        let input = Asked {
+            request: requester.request,
+            client: &requester.client,
+            subject: core::str::from_utf8(requester.subject).unwrap_or_default(),
             members: &members,
             servers: &servers,
-            leader: asker.leader,
+            leader: requester.leader,
             now: GoTime::from_time(context.wall_time()),
         };
-        let (decided, waiting) = meta.decide(wish, asked, context.random)?;
+        let (decided, waiting) = meta.decide(api_request, input, context.random)?;
         let entry = decided.to_bytes();
         if !decided.is_removal() {
             // What is said of it later is longer: where it is then, or who removes it.
@@ -281,7 +285,7 @@ impl Group {
             }
         }
         self.propose_assignment(context, &entry)?;
-        if let Machine::Meta(meta) = &mut self.machine {
+        if let StateMachine::Meta(meta) = &mut self.machine {
             meta.proposed(decided, waiting);
         }
         Ok(())
@@ -304,7 +308,7 @@ impl Group {
     }
 
     /// Tells a client that its wish is committed.
-    fn answer_wish(&self, context: &mut Context<'_>, waiting: &Waiting) {
+    fn answer_committed(&self, context: &mut Context<'_>, waiting: &Waiting) {
         let answer = match self.outcome(context.wall_time(), waiting) {
             Ok(answer) => answer,
             Err(error) => api::refusal(waiting.kind, error),

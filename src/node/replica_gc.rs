@@ -18,14 +18,14 @@ use crate::wire::RaftGroup;
 
 /// What is known of such copies.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(super) struct RemovedReplicas {
     /// Groups that are open and let this server go, and up to where in their logs its copies are not needed.
     open: BTreeMap<GroupId, Position>,
     /// Groups of which nothing is left here.
     erased: BTreeSet<String>,
 }
 
-impl Copies {
+impl RemovedReplicas {
     /// Whether a group is to be open on a server.
     pub(super) fn wants(&self, group: &RaftGroup, me: PeerId) -> bool {
         group.peers.contains(&me) || group.may_be_on(me) && !self.erased.contains(&group.name)
@@ -53,17 +53,17 @@ impl Copies {
 
 impl Node {
     /// Erases the copies that nobody needs.
-    pub(super) fn erase_what_let_go(&mut self) {
-        let copies = self.assigned.copies.open.iter();
+    pub(super) fn erase_removed_replicas(&mut self) {
+        let removed = self.assigned.removed.open.iter();
         let needed = |id: GroupId, at: Position| {
             self.group_at(id).is_some_and(|group| group.raft.may_be_needed(at))
         };
         let idle: Vec<_> =
-            copies.filter(|(id, at)| !needed(**id, **at)).map(|(id, _)| *id).collect();
+            removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, _)| *id).collect();
         for id in idle {
             self.close_group(id);
             if let Some(name) = self.assigned.take(id) {
-                self.assigned.copies.erased.insert(name.as_str().into());
+                self.assigned.removed.erased.insert(name.as_str().into());
                 self.out.push(Command::EraseGroup(name));
             }
         }

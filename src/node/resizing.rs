@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::Node;
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use crate::canary::inject_bug;
 use crate::cluster::consumer_group::wanted_peers;
 use crate::context::Context;
@@ -28,12 +28,12 @@ use crate::wire::{
 
 /// The members that a group is to have.
 #[derive(Debug)]
-pub(super) struct Wanted {
+pub(super) struct ResizeTarget {
     members: Vec<PeerId>,
     /// All that it is assigned to: also those who wait to be let go.
     assigned: Vec<PeerId>,
     /// Up to where nobody needs the copies of all others, as the meta group was told.
-    told: Position,
+    not_needed: Position,
     step: Step,
 }
 
@@ -47,18 +47,19 @@ enum Step {
     /// Whoever is to stay lacks something, and is looked at again at this moment.
     Wait(Time),
     /// The meta group is to be told, and again at this moment.
-    Tell(Time),
+    Report(Time),
     /// This server is none of them any more: whether its copy is needed is asked again at this moment.
-    Ask(Time),
+    Probe(Time),
 }
 
-impl Wanted {
+impl ResizeTarget {
     pub(super) const fn deadline(&self) -> Option<Time> {
         match self.step {
             Step::None => None,
-            Step::Change(_, again) | Step::Wait(again) | Step::Tell(again) | Step::Ask(again) => {
-                Some(again)
-            }
+            Step::Change(_, retry_at)
+            | Step::Wait(retry_at)
+            | Step::Report(retry_at)
+            | Step::Probe(retry_at) => Some(retry_at),
         }
     }
 
@@ -87,8 +88,8 @@ impl Wanted {
             return Some(lost.map_or(Change::Add(peer), Change::Remove));
         }
         let surplus = members.iter().filter(|peer| !self.members.contains(peer));
-        let worth = |peer: &PeerId| (keeps_up(*peer), *peer == me);
-        surplus.min_by_key(worth).map(Change::Remove)
+        let priority = |peer: &PeerId| (keeps_up(*peer), *peer == me);
+        surplus.min_by_key(priority).map(Change::Remove)
     }
 
     /// Whether a member that is not wanted goes before others have come: it keeps them out, and those who are
@@ -99,21 +100,21 @@ impl Wanted {
         members: &Members,
         keeps_others_out: impl Fn(PeerId) -> bool,
     ) -> bool {
-        let come = self.members.iter().any(|wanted| !members.contains(wanted));
-        let enough = members.iter().count() - 1 > self.most_of(members);
-        come && enough && !self.members.contains(&peer) && keeps_others_out(peer)
+        let adding = self.members.iter().any(|wanted| !members.contains(wanted));
+        let enough = members.iter().count() - 1 > self.half_of(members);
+        adding && enough && !self.members.contains(&peer) && keeps_others_out(peer)
     }
 
     /// Half of the members that there are to be, or of those that there are.
-    fn most_of(&self, members: &Members) -> usize {
+    fn half_of(&self, members: &Members) -> usize {
         self.members.len().min(members.iter().count()) / 2
     }
 
     /// Whether the meta group has to be told that the group has these members: somebody waits to be let go, or
     /// has a copy whom a leader wanted back that had not heard of the end of it.
-    fn has_to_be_told(&self, raft: &Raft) -> bool {
+    fn must_report(&self, raft: &Raft) -> bool {
         let waits = self.assigned.len() > self.members.len();
-        (waits || raft.has_stray_after(self.told)) && raft.status().change.is_none()
+        (waits || raft.has_stray_after(self.not_needed)) && raft.status().change.is_none()
     }
 
     /// Whether a quorum of those who are left has the log, and a majority of those who are to stay has all; or of
@@ -134,11 +135,11 @@ impl Wanted {
             None => (members.clone(), false),
         };
         let have = left.iter().filter(|peer| keeps_up(*peer)).count();
-        let whole = |peer: &PeerId| keeps_up(*peer) && has_all(*peer);
+        let complete = |peer: &PeerId| keeps_up(*peer) && has_all(*peer);
         let all = match lost {
-            true => left.iter().filter(whole).count() > self.most_of(members),
+            true => left.iter().filter(complete).count() > self.half_of(members),
             false => {
-                self.members.iter().filter(|peer| whole(peer)).count() > self.members.len() / 2
+                self.members.iter().filter(|peer| complete(peer)).count() > self.members.len() / 2
             }
         };
         have >= left.quorum() && all
@@ -148,18 +149,19 @@ impl Wanted {
 impl Group {
     /// These members of a group are to stay; others than before, or the same again.
     pub(super) fn want_members(&mut self, members: &[PeerId], group: &RaftGroup) {
-        let told = Position::from(&group.let_go);
+        let not_needed = Position::from(&group.let_go);
         let same = self.wanted.as_ref().is_some_and(|wanted| {
-            (&wanted.members[..], &wanted.assigned, wanted.told) == (members, &group.peers, told)
+            (&wanted.members[..], &wanted.assigned, wanted.not_needed)
+                == (members, &group.peers, not_needed)
         });
         if same {
             return;
         }
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.forget_who_has_all();
         }
         let (members, assigned) = (members.to_vec(), group.peers.clone());
-        self.wanted = Some(Wanted { members, assigned, told, step: Step::None });
+        self.wanted = Some(ResizeTarget { members, assigned, not_needed, step: Step::None });
     }
 
     /// Where nothing of the group is here, whom the meta group names now counts: what was said when the group was opened
@@ -175,14 +177,14 @@ impl Group {
     /// Asks whether the copy of a server that was let go is needed, if that may be.
     fn ask_whether_needed(&mut self, context: &mut Context<'_>) {
         let Some(wanted) = &mut self.wanted else { return };
-        let asks = !wanted.assigned.contains(&self.raft.me())
+        let probing = !wanted.assigned.contains(&self.raft.me())
             && !self.raft.is_opening()
-            && self.raft.may_be_needed(wanted.told);
+            && self.raft.may_be_needed(wanted.not_needed);
         match wanted.step {
-            Step::Ask(again) if asks && context.now < again => {}
-            _ if asks => {
+            Step::Probe(retry_at) if probing && context.now < retry_at => {}
+            _ if probing => {
                 self.raft.ask_whether_needed(context, &wanted.assigned);
-                wanted.step = Step::Ask(context.now + context.timers.lost_quorum);
+                wanted.step = Step::Probe(context.now + context.timers.lost_quorum);
             }
             _ => wanted.step = Step::None,
         }
@@ -201,29 +203,29 @@ impl Group {
         }
         let now = context.now;
         match wanted.step {
-            Step::Change(change, again) => match self.raft.state_of(change) {
+            Step::Change(change, retry_at) => match self.raft.state_of(change) {
                 ChangeState::Committed => {}
                 // Under way, or given up a moment ago.
-                _ if now < again => return false,
+                _ if now < retry_at => return false,
                 ChangeState::UnderWay => {
                     wanted.step = Step::Change(change, now + context.timers.lost_quorum);
                     return false;
                 }
                 ChangeState::Failed => {}
             },
-            Step::Wait(again) | Step::Tell(again) if now < again => return false,
+            Step::Wait(retry_at) | Step::Report(retry_at) if now < retry_at => return false,
             _ => {}
         }
         let (members, me) = (self.raft.members(), self.raft.me());
         let keeps_up = |peer| self.raft.keeps_up(context, peer);
         let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
         let change = wanted.next_change(members, me, keeps_up, keeps_others_out);
-        if change.is_none() && !wanted.has_to_be_told(&self.raft) {
+        if change.is_none() && !wanted.must_report(&self.raft) {
             wanted.step = Step::None;
             return false;
         }
         let has_messages = |peer| match &self.machine {
-            Machine::Stream(stream) => stream.has_all(peer, self.raft.snapshot_sent(peer)),
+            StateMachine::Stream(stream) => stream.has_all(peer, self.raft.snapshot_sent(peer)),
             // Its log and snapshot are all that there is.
             _ => true,
         };
@@ -233,21 +235,22 @@ impl Group {
         if !safe {
             wanted.step = Step::Wait(now + context.timers.heartbeat);
             // Whoever does not count yet may still lose what it says it has.
-            let mut asked = wanted.members.clone();
-            asked.extend(members.iter().filter(|peer| !wanted.members.contains(peer)));
-            asked.retain(|peer| self.raft.keeps_up(context, *peer) && !has_all(*peer));
-            let asked: Vec<_> = asked.into_iter().map(|peer| self.raft.lacked_by(peer)).collect();
-            if let Machine::Stream(stream) = &mut self.machine {
-                stream.ask_for_all(context, &asked);
+            let mut incomplete = wanted.members.clone();
+            incomplete.extend(members.iter().filter(|peer| !wanted.members.contains(peer)));
+            incomplete.retain(|peer| self.raft.keeps_up(context, *peer) && !has_all(*peer));
+            let incomplete: Vec<_> =
+                incomplete.into_iter().map(|peer| self.raft.lacked_by(peer)).collect();
+            if let StateMachine::Stream(stream) = &mut self.machine {
+                stream.ask_for_all(context, &incomplete);
             }
             return false;
         }
         let Some(change) = change else {
             self.raft.take_leave(context);
-            wanted.step = Step::Tell(now + context.timers.lost_quorum);
+            wanted.step = Step::Report(now + context.timers.lost_quorum);
             return true;
         };
-        if let (Change::Add(peer), Machine::Stream(stream)) = (change, &mut self.machine) {
+        if let (Change::Add(peer), StateMachine::Stream(stream)) = (change, &mut self.machine) {
             stream.forget_of(context, peer);
         }
         // What is refused now, as another change is under way, is tried again.
@@ -257,13 +260,13 @@ impl Group {
     }
 
     /// Whether the meta group is to be told that the members are those that it wants.
-    fn has_what_is_wanted(&self) -> bool {
-        self.wanted.as_ref().is_some_and(|wanted| matches!(wanted.step, Step::Tell(_)))
+    fn is_resized(&self) -> bool {
+        self.wanted.as_ref().is_some_and(|wanted| matches!(wanted.step, Step::Report(_)))
     }
 
     /// Tells the meta group that another group of this server has the members that it wants.
-    fn tell_resized(&mut self, context: &mut Context<'_>, resized: Bytes) {
-        if !matches!(self.machine, Machine::Meta(_)) {
+    fn report_resized(&mut self, context: &mut Context<'_>, resized: Bytes) {
+        if !matches!(self.machine, StateMachine::Meta(_)) {
             return;
         }
         // Where nobody takes it now, it is told again.
@@ -273,37 +276,37 @@ impl Group {
 
 impl Node {
     /// Tells the meta group of groups that have the members that it wants.
-    pub(super) fn tell_resized(&mut self) {
+    pub(super) fn report_resized(&mut self) {
         while let Some(group) = self.resized.pop() {
             // Others may be wanted since.
-            if !self.group_at(group).is_some_and(Group::has_what_is_wanted) {
+            if !self.group_at(group).is_some_and(Group::is_resized) {
                 continue;
             }
             let resized = self.resized_stream(group);
             let resized = resized.map(|stream| stream.to_bytes(StreamChange::Resized));
             let consumer = || Some(self.resized_consumer(group)?.to_bytes(ConsumerChange::Resized));
             if let (Some(meta), Some(resized)) = (self.meta, resized.or_else(consumer)) {
-                self.with(meta, |meta, cx| meta.tell_resized(cx, resized));
+                self.with(meta, |meta, cx| meta.report_resized(cx, resized));
             }
         }
     }
 
     fn resized_stream(&self, group: GroupId) -> Option<StreamAssignment> {
-        let there = &self.assignments()?.stream(self.assigned.stream_of(group)?)?.assignment;
-        let peers = there.group.staying(there.config.num_replicas).to_vec();
+        let current = &self.assignments()?.stream(self.assigned.stream_of(group)?)?.assignment;
+        let peers = current.group.staying(current.config.num_replicas).to_vec();
         let let_go = self.let_go(group)?;
-        let group = RaftGroup { peers, scale_up: false, let_go, ..there.group.clone() };
-        Some(StreamAssignment { group, ..there.clone() })
+        let group = RaftGroup { peers, scale_up: false, let_go, ..current.group.clone() };
+        Some(StreamAssignment { group, ..current.clone() })
     }
 
     fn resized_consumer(&self, group: GroupId) -> Option<ConsumerAssignment> {
         let (key, name) = self.assigned.consumer_of(group)?;
         let stream = self.assignments()?.stream(key)?;
-        let there = &stream.consumer(name)?.assignment;
-        let peers = wanted_peers(there, &stream.assignment.config).to_vec();
+        let current = &stream.consumer(name)?.assignment;
+        let peers = wanted_peers(current, &stream.assignment.config).to_vec();
         let let_go = self.let_go(group)?;
-        let group = RaftGroup { peers, scale_up: false, let_go, ..there.group.clone() };
-        Some(ConsumerAssignment { group, ..there.clone() })
+        let group = RaftGroup { peers, scale_up: false, let_go, ..current.group.clone() };
+        Some(ConsumerAssignment { group, ..current.clone() })
     }
 
     /// How far a group's log is that let somebody go.

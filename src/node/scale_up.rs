@@ -9,22 +9,22 @@
 //!
 //! Upstream counts a peer from the moment that it has the log.
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use crate::context::Context;
 
 impl Group {
     /// Asks a peer that is held back for what it has, and admits it when that is all.
     pub(super) fn admit_joining(&mut self, context: &mut Context<'_>) {
         let Some((peer, since)) = self.raft.held_back() else { return };
-        let Machine::Stream(stream) = &mut self.machine else { return };
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
         if stream.serves(peer) {
-            let lacks = stream.catchup_peers().lag(peer);
-            return self.raft.hold_on(context.now, lacks);
+            let lag = stream.catchup_peers().lag(peer);
+            return self.raft.hold_on(context.now, lag);
         }
         // A nats-server does not answer what is asked here. It is served as long as it lacks something, and rests for
         // no longer than this in between.
-        let rest = context.timers.catchup_silence + context.timers.lost_quorum;
-        let silent = context.now.since(since) >= rest;
+        let max_silence = context.timers.catchup_silence + context.timers.lost_quorum;
+        let silent = context.now.since(since) >= max_silence;
         let proven = stream.has_all(peer, self.raft.snapshot_sent(peer));
         if proven || silent {
             stream.stop_asking(context, peer);

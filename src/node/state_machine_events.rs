@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use crate::command::{CheckpointUpdate, Command, Report, SnapshotRefusal};
 use crate::context::Context;
 use crate::event::StateMachineEvent;
@@ -14,14 +14,18 @@ use crate::ids::Index;
 
 impl Group {
     /// A word of the machine's.
-    pub(super) fn hear_machine(&mut self, context: &mut Context<'_>, says: StateMachineEvent) {
-        if !matches!(self.machine, Machine::Plain(_)) {
-            if matches!(says, StateMachineEvent::Checkpoint(_)) {
+    pub(super) fn handle_state_machine_event(
+        &mut self,
+        context: &mut Context<'_>,
+        event: StateMachineEvent,
+    ) {
+        if !matches!(self.machine, StateMachine::Plain(_)) {
+            if matches!(event, StateMachineEvent::Checkpoint(_)) {
                 self.refuse_snapshot(context, SnapshotRefusal::OfAStream);
             }
             return;
         }
-        match says {
+        match event {
             StateMachineEvent::Processed { through, applied } => {
                 self.raft.machine_processed(through, applied);
             }
@@ -45,8 +49,8 @@ impl Group {
         data: Bytes,
     ) {
         let taken = match self.machine {
-            Machine::Plain(_) => self.raft.take_snapshot(context, index, data, false),
-            Machine::Stream(_) | Machine::Consumer(_) | Machine::Meta(_) => {
+            StateMachine::Plain(_) => self.raft.take_snapshot(context, index, data, false),
+            StateMachine::Stream(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => {
                 Err(SnapshotRefusal::OfAStream)
             }
         };

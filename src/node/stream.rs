@@ -3,7 +3,7 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use super::group::{Group, Machine};
+use super::group::{Group, StateMachine};
 use super::{error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
@@ -16,7 +16,7 @@ use crate::wire::{ApiError, EntryKind, StreamAssignment};
 
 impl Group {
     /// What a client asks of a stream, and of no other group.
-    pub(super) fn request_of_stream(
+    pub(super) fn handle_stream_request(
         &mut self,
         context: &mut Context<'_>,
         id: RequestId,
@@ -28,7 +28,7 @@ impl Group {
             let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
             return context.out.answer(id, error_answer(error));
         }
-        let Machine::Stream(stream) = &mut self.machine else { return };
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
         match request {
             Request::Publish { subject, header, payload } => {
                 let proposal = stream.publish(context, id, (subject, header, payload));
@@ -54,7 +54,7 @@ impl Group {
             }
             Request::Snapshot => {
                 stream.snapshot(context);
-                self.snapshot_asked.push(id);
+                self.snapshot_requests.push(id);
             }
             _ => context.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
         }
@@ -63,28 +63,28 @@ impl Group {
     /// Bytes of the messages that its store has.
     pub(super) fn stored_bytes(&self) -> u64 {
         match &self.machine {
-            Machine::Stream(stream) => stream.stored_bytes(),
-            Machine::Plain(_) | Machine::Consumer(_) | Machine::Meta(_) => 0,
+            StateMachine::Stream(stream) => stream.stored_bytes(),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => 0,
         }
     }
 
     /// Others made the stream.
     pub(super) fn assigned(&mut self, sync: Subject) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.set_sync(sync);
         }
     }
 
     /// The members made the stream, and its log says how it is.
-    pub(super) fn log_configures(&mut self) {
-        if let Machine::Stream(stream) = &mut self.machine {
+    pub(super) fn configure_from_log(&mut self) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.reconfigure(stream.config().clone(), 0);
         }
     }
 
     /// The meta group wants its stream to be so, and there.
     pub(super) fn follow_assignment(&mut self, assigned: &StreamAssignment) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.reconfigure(assigned.config.clone(), assigned.group.updates);
         }
         let members = assigned.group.staying(assigned.config.num_replicas);
@@ -93,25 +93,25 @@ impl Group {
 
     /// A server says whether it reads binary snapshots.
     pub(super) fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.announced(context, peer, binary);
         }
     }
 
     pub(super) fn wall_clock_changed(&mut self, context: &Context<'_>) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.wall_clock_changed(context);
         }
     }
 
     pub(super) fn handle_stored(&mut self, through: StoreId) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_stored(through);
         }
     }
 
     pub(super) fn handle_synced(&mut self, context: &mut Context<'_>, through: StoreId) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_synced(context, through);
         }
     }
@@ -123,7 +123,7 @@ impl Group {
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_read(context, load, messages, next);
         }
     }
@@ -135,20 +135,20 @@ impl Group {
         load: LoadId,
         lost: LostMessages,
     ) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_messages_lost(context, load, lost);
         }
     }
 
     pub(super) fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
-        if let Machine::Stream(stream) = &mut self.machine {
+        if let StateMachine::Stream(stream) = &mut self.machine {
             stream.budget_available(context, token);
         }
     }
 
     /// A log that a snapshot is to take the place of waits until the stream has its messages on disk.
-    pub(super) fn keep_messages(&mut self, context: &mut Context<'_>) {
-        if let (Machine::Stream(stream), Some(through)) =
+    pub(super) fn sync_store_before_install(&mut self, context: &mut Context<'_>) {
+        if let (StateMachine::Stream(stream), Some(through)) =
             (&mut self.machine, self.raft.awaits_store())
             && stream.keeps(context, through)
         {
@@ -158,7 +158,7 @@ impl Group {
 
     /// Whether there was one.
     pub(super) fn take_notices(&mut self, context: &mut Context<'_>) -> bool {
-        let Machine::Stream(stream) = &mut self.machine else { return false };
+        let StateMachine::Stream(stream) = &mut self.machine else { return false };
         while let Some(proposal) = stream.next_proposal(context) {
             propose(stream, &mut self.raft, context, Some(proposal));
         }
@@ -167,7 +167,7 @@ impl Group {
             any = true;
             match notice {
                 Notice::Ready | Notice::CaughtUp | Notice::Renewing => {
-                    self.snapshot_differs |= notice == Notice::Renewing;
+                    self.snapshot_stale |= notice == Notice::Renewing;
                     self.raft.set_may_lead(stream.is_current());
                 }
                 Notice::Snapshot { index, data, .. } => {
@@ -196,11 +196,11 @@ impl Group {
 
     /// Begins a snapshot in the place of one that was made of other messages than there are now.
     pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
-        if let Machine::Stream(stream) = &mut self.machine
-            && self.snapshot_differs
+        if let StateMachine::Stream(stream) = &mut self.machine
+            && self.snapshot_stale
             && self.raft.may_snapshot(true).is_ok()
         {
-            self.snapshot_differs = !stream.snapshot(context);
+            self.snapshot_stale = !stream.snapshot(context);
         }
     }
 }

@@ -34,12 +34,12 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
             return error(field.into(), "found zero, expected a time to wait".into());
         }
     }
-    check_standstill(&config.limits)?;
+    check_nonzero(&config.limits)?;
     let (mut names, mut meta) = (BTreeSet::new(), false);
-    for (place, group) in config.groups.iter().enumerate() {
+    for (index, group) in config.groups.iter().enumerate() {
         if !names.insert(&group.name) {
             let why = format!("{} is named twice", group.name);
-            return error(format!("groups[{place}].name"), why);
+            return error(format!("groups[{index}].name"), why);
         }
         if group.members.len() > config.limits.members {
             let why = format!(
@@ -47,40 +47,40 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
                 group.members.len(),
                 config.limits.members
             );
-            return error(format!("groups[{place}].members"), why);
+            return error(format!("groups[{index}].members"), why);
         }
         if matches!(group.kind, GroupKind::Meta(_)) && core::mem::replace(&mut meta, true) {
             let why = "there is another meta group before it".into();
-            return error(format!("groups[{place}].kind"), why);
+            return error(format!("groups[{index}].kind"), why);
         }
         if let GroupKind::Meta(meta) = &group.kind
             && meta.cluster.is_empty()
         {
             let why = "found nothing, expected the name of a cluster".into();
-            return error(format!("groups[{place}].kind.cluster"), why);
+            return error(format!("groups[{index}].kind.cluster"), why);
         }
         if matches!(group.kind, GroupKind::Stream(_) | GroupKind::Meta(_)) {
             check_message(&config.limits)?;
         }
         if let GroupKind::Stream(stream) = &group.kind {
             stream::check_config(stream).map_err(|found| ConfigError {
-                field: format!("groups[{place}].kind.{}", found.field),
+                field: format!("groups[{index}].kind.{}", found.field),
                 why: found.why,
             })?;
             stream::check_described(stream, &config.limits)
-                .map_err(|why| ConfigError { field: format!("groups[{place}].kind"), why })?;
+                .map_err(|why| ConfigError { field: format!("groups[{index}].kind"), why })?;
         }
         let peers: BTreeSet<_> = group.members.iter().map(|name| PeerId::from_name(name)).collect();
         if peers.len() != group.members.len() {
             let why = "two of the names are the same, or give the same peer id".into();
-            return error(format!("groups[{place}].members"), why);
+            return error(format!("groups[{index}].members"), why);
         }
     }
     Ok(())
 }
 
 /// Whether something can go on. At these bounds it waits, or is asked for again: with none at all, for ever.
-fn check_standstill(limits: &Limits) -> Result<(), ConfigError> {
+fn check_nonzero(limits: &Limits) -> Result<(), ConfigError> {
     for (name, is_zero) in [
         ("peer_message", limits.peer_message == ByteCount::ZERO),
         ("append_entries_in_flight", limits.append_entries_in_flight == 0),
@@ -101,13 +101,13 @@ fn check_standstill(limits: &Limits) -> Result<(), ConfigError> {
 /// Whether the replicas of a stream can be sent each message that it takes, and can unpack it.
 fn check_message(limits: &Limits) -> Result<(), ConfigError> {
     // Its subject goes with it.
-    let around = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
+    let overhead = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
     for (name, limit) in
         [("peer_message", limits.peer_message), ("decompressed", limits.decompressed)]
     {
-        let (found, most) = (limits.message, ByteCount::new(limit.get().saturating_sub(around)));
-        if found > most {
-            let why = format!("found {found}, expected at most {most}, by limits.{name}");
+        let (found, max) = (limits.message, ByteCount::new(limit.get().saturating_sub(overhead)));
+        if found > max {
+            let why = format!("found {found}, expected at most {max}, by limits.{name}");
             return Err(ConfigError { field: "limits.message".into(), why });
         }
     }
@@ -139,9 +139,9 @@ mod tests {
             let limits = Limits { message, decompressed, ..Limits::default() };
             with_stream(StreamConfig::new("S", ["s".into()]), limits)
         };
-        let around = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
-        assert_eq!(with(1 << 20, (1 << 20) + around), Ok(()));
-        let why = with(1 << 20, (1 << 20) + around - 1).expect_err("one byte too much");
+        let overhead = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
+        assert_eq!(with(1 << 20, (1 << 20) + overhead), Ok(()));
+        let why = with(1 << 20, (1 << 20) + overhead - 1).expect_err("one byte too much");
         assert!(why.contains("limits.message") && why.contains("limits.decompressed"), "{why}");
     }
 

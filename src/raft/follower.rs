@@ -524,7 +524,7 @@ impl Raft {
             && active.phase != Phase::OwnDisk
         {
             active.phase = Phase::Requested { stalls };
-            active.until = context.now + context.timers.log_catchup_patience(stalls);
+            active.until = context.now + context.timers.log_catchup_timeout(stalls);
         }
     }
 

@@ -489,7 +489,7 @@ fn window_after(index: Index, (last, window): (Index, u64), limits: &Limits) -> 
 /// The time at which a silent follower's session expires: no earlier than the follower would repeat
 /// its request.
 fn session_deadline(context: &Context<'_>) -> Time {
-    context.now + context.timers.log_catchup_patience(u32::MAX)
+    context.now + context.timers.log_catchup_timeout(u32::MAX)
 }
 
 pub(in crate::raft) fn session_of(
