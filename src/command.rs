@@ -1,10 +1,14 @@
-//! Commands: what a [`Node`](crate::node::Node) asks of its driver.
+//! Commands: the actions that a [`Node`](crate::node::Node) requests from its driver.
 //!
-//! Log writes are performed in the order of their ids, as are store writes; loads and reads see
-//! every write that was asked before them; and what is to be erased is gone before any log write is on
-//! disk that was asked later. Nothing else is ordered. A message that rests on a
-//! write is not handed out before [`Event::Written`](crate::event::Event::Written) said that the
-//! write is on disk: a driver need not, and cannot, get that wrong.
+//! A driver must keep these orderings, and no others:
+//!
+//! * Log writes happen in the order of their ids, and so do store writes.
+//! * A load or read sees every write issued before it.
+//! * An erase is complete before any log write issued after it becomes durable.
+//!
+//! The node holds back a message that depends on a write until
+//! [`Event::Written`](crate::event::Event::Written) has reported that write as durable, so a driver
+//! may send every message immediately.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -31,75 +35,81 @@ pub use report::{Report, Role, SettingDifference};
 #[doc(hidden)]
 pub use self::{CheckpointUpdate as CheckpointNews, RepairRange as Mend};
 
-/// One thing to do.
+/// An output of [`Node::poll`](crate::node::Node::poll).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Command {
-    /// Send a message. It may be lost, doubled or late.
+    /// Send a message. It may be lost, duplicated or delayed.
     Send {
-        /// To whom.
+        /// The recipients.
         to: Destination,
-        /// The subject it arrives at.
+        /// The subject.
         subject: Subject,
-        /// Where an answer is awaited.
+        /// The reply subject.
         reply: Option<Subject>,
-        /// The bytes.
+        /// The encoded message.
         payload: Bytes,
     },
-    /// Listen to a subject: one literal subject, or one whose last token is `*`.
+    /// Subscribe to a subject: either a literal one, or one whose last token is `*`.
     Subscribe(Subject),
-    /// Listen no longer.
+    /// Cancel a subscription.
     Unsubscribe(Subject),
-    /// Change a group's log, and sync it; report with
-    /// [`Event::Written`](crate::event::Event::Written).
+    /// Change a group's log and fsync it. Complete it with
+    /// [`Event::Written`](crate::event::Event::Written) or
+    /// [`Event::WriteFailed`](crate::event::Event::WriteFailed). Many writes may share one fsync.
     Write {
-        /// Numbers the write.
+        /// The id of the write. Ids increase across all groups of the node.
         id: WriteId,
-        /// Whose log.
+        /// The group.
         group: GroupId,
         /// The change.
         change: LogChange,
     },
-    /// Read log records `first..=last`; answer with
-    /// [`Event::Loaded`](crate::event::Event::Loaded).
+    /// Read the log records `first..=last`. Complete it with
+    /// [`Event::Loaded`](crate::event::Event::Loaded) or
+    /// [`Event::LoadFailed`](crate::event::Event::LoadFailed).
     Load {
-        /// Numbers the load.
+        /// The id to pass back with the result.
         id: LoadId,
-        /// Whose log.
+        /// The group.
         group: GroupId,
         /// The first record.
         first: Index,
         /// The last record.
         last: Index,
-        /// Stop after this many bytes, but not before one record.
+        /// Stop after this many bytes, but return at least one record.
         bytes: ByteCount,
     },
-    /// Change a group's store without syncing it; report with
-    /// [`Event::Stored`](crate::event::Event::Stored).
+    /// Change a group's message store, without an fsync. Complete it with
+    /// [`Event::Stored`](crate::event::Event::Stored) or
+    /// [`Event::StoreFailed`](crate::event::Event::StoreFailed).
     Store {
-        /// Numbers the write.
+        /// The id of the write. Ids increase across all groups of the node.
         id: StoreId,
-        /// Whose store.
+        /// The group.
         group: GroupId,
         /// The change.
         change: StoreChange,
-        /// How far the store is after the change; written in one piece with it.
+        /// The store's progress after the change. Write it atomically with the change.
         mark: StoreMark,
     },
-    /// Make a group's store survive a power cut as it is now; report with
-    /// [`Event::StoreSynced`](crate::event::Event::StoreSynced).
+    /// Fsync a group's store. Complete it with
+    /// [`Event::StoreSynced`](crate::event::Event::StoreSynced) or
+    /// [`Event::StoreFailed`](crate::event::Event::StoreFailed).
     SyncStore {
-        /// Whose store.
+        /// The group.
         group: GroupId,
-        /// The last store write that must be covered.
+        /// The last store write that must become durable.
         through: StoreId,
     },
-    /// Read messages `first..=last`; answer with [`Event::Read`](crate::event::Event::Read), or
-    /// [`Event::MessagesLost`](crate::event::Event::MessagesLost).
+    /// Read the messages `first..=last`. Complete it with
+    /// [`Event::Read`](crate::event::Event::Read),
+    /// [`Event::MessagesLost`](crate::event::Event::MessagesLost) or
+    /// [`Event::LoadFailed`](crate::event::Event::LoadFailed).
     Read {
-        /// Numbers the read.
+        /// The id to pass back with the result.
         id: LoadId,
-        /// Whose store.
+        /// The group.
         group: GroupId,
         /// The first sequence.
         first: Sequence,
@@ -107,105 +117,108 @@ pub enum Command {
         last: Sequence,
         /// Stop after this many messages.
         messages: usize,
-        /// Stop after this many bytes, but not before one message.
+        /// Stop after this many bytes, but return at least one message.
         bytes: ByteCount,
     },
-    /// Answer a client. Each request is answered, so that whoever counts it knows that it is done, even where
-    /// the client hears nothing of it ([`Answer::Silent`]).
+    /// Respond to a client. Every request gets one response, so that the driver can release its
+    /// resources, even if nothing is sent to the client ([`Answer::Silent`]).
     Answer {
-        /// The request that is answered.
+        /// The id of the request.
         id: RequestId,
-        /// The answer.
+        /// The response.
         answer: Answer,
     },
-    /// Apply the committed entries of a plain group; report with
+    /// Apply a committed record to the state machine of a plain group. Complete it with
     /// [`Event::Applied`](crate::event::Event::Applied).
     Apply {
         /// The group.
         group: GroupId,
-        /// The place of the record in the log.
+        /// The record's log index.
         index: Index,
         /// The record's normal entries, in order.
         entries: Vec<Bytes>,
     },
-    /// Replace the machine of a plain group by a snapshot's data; report with
-    /// [`Event::Applied`](crate::event::Event::Applied). A large one comes by
-    /// [`ApplySnapshotPart`](Self::ApplySnapshotPart).
+    /// Replace the state of a plain group's state machine with a snapshot. Complete it with
+    /// [`Event::Applied`](crate::event::Event::Applied). A large snapshot arrives as
+    /// [`ApplySnapshotPart`](Self::ApplySnapshotPart) instead.
     ApplySnapshot {
         /// The group.
         group: GroupId,
         /// The last record that the snapshot covers.
         index: Index,
-        /// What the machine gave when the snapshot was taken.
+        /// The data that the state machine supplied when the snapshot was taken.
         data: Bytes,
     },
-    /// Something that a person may want to know; nothing needs to be done.
+    /// Information for the driver's log. No action is required.
     Report {
-        /// The group it is about, if it is about one.
+        /// The group that it concerns, if any.
         group: Option<GroupId>,
-        /// What happened.
+        /// The report.
         report: Report,
     },
-    /// Tell the machine of a plain group how its snapshot stands.
+    /// Pass a checkpoint update to the state machine of a plain group.
     Checkpoint {
         /// The group.
         group: GroupId,
-        /// What there is to tell.
+        /// The update.
+        #[doc(alias = "update")]
         news: CheckpointUpdate,
     },
-    /// A stream or consumer was assigned to this server: open the disk of its group, which is told
-    /// from others by the group's name; answer with
-    /// [`Event::Opened`](crate::event::Event::Opened), and
-    /// [`RecoveryStatus::Unknown`](crate::event::RecoveryStatus::Unknown) if nothing was ever written there.
+    /// Open the disk of a stream or consumer that the meta group assigned to this server. The
+    /// group's name identifies its files. Complete it with
+    /// [`Event::Opened`](crate::event::Event::Opened), using
+    /// [`RecoveryStatus::Unknown`](crate::event::RecoveryStatus::Unknown) if nothing was ever
+    /// written there.
     OpenGroup {
-        /// The number by which commands and events name the group until it is closed; numbers are
-        /// not used again.
+        /// The group's id in commands and events until it is closed. Ids are not reused.
         group: GroupId,
-        /// The group's name: the same after a restart, where the number may be another.
+        /// The group's name. Unlike the id, it is stable across restarts.
         name: GroupName,
-        /// Where what it holds is kept.
+        /// Whether the group's data is kept in files or in memory.
         storage: StorageType,
     },
-    /// Nothing more is asked of a group: let go of its disk, behind all that was asked before. What
-    /// it holds stays.
+    /// Close a group's disk after all its earlier commands, and keep its data. No more commands
+    /// follow for the group.
     CloseGroup(GroupId),
-    /// A stream or consumer was removed, or is no longer this server's: remove what the disk holds of
-    /// the group of this name, if it holds anything. The group is closed, or was never opened.
+    /// Delete any data of the named group, because its stream or consumer was deleted or moved away
+    /// from this server. The group is closed, or was never opened.
     ///
-    /// It must be done before any log write is on disk that was asked later: such a write may take away
-    /// the last that is known of the group, and what is left of it would stay for ever.
+    /// The erase must be complete before any later log write becomes durable. Such a write may
+    /// remove the last reference to the group, and any leftover data would then never be deleted.
     EraseGroup(GroupName),
-    /// Read a part of a snapshot file; answer with
-    /// [`Event::SnapshotLoaded`](crate::event::Event::SnapshotLoaded).
+    /// Read a chunk of a snapshot file. Complete it with
+    /// [`Event::SnapshotLoaded`](crate::event::Event::SnapshotLoaded) or
+    /// [`Event::LoadFailed`](crate::event::Event::LoadFailed).
     LoadSnapshot {
-        /// Numbers the load.
+        /// The id to pass back with the result.
         id: LoadId,
-        /// Whose snapshot.
+        /// The group.
         group: GroupId,
-        /// Which file.
+        /// The file to read.
         file: SnapshotFile,
-        /// The first byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// How many bytes, if the file has them.
+        /// The number of bytes to read, unless the file ends first.
         bytes: ByteCount,
     },
-    /// Replace the machine of a plain group by a large snapshot, of which this is the next part. The
-    /// one at offset zero begins it, and ends another one that was begun. The core asks for the next
-    /// part when [`StateMachineEvent::TookPart`](crate::event::StateMachineEvent::TookPart) came; the last is
-    /// reported with [`Event::Applied`](crate::event::Event::Applied).
+    /// Pass the next chunk of a large snapshot to the state machine of a plain group. Offset zero
+    /// starts a snapshot and abandons any incomplete one. Complete the last chunk with
+    /// [`Event::Applied`](crate::event::Event::Applied), and every other with
+    /// [`StateMachineEvent::TookPart`](crate::event::StateMachineEvent::TookPart), upon which the
+    /// node loads the next.
     ///
-    /// The snapshot's hash is checked before the last part is handed out: what a machine was given
-    /// must not take the place of its state before.
+    /// The node verifies the snapshot's hash just before it dispatches the last chunk, so the state
+    /// machine must not replace its state until then.
     ApplySnapshotPart {
         /// The group.
         group: GroupId,
         /// The last record that the snapshot covers.
         index: Index,
-        /// Bytes of the snapshot's data before this part.
+        /// Bytes of snapshot data before this chunk.
         offset: u64,
-        /// Some bytes; none only if it is the last.
+        /// The chunk. Only the last one may be empty.
         part: Bytes,
-        /// Whether nothing follows.
+        /// Whether this is the last chunk.
         last: bool,
     },
 }
@@ -213,41 +226,42 @@ pub enum Command {
 /// A snapshot file of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotFile {
-    /// The one that counts.
+    /// The current snapshot.
     Current,
-    /// The one that [`LogChange::SnapshotPart`] writes.
+    /// The temporary file that [`LogChange::SnapshotPart`] writes.
     Parts,
 }
 
-/// Who gets a message.
+/// The recipients of a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Destination {
-    /// These peers. A transport with subjects publishes once.
+    /// These peers. A subject-based transport publishes the message once.
     Peers(Arc<[PeerId]>),
-    /// Whoever listens to the subject.
+    /// Every subscriber of the subject.
     Subscribers,
 }
 
-/// What a client is told.
+/// The response to a client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Answer {
-    /// Upstream's JSON: a PubAck, an API response, an error.
+    /// A JSON document in nats-server's format: a PubAck, an API response or an error.
     Json(Bytes),
-    /// Messages of this replica.
+    /// Messages read from this replica.
     Messages {
-        /// In order of sequence.
+        /// The messages, in sequence order.
         messages: Vec<Message>,
-        /// Where to read on; none at the end of the stream.
+        /// The sequence at which to continue reading; `None` at the end of the stream.
         next: Option<Sequence>,
     },
-    /// The same, where upstream says nothing: its stream does not acknowledge (`no_ack`), or the message was only
-    /// to be traced, and this is empty. A driver must not send it to NATS clients; its own may want to know.
+    /// Like [`Json`](Self::Json), in cases where nats-server sends no response: the stream has
+    /// `no_ack`, or the message was only to be traced, in which case this is empty. A driver must
+    /// not send it to NATS clients, but may send it to its own.
     Silent(Bytes),
 }
 
 impl Answer {
-    /// What a client hears nothing of, if that is so.
+    /// Turns a JSON response into a silent one if `silent` is set.
     pub(crate) fn silent_if(self, silent: bool) -> Self {
         match self {
             Self::Json(json) if silent => Self::Silent(json),
@@ -259,14 +273,14 @@ impl Answer {
 /// A message as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Its place in the stream.
+    /// The stream sequence.
     pub sequence: Sequence,
-    /// When the leader took it.
+    /// The wall-clock time at which the leader accepted the message.
     pub time: Time,
-    /// Its subject.
+    /// The subject.
     pub subject: Bytes,
-    /// Its header block, or empty.
+    /// The header block, or empty.
     pub header: Bytes,
-    /// Its body.
+    /// The body.
     pub payload: Bytes,
 }

@@ -1,4 +1,4 @@
-//! What a node is told before it starts.
+//! The configuration that a node is created with.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -10,65 +10,67 @@ use crate::ids::GroupName;
 use crate::limits::{Limits, Timers};
 use crate::wire::{ConsumerConfig, StreamConfig};
 
-/// One node: its name, its groups, its bounds, and the seed of all its randomness.
+/// A node's name, groups, limits and random seed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Config {
-    /// The server's name; its peer id follows from it.
+    /// The server name. The peer id is derived from it.
     pub name: String,
-    /// The JetStream domain, which acknowledgements of publishes and answers about streams name; empty
-    /// if there is none. The same on all servers of a cluster.
+    /// The JetStream domain, which appears in publish acknowledgements and stream info; empty if
+    /// there is none. It must be the same on all servers of a cluster.
     pub domain: String,
-    /// Where all randomness comes from; two nodes of a cluster should differ in it.
+    /// The seed of all randomness. Each node of a cluster should have a different one.
     pub seed: u64,
-    /// Every bound.
+    /// Limits on sizes and counts.
     pub limits: Limits,
-    /// Every interval.
+    /// Timeouts and intervals.
     pub timers: Timers,
-    /// The groups that the node takes part in; the place in this list is the
+    /// The groups that the node takes part in. A group's index in this list is its
     /// [`GroupId`](crate::ids::GroupId).
     pub groups: Vec<GroupConfig>,
 }
 
-/// One group of a node.
+/// The configuration of one Raft group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupConfig {
     /// The group's name, the same on every member.
     pub name: GroupName,
-    /// The names of the servers that are members when the group begins. A node that is not among
-    /// them waits until the group's leader is asked to add it; its log then tells the members.
+    /// The server names of the initial members. A node that is not among them waits until the
+    /// leader adds it, and then learns the membership from the log.
     pub members: Vec<String>,
-    /// What its entries mean.
+    /// The group's state machine.
     pub kind: GroupKind,
 }
 
-/// What a group's entries mean.
+/// The state machine that a group replicates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(clippy::large_enum_variant, reason = "there is one for each group, not one for a message")]
 pub enum GroupKind {
-    /// Nothing to the core: they are handed out by
-    /// [`Command::Apply`](crate::command::Command::Apply).
+    /// An application state machine. The core does not interpret the entries, and dispatches them
+    /// with [`Command::Apply`](crate::command::Command::Apply).
     Plain,
-    /// They are the messages, deletes and purges of a stream.
+    /// A stream. The entries are messages, deletes and purges.
     Stream(StreamConfig),
-    /// They are the deliveries and acknowledgements of a consumer.
+    /// A consumer. The entries are deliveries and acknowledgements.
     Consumer(ConsumerConfig),
-    /// They assign streams and consumers to servers. A node has one such group at most; it opens and
-    /// closes the groups that are assigned to it by itself.
+    /// The meta group, whose entries assign streams and consumers to servers. A node has at most
+    /// one, and opens and closes the groups assigned to it automatically.
     Meta(MetaConfig),
 }
 
-/// What a member of the meta group is told beside who the others are.
+/// The settings of a member of the meta group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetaConfig {
-    /// The cluster's name, where streams go whose creators name none.
+    /// The cluster name. Streams whose placement names no cluster are placed in this one.
     pub cluster: String,
-    /// Two replicas of a stream must differ in the server's tag that begins so; empty for no such
-    /// rule.
+    /// A tag prefix: the replicas of a stream must be on servers that differ in the tag with this
+    /// prefix. Empty disables the rule.
     pub unique_tag: String,
-    /// Replicated streams and consumers of one server at most; zero for no bound. At the bound the
-    /// next is placed elsewhere, or refused with upstream's "no suitable peers".
+    /// Maximum replicated streams and consumers per server; zero means unlimited. At the limit, the
+    /// next one is placed elsewhere or rejected with "no suitable peers".
+    #[doc(alias = "max_ha_assets")]
     pub most_replicated_assets: u64,
-    /// Bounds of every consumer. Beyond them a wish is refused with upstream's error of that bound.
+    /// Limits for all consumers. A request that exceeds one is rejected with nats-server's error
+    /// for that limit.
     pub consumers: ConsumerBounds,
 }
 
@@ -83,12 +85,12 @@ pub struct ConsumerBounds {
     pub max_consumers: i64,
 }
 
-/// A configuration that cannot work.
+/// An invalid configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{field}: {why}")]
 pub struct ConfigError {
     /// The field, as a path such as `groups[0].members`.
     pub field: String,
-    /// What was found and what was expected.
+    /// The value found, and what was expected.
     pub why: String,
 }

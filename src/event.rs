@@ -1,4 +1,4 @@
-//! Events: the facts that a driver tells a [`Node`](crate::node::Node).
+//! Events: the inputs that a driver passes to a [`Node`](crate::node::Node).
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -27,176 +27,186 @@ pub use server::{Resources, Server};
 #[doc(hidden)]
 pub use self::{RecoveryStatus as Standing, StateMachineEvent as MachineSays};
 
-/// One thing that happened.
+/// An input to [`Node::handle`](crate::node::Node::handle).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Event {
-    /// A group's disk was opened: what it holds. Comes once for each group of the configuration, and
-    /// for each that [`Command::OpenGroup`](crate::command::Command::OpenGroup) asked for, before
-    /// all else that concerns it.
+    /// The driver opened a group's disk. Send it once for each configured group and once for each
+    /// [`Command::OpenGroup`](crate::command::Command::OpenGroup), before any message, request or
+    /// disk event for that group.
     Opened {
         /// The group whose files were opened.
         group: GroupId,
-        /// What was found.
+        /// The contents of the disk.
         disk: Opened,
     },
-    /// A message reached a subject that the node listens to.
+    /// A message arrived on a subject that the node subscribes to.
     Received {
-        /// Who sent it, if the transport knows (a certificate does; a NATS server does not).
+        /// The sender, if the transport knows it. A TLS certificate identifies the sender; a NATS
+        /// server does not.
         from: Option<PeerId>,
-        /// Where it arrived.
+        /// The subject.
         subject: Subject,
-        /// Where its sender awaits an answer.
+        /// The reply subject.
         reply: Option<Subject>,
-        /// Its bytes, not yet decoded. The records of groups are slices of it that stay in memory for long: it
-        /// should not be a small part of a large buffer.
+        /// The undecoded bytes. Log records are slices of this buffer and may stay in memory for a
+        /// long time, so it should not be a small part of a large allocation.
         payload: Bytes,
     },
-    /// The transport can reach this peer now.
+    /// The transport can now reach this peer.
     Connected(PeerId),
-    /// The transport lost this peer.
+    /// The transport lost its connection to this peer.
     Disconnected(PeerId),
-    /// A client of this node asks for something; answered by
-    /// [`Command::Answer`](crate::command::Command::Answer) with the same id, once.
+    /// A client sent a request. The node responds exactly once, with a
+    /// [`Command::Answer`](crate::command::Command::Answer) that has the same id.
     Request {
-        /// Numbers the request.
+        /// The id that the driver chose for the request.
         id: RequestId,
-        /// The group that it is for.
+        /// The target group.
         group: GroupId,
-        /// What is asked.
+        /// The request.
         request: Request,
     },
-    /// Every log write up to this id is on disk: synced, and read back whole after a power cut.
+    /// Every log write up to this id, in all groups, is durable: it was fsynced and survives a
+    /// power failure intact.
     Written {
-        /// The last such write.
+        /// The last durable write.
         through: WriteId,
     },
-    /// A log write failed; nothing of it may be relied on, nor of later writes of its group.
+    /// A log write failed. The node relies neither on this write nor on later writes of its group.
     WriteFailed {
-        /// The group that it was for.
+        /// The group.
         group: GroupId,
-        /// The write.
+        /// The write that failed.
         write: WriteId,
-        /// What the disk said.
+        /// The cause.
         failure: Failure,
     },
-    /// Every store write up to this id was taken: later reads see it. Nothing is said of power
-    /// cuts.
+    /// Every store write up to this id, in all groups, is visible to later reads. It need not be
+    /// durable.
     Stored {
-        /// The last such write.
+        /// The last completed write.
         through: StoreId,
     },
-    /// Every store write of the group up to this id is on disk, as
-    /// [`Command::SyncStore`](crate::command::Command::SyncStore) asked.
+    /// Every store write of the group up to this id is durable. Completes
+    /// [`Command::SyncStore`](crate::command::Command::SyncStore).
     StoreSynced {
         /// The group.
         group: GroupId,
-        /// The last write that was synced.
+        /// The last write that was fsynced.
         through: StoreId,
     },
-    /// A store write or sync failed.
+    /// A store write or fsync failed.
     StoreFailed {
-        /// The group that it was for.
+        /// The group.
         group: GroupId,
-        /// What the disk said.
+        /// The cause.
         failure: Failure,
     },
-    /// Log records that were asked for: consecutive from the first that was asked for, at least
-    /// one, not necessarily all.
+    /// Completes [`Command::Load`](crate::command::Command::Load) with consecutive log records,
+    /// starting at the first one requested: at least one, but not necessarily all.
     Loaded {
-        /// The load that is answered.
+        /// The id of the command.
         load: LoadId,
         /// The records, in order.
         records: Vec<Bytes>,
     },
-    /// Messages that were asked for, in order of sequence. Fewer than asked for if
-    /// `next` names where to go on.
+    /// Completes [`Command::Read`](crate::command::Command::Read) with messages in sequence order.
+    /// If the result covers only part of the range, `next` is set.
     Read {
-        /// The read that is answered.
+        /// The id of the command.
         load: LoadId,
-        /// What the store holds in the range.
+        /// The messages that the store holds in the covered range.
         messages: Vec<StoredMessage>,
-        /// The first sequence that this answer says nothing about, if any is left.
+        /// The first sequence that this result does not cover; `None` if it covers the whole range.
         next: Option<Sequence>,
     },
-    /// A load or read could not be done.
+    /// A load or read failed.
     LoadFailed {
-        /// The load or read.
+        /// The id of the command.
         load: LoadId,
-        /// What the disk said.
+        /// The cause.
         failure: Failure,
     },
-    /// The machine of a plain group has applied entries.
+    /// The state machine of a plain group has applied records, or a snapshot.
     Applied {
         /// The group.
         group: GroupId,
-        /// The last applied entry.
+        /// The last applied record.
         through: Index,
     },
-    /// The machine of a plain group offers its state, to shorten the log; a refusal comes by
+    /// The state machine of a plain group offers a snapshot in one piece, so that the log can be
+    /// compacted. A rejection arrives as
     /// [`Command::Checkpoint`](crate::command::Command::Checkpoint).
     SnapshotTaken {
         /// The group.
         group: GroupId,
-        /// The last applied entry that the state contains.
+        /// The last applied record that the state contains.
         index: Index,
-        /// The state; it comes back by
+        /// The state. The node restores it with
         /// [`Command::ApplySnapshot`](crate::command::Command::ApplySnapshot).
         data: Bytes,
     },
-    /// The moment of [`Node::deadline`](crate::node::Node::deadline) has come.
+    /// The time returned by [`Node::deadline`](crate::node::Node::deadline) has been reached.
     DeadlineReached,
-    /// A server says what it can read, as nats-servers do in their status messages. Of a server that
-    /// says nothing it is believed that it reads all.
+    /// A server announced its capabilities, as nats-server does in its status messages. A server
+    /// that announces nothing is assumed to support every format.
     Announced {
         /// The server.
         peer: PeerId,
-        /// Whether it reads snapshots of streams in the binary form of 2.10 and later.
+        /// Whether it reads stream snapshots in the binary format of nats-server 2.10 and later.
         binary_snapshots: bool,
     },
-    /// The machine of a plain group says something else.
+    /// Any other event from the state machine of a plain group.
+    #[doc(alias = "StateMachine")]
     Machine {
         /// The group.
         group: GroupId,
-        /// What it says.
+        /// The event.
         says: StateMachineEvent,
     },
-    /// A server tells of itself, as nats-servers do in their status messages: what the leader of the
-    /// meta group chooses by. A member of that group of which nothing was told is believed to have
-    /// room and no tags; others are not kept. The group finds out by itself which servers are offline.
+    /// A server reported its tags and resources, as nats-server does in its status messages. The
+    /// meta leader uses them for placement.
+    ///
+    /// A member of the meta group without a report is assumed to have capacity and no tags. Reports
+    /// of non-members are ignored. The meta group detects offline servers by itself.
+    #[doc(alias = "ServerReported")]
     ServerTold {
         /// The server.
         peer: PeerId,
-        /// What it told.
+        /// Its report.
         server: Box<Server>,
     },
-    /// The answer to a read that begins with messages which the store has and cannot give: what is
-    /// there is not what was written.
+    /// Completes a [`Command::Read`](crate::command::Command::Read) whose range starts with
+    /// messages that are corrupt in the store.
     MessagesLost {
-        /// The read that is answered.
+        /// The id of the command.
         load: LoadId,
-        /// Which messages.
+        /// The affected messages.
         lost: LostMessages,
     },
-    /// The stream of a group was made by others: they ask for its catchups, and are asked, at this
-    /// subject. Comes before [`Event::Opened`]; without it the subject follows from the group's name.
+    /// The group's stream was created elsewhere, and its replicas request catchups on this subject.
+    /// Send it before [`Event::Opened`]. By default, the subject is derived from the group's name.
     Assigned {
         /// The group.
         group: GroupId,
         /// The subject, such as `$JSC.SYNC.abcdefgh`.
         sync: Subject,
     },
-    /// A part of a snapshot file that was asked for, from the byte that was asked for on.
+    /// Completes [`Command::LoadSnapshot`](crate::command::Command::LoadSnapshot) with a chunk of
+    /// the file, starting at the requested offset.
     SnapshotLoaded {
-        /// The load that is answered.
+        /// The id of the command.
         load: LoadId,
-        /// As many bytes as were asked for; fewer only where the file ends.
+        /// The requested number of bytes; fewer only at the end of the file.
         part: Bytes,
     },
-    /// The stream of a group has its configuration from the settings of its members, which are all of this kind. Each
-    /// may be given another one at a start: the stream is as its log says, and its leader says there how it was given
-    /// it. Comes before [`Event::Opened`]; without it the log says nothing of that, unless the meta group assigned the
-    /// stream.
+    /// The group's stream is configured from the settings of its members, which are all jetwake
+    /// nodes. A member may start with different settings: the configuration in the log applies, and
+    /// the leader writes its own settings to the log.
+    ///
+    /// Send it before [`Event::Opened`]. Without it, the log holds no configuration, unless the
+    /// meta group assigned the stream.
     ConfigurationLogged {
         /// The group.
         group: GroupId,
@@ -206,7 +216,8 @@ pub enum Event {
     /// [`Event::ConfigurationLogged`]. In such a group:
     ///
     /// * a stream's configuration takes effect only once a majority of the members has it, and
-    ///   differences are reported ([`Report::SettingDiffers`](crate::command::Report::SettingDiffers));
+    ///   differences are reported
+    ///   ([`Report::SettingDiffers`](crate::command::Report::SettingDiffers));
     /// * a new server can be added while a minority of the members is down;
     /// * a server becomes a member of a stream only once it has all messages;
     /// * `num_replicas` is the number of members, and a server that is not a member refuses reads.
@@ -217,91 +228,98 @@ pub enum Event {
     /// The names of the cluster's servers. Responses then show these names instead of peer ids,
     /// also for servers that joined a group later. Send it again when the servers change.
     ServersNamed(Vec<String>),
-    /// The wall clock is behind the time that the driver passes to the node, because it was set back and that time
-    /// never runs back. Until the next such event, the node subtracts the difference for message timestamps and for
-    /// everything that it compares with them. Timers are not affected.
+    /// The wall clock was set back, and is now behind the monotonic time that the driver passes to
+    /// the node. Until the next such event, the node subtracts the difference for message
+    /// timestamps and for everything that it compares with them. Timers are not affected.
     WallClockBehind {
         /// The whole difference, not the change since the last event. Zero when a node starts.
         by: Duration,
     },
 }
 
-/// What the machine of a plain group tells its group, in the order in which it happened.
+/// An event from the state machine of a plain group. Send these in the order in which they
+/// happened.
 ///
-/// Streams have their machine in the core; what this says of one is ignored.
+/// Other kinds of group have their state machine in the core. They reject
+/// [`Checkpoint`](Self::Checkpoint) and ignore the other events.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StateMachineEvent {
-    /// It has taken entries in, and applied a part of them. The rest must stay in the log, because
-    /// a snapshot taken now would lack it. Upstream: `Processed`, where
-    /// [`Event::Applied`] is `Applied`.
+    /// The state machine has processed records, but applied only some of them. The rest must stay
+    /// in the log, because a snapshot taken now would not contain them. Upstream: `Processed`;
+    /// [`Event::Applied`] corresponds to `Applied`.
     Processed {
-        /// The last entry that it has taken in. More than it was handed is ignored.
+        /// The last processed record. An index after the last dispatched record is ignored.
         through: Index,
-        /// The last entry that its state contains; counts as `through` if it is more.
+        /// The last record that the state contains; capped at `through`.
         applied: Index,
     },
-    /// It takes nothing more for now. A leader hands over; the group goes on without it. Upstream:
-    /// `PauseApply`.
+    /// The state machine accepts no more records for now. A leader transfers its leadership, and
+    /// the group continues. Upstream: `PauseApply`.
     Paused,
-    /// It goes on. Upstream: `ResumeApply`.
+    /// The state machine accepts records again. Upstream: `ResumeApply`.
     Resumed,
-    /// It could not take the last snapshot on, or lost its state: it wants that snapshot again, then
-    /// nothing until it says [`Resumed`](Self::Resumed), then everything behind the snapshot. What
-    /// it has not applied of earlier commands it drops. Without a snapshot nothing happens.
-    /// Upstream: `DrainAndReplaySnapshot`.
+    /// The state machine failed to restore the last snapshot, or lost its state. The node
+    /// dispatches that snapshot again, waits for [`Resumed`](Self::Resumed), and then dispatches
+    /// every record after the snapshot. The state machine must drop earlier commands that it has
+    /// not applied. Has no effect if there is no snapshot. Upstream: `DrainAndReplaySnapshot`.
     NeedsSnapshot,
-    /// It makes a snapshot, step by step; answered by
+    /// One step of taking a snapshot. The node responds with
     /// [`Command::Checkpoint`](crate::command::Command::Checkpoint).
     Checkpoint(CheckpointStep),
-    /// It has taken a part of a snapshot in, and waits for the next. Not said of the last one, behind
-    /// which [`Event::Applied`] comes.
+    /// The state machine has consumed a snapshot chunk and is ready for the next. For the last
+    /// chunk, send [`Event::Applied`] instead.
     TookPart {
-        /// What the snapshot covers.
+        /// The last record that the snapshot covers.
         index: Index,
-        /// Bytes of the snapshot's data that it has, this part included.
+        /// Bytes of snapshot data received so far, including this chunk.
         through: u64,
     },
 }
 
-/// A step of a checkpoint: a snapshot that a machine makes while its group goes on.
+/// A step of a checkpoint: a snapshot that a state machine writes while its group keeps running.
 ///
-/// One checkpoint is under way at a time. A snapshot of the leader's ends it: an older one never
-/// replaces a newer. Upstream: `RaftNodeCheckpoint` in `server/raft.go`.
+/// At most one checkpoint is in progress. A snapshot from the leader ends it, so that an older
+/// snapshot never replaces a newer one. Upstream: `RaftNodeCheckpoint` in `server/raft.go`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CheckpointStep {
-    /// Begin: the snapshot is to cover what the machine has said to be applied.
+    /// Begins a checkpoint that covers the records which the state machine has reported as applied.
     Begin {
-        /// Even if followers are being fed from the log, which then have to be fed the snapshot.
+        /// Whether to begin even while followers are catching up from the log. They will then need
+        /// the snapshot.
         force: bool,
     },
-    /// Hand out the data of the snapshot before this one, or the first part of it if it is large.
+    /// Requests the data of the previous snapshot, or its first chunk if it is large.
     LoadSnapshot(CheckpointId),
-    /// Hand out records that this snapshot adds to the one before, at most
-    /// [`Limits::load`](crate::limits::Limits::load) bytes of them.
+    /// Requests records that this snapshot adds to the previous one, up to
+    /// [`Limits::load`](crate::limits::Limits::load) bytes.
     LoadRecords {
         /// The checkpoint.
         id: CheckpointId,
-        /// The first of them; one that is covered already counts as the first that is not.
+        /// The first record. If the previous snapshot covers it, loading starts after that
+        /// snapshot.
         first: Index,
     },
-    /// The next part of the data, in order. While the data is no more than
-    /// [`Limits::snapshot_part`](crate::limits::Limits::snapshot_part) nothing is said of it; what is
-    /// more goes to the disk as it comes, which
-    /// [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written) tells. No more than
-    /// [`Limits::snapshot_parts_in_flight`](crate::limits::Limits::snapshot_parts_in_flight) may wait.
+    /// Appends the next chunk of data.
+    ///
+    /// Up to [`Limits::snapshot_part`](crate::limits::Limits::snapshot_part) bytes in total stay in
+    /// memory, and the node does not respond. Larger data goes to disk as it arrives, and
+    /// [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written) reports the
+    /// progress. At most
+    /// [`Limits::snapshot_parts_in_flight`](crate::limits::Limits::snapshot_parts_in_flight) bytes
+    /// may be waiting for the disk.
     Write {
         /// The checkpoint.
         id: CheckpointId,
-        /// Some bytes.
+        /// The chunk.
         part: Bytes,
     },
-    /// All parts are there: put the snapshot in the place of the one before, and compact the log
-    /// when it is durable. What was written in parts is read back before, and its hash checked.
+    /// Completes the checkpoint. The snapshot replaces the previous one, and the log is compacted
+    /// once it is durable. A file written in chunks is first read back to verify its hash.
     Finish(CheckpointId),
-    /// Forget it.
+    /// Discards the checkpoint.
     Abandon(CheckpointId),
-    /// Hand out the next part of the snapshot before this one.
+    /// Requests the next chunk of the previous snapshot.
     NextPart(CheckpointId),
 }

@@ -1,4 +1,4 @@
-//! Every bound of the core, in one place, each with its unit and what happens at it.
+//! A node's configurable limits and timers, each with its unit and the effect of reaching it.
 
 use core::time::Duration;
 
@@ -6,142 +6,155 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::ByteCount;
 
-/// What a node takes at most. All sizes are checked before memory is taken.
+/// A node's limits on sizes and counts. Sizes are checked before memory is allocated.
 ///
-/// The defaults are upstream's where it has such a bound.
+/// The defaults are nats-server's, where it has the same limit. Quoted errors are nats-server's API
+/// errors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Bytes of one message from a peer; a larger one is refused and counted.
+    /// Maximum bytes of one message from a peer. A larger one is dropped and reported.
     pub peer_message: ByteCount,
-    /// Bytes of entries in one append entry that a leader builds (upstream: 256 KiB); what does
-    /// not fit goes into the next.
+    /// Maximum bytes of entries in one append entry that a leader builds (nats-server uses 256
+    /// KiB). The rest goes into the next one.
     pub append_entry_bytes: ByteCount,
-    /// Entries in one append entry that a leader builds; what does not fit goes into the next.
-    /// The wire cannot carry more than 65,535.
+    /// Maximum entries in one append entry that a leader builds. The rest goes into the next one.
+    /// The wire format allows at most 65,535.
     pub append_entry_entries: u16,
-    /// Append entries sent and not yet committed before a leader waits, gathering proposals
+    /// Maximum uncommitted append entries. At the limit, the leader waits and batches proposals
     /// into larger ones.
     pub append_entries_in_flight: usize,
-    /// Bytes of proposals that wait in one group; what would go beyond them while others wait is
-    /// refused with upstream's "insufficient resources" error. One message or batch may be larger. So much
-    /// may wait besides for the sums of counters to be read.
+    /// Maximum bytes of queued proposals per group. A proposal that would exceed it is rejected
+    /// with "insufficient resources", unless the queue is empty, so a single message or batch may
+    /// be larger. The same amount again may be waiting for counter values to be read.
     pub proposals_waiting: ByteCount,
-    /// Bytes of recent log records that one group keeps in memory; older ones are loaded from
-    /// disk when they are needed.
+    /// Maximum bytes of recent log records that a group keeps in memory. Older ones are loaded from
+    /// disk on demand.
     pub log_cache: ByteCount,
-    /// Bytes of log after which a stream takes a snapshot and compacts, and the machine of a plain
-    /// group is told that a snapshot is wanted; never less than the last snapshot has. A stream waits until it is
-    /// twice as much while followers are fed from the log.
+    /// Bytes of log after which a group takes a snapshot and compacts its log, or a plain group
+    /// asks its state machine for a snapshot. The threshold is never less than the size of the last
+    /// snapshot, and doubles while followers are catching up from the log.
     pub log_before_snapshot: ByteCount,
-    /// Bytes of one load from the log or read from the store.
+    /// Maximum bytes of one load from the log or read from the store.
     pub load: ByteCount,
-    /// Messages of one read from the store.
+    /// Maximum messages in one read from the store.
     pub read_messages: usize,
-    /// Bytes handed to the store and not yet taken by it; at the bound applies wait.
+    /// Maximum bytes of store writes that have not completed. At the limit, applying pauses.
     pub store_in_flight: ByteCount,
-    /// Bytes of live append entries that a follower in a catchup keeps for its end; at the
-    /// bound they are dropped and asked for again.
+    /// Maximum bytes of live append entries that a follower buffers until its catchup ends. At the
+    /// limit, it drops them and requests them again.
     pub follower_held: ByteCount,
-    /// Bytes of records that a follower has taken and its disk has not written; at the bound it takes
-    /// no more, and catches up once half of them are written. Its leader and the others go on. A leader
-    /// whose own disk is that far behind the others takes up no more proposals. Never less than what
-    /// [`log_catchup_in_flight`](Self::log_catchup_in_flight) allows, twice in bytes and once in records.
+    /// Maximum bytes of records that a follower has accepted but not yet written. At the limit, it
+    /// accepts no more, and catches up once half of them are written; the rest of the group
+    /// continues. A leader whose own disk lags the others by this much stops taking proposals.
+    ///
+    /// The effective limit is at least twice the bytes, and at least the number of records, that
+    /// [`log_catchup_in_flight`](Self::log_catchup_in_flight) allows.
     pub follower_unwritten: ByteCount,
-    /// Bytes in flight of the catchup of one follower's log (upstream: 2 MiB). Twice as many records as
-    /// [`append_entries_in_flight`](Self::append_entries_in_flight) may be, however large they are: who
-    /// is behind gets them faster than new ones are made.
+    /// Maximum bytes in flight for one follower's log catchup (nats-server uses 2 MiB). Up to twice
+    /// [`append_entries_in_flight`](Self::append_entries_in_flight) records may be in flight
+    /// regardless of their size, so that a lagging follower receives records faster than the leader
+    /// creates them.
     pub log_catchup_in_flight: ByteCount,
-    /// Bytes in flight of all catchups of streams that a node serves (upstream: 64 MiB); at the
-    /// bound they wait in turn. Three quarters of it at most are one peer's, so that one that is dead keeps no
-    /// other waiting.
+    /// Maximum bytes in flight for all stream catchups that a node serves (nats-server uses 64
+    /// MiB). At the limit, catchups take turns. One peer may use at most three quarters, so that a
+    /// dead peer does not block the others.
     pub stream_catchups_in_flight: ByteCount,
-    /// Bytes in flight of one catchup of a stream.
+    /// Maximum bytes in flight for one stream catchup.
     pub stream_catchup_bytes: ByteCount,
-    /// Messages in flight of one catchup of a stream (upstream: 256 Ki).
+    /// Maximum messages in flight for one stream catchup (nats-server uses 256 Ki).
     pub stream_catchup_messages: u64,
-    /// Acks of one catchup of a stream that wait for the follower's disk; beyond it the server is told to stop,
-    /// and asked again for the rest. Twice the messages that a nats-server has in flight, which each want one.
-    /// Keep it above the servers' [`stream_catchup_messages`](Self::stream_catchup_messages): below that they
-    /// are stopped again and again, and a catchup crawls.
+    /// Maximum acks of one stream catchup that may be waiting for the follower's disk. Beyond it,
+    /// the follower stops the catchup and requests the rest again.
+    ///
+    /// The default is twice the messages that nats-server keeps in flight, each of which needs an
+    /// ack. Keep it above the peers' [`stream_catchup_messages`](Self::stream_catchup_messages), or
+    /// catchups restart repeatedly and become very slow.
     pub stream_catchup_acks: usize,
-    /// Bytes of messages that a stream reads in its turn to compare them with the other replicas'; what
-    /// is left waits for its next turn ([`Timers::comparison_turn`]).
+    /// Maximum message bytes that a stream reads in one time slot of a scrub, which compares its
+    /// replicas. The rest waits for the next slot ([`Timers::comparison_turn`]).
+    #[doc(alias = "scrub")]
     pub comparison: ByteCount,
-    /// Bytes of one snapshot file that is in memory whole; a larger one is refused. Such a snapshot
-    /// goes to a follower as one message, so it is also refused where it would not fit into
+    /// Maximum bytes of a snapshot file that is held in memory in one piece. A larger one is
+    /// rejected. Such a snapshot is sent as one message, so it must also fit into
     /// [`peer_message`](Self::peer_message).
     pub snapshot: ByteCount,
-    /// Bytes of a plain group's state that the core keeps in memory: a snapshot with more is written,
-    /// read, sent and handed out in parts of this size.
+    /// Bytes per snapshot chunk. A plain group's snapshot that is larger is written, read, sent and
+    /// dispatched in chunks of this size.
     pub snapshot_part: ByteCount,
-    /// Bytes of a snapshot in parts on their way to the disk. A machine that hands in more than these
-    /// without waiting for [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written) has
-    /// its checkpoint ended; a follower asks its leader for no more than these.
+    /// Maximum bytes of snapshot chunks waiting for the disk. If a state machine exceeds it by not
+    /// waiting for [`CheckpointUpdate::Written`](crate::command::CheckpointUpdate::Written), its
+    /// checkpoint is ended. A follower requests no more than this from its leader at a time.
     pub snapshot_parts_in_flight: ByteCount,
-    /// Bytes of one snapshot file that is never in memory whole; a larger one is refused. A follower
-    /// of another kind than ours can be given one only if it fits into
-    /// [`peer_message`](Self::peer_message).
+    /// Maximum bytes of a chunked snapshot file. A larger one is rejected. A follower that is not a
+    /// jetwake node can receive one only if it fits into [`peer_message`](Self::peer_message).
     pub snapshot_file: ByteCount,
-    /// Bytes of one published message, header and payload (upstream's `max_payload`: 1 MiB); a
-    /// larger one is refused with upstream's error. With 65,663 more, for its subject and what is around it, it
-    /// has to fit into [`peer_message`](Self::peer_message) and [`decompressed`](Self::decompressed).
+    /// Maximum bytes of a published message's header and payload (nats-server's `max_payload`, 1
+    /// MiB). A larger one is rejected with nats-server's error. This limit plus 65,663 bytes, for
+    /// the subject and framing, must not exceed [`peer_message`](Self::peer_message) or
+    /// [`decompressed`](Self::decompressed).
     pub message: ByteCount,
-    /// Bytes of one published header.
+    /// Maximum bytes of a published message's header.
     pub header: ByteCount,
-    /// Bytes of the messages that all streams of one account have on a node; a publish beyond is refused with
-    /// upstream's error of an account that has used up what it has.
+    /// Maximum message bytes in all of one account's streams on a node. A publish beyond it is
+    /// rejected with nats-server's error for exhausted account resources.
     pub account_bytes: ByteCount,
-    /// Bytes of the messages that all streams have on a node. A leader there refuses publishes at the bound, with
-    /// upstream's "insufficient resources" error. A follower pauses a catchup, or a repair that adds messages, until
-    /// there is space.
+    /// Maximum message bytes in all streams on a node. At the limit, a leader rejects publishes
+    /// with "insufficient resources". A follower pauses a catchup, or a repair that adds messages,
+    /// until there is space.
     pub stored_bytes: ByteCount,
-    /// Message ids kept for deduplication in one stream; the oldest is forgotten.
+    /// Maximum message ids that a stream keeps for deduplication. At the limit, the oldest is
+    /// evicted.
     pub dedupe_ids: usize,
-    /// Publishes of one stream that wait for their commit; at the bound the next is refused.
+    /// Maximum uncommitted publishes per stream. Further ones are rejected.
     pub publishes_in_flight: usize,
-    /// Questions about one stream that wait for their answer; further ones are not answered.
+    /// Maximum pending info requests per stream. Further ones get no response.
     pub info_requests: usize,
-    /// Batches of one stream that are not committed yet (upstream: 50); at the bound the next is
-    /// refused as incomplete.
+    /// Maximum open atomic batches per stream (nats-server uses 50). Further ones are rejected as
+    /// incomplete.
     pub batches: usize,
-    /// Such batches of all streams that a node leads (upstream: 1,000); at the bound likewise.
+    /// Maximum open atomic batches in all streams that a node leads (nats-server uses 1,000).
+    /// Further ones are rejected as incomplete.
     pub node_batches: usize,
-    /// Messages of one batch (upstream: 1,000); a larger one is refused.
+    /// Maximum messages in an atomic batch (nats-server uses 1,000). A larger batch is rejected.
     pub batch_messages: usize,
-    /// Bytes of one batch, subjects and headers included; a larger one is refused.
+    /// Maximum bytes of an atomic batch, including subjects and headers. A larger batch is
+    /// rejected.
     pub batch_bytes: ByteCount,
-    /// How long a batch may take from its first message to its last (upstream: 10 s); then it is
-    /// given up.
+    /// Maximum time from the first to the last message of an atomic batch (nats-server uses 10 s).
+    /// After that, the batch is abandoned.
     pub batch_time: Duration,
-    /// Members of one group; a peer state that names more is refused.
+    /// Maximum members per group. A peer state that names more is rejected.
     pub members: usize,
-    /// Clients that wait for a change of one group's members; at the bound the next is refused with
-    /// upstream's "insufficient resources" error.
+    /// Maximum pending membership requests per group. Further ones are rejected with "insufficient
+    /// resources".
     pub changes_waiting: usize,
-    /// Wishes of clients that wait for their commit in the meta group; at the bound the next is
-    /// refused with upstream's "insufficient resources" error. Likewise the streams and consumers of
-    /// which clients wait to be told.
+    /// Maximum uncommitted API requests in the meta group, and separately, maximum streams and
+    /// consumers whose info clients are waiting for. Further requests are rejected with
+    /// "insufficient resources".
     pub meta_requests: usize,
-    /// Steps of one consumer that wait for their commit; at the bound the next is refused with
-    /// upstream's "insufficient resources" error.
+    /// Maximum uncommitted actions per consumer. Further ones are rejected with "insufficient
+    /// resources".
     pub consumer_steps: usize,
-    /// Messages of one consumer that wait for their acknowledgement, whatever its configuration
-    /// allows; at the bound the next delivery is refused likewise.
+    /// Maximum unacknowledged messages per consumer, regardless of its configuration. Further
+    /// deliveries are rejected with "insufficient resources".
     pub consumer_pending: usize,
-    /// Bytes that compressed input may unpack to; more is refused. Decoding a snapshot of the meta group takes up
-    /// to 32 times as much memory, for lists of very small elements. Clients who want more assigned than 15 of 16 parts
-    /// of this in such a snapshot are refused with upstream's "insufficient resources" error.
+    /// Maximum decompressed bytes of compressed input. Larger input is rejected.
+    ///
+    /// Decoding a meta snapshot may allocate up to 32 times its size, for lists of very small
+    /// elements. A request that would grow the meta snapshot beyond 15/16 of this limit is rejected
+    /// with "insufficient resources".
     pub decompressed: ByteCount,
-    /// Bytes of one JSON document from a peer; a longer one is refused. Decoding one takes up to 64
-    /// times as much memory, for lists of very small elements.
+    /// Maximum bytes of a JSON document from a peer. A larger one is rejected. Decoding may
+    /// allocate up to 64 times its size, for lists of very small elements.
     pub json: ByteCount,
-    /// Nesting of one JSON document from a peer.
+    /// Maximum nesting depth of a JSON document from a peer.
     pub json_depth: usize,
-    /// Deleted sequences in the JSON by which servers before 2.10 are told a stream's state; with more of them that is
-    /// neither read nor made. The binary state may name any number, as it is bounded by its bytes.
+    /// Maximum deleted sequences in the JSON stream state that nats-server uses before 2.10. A
+    /// state with more is neither decoded nor encoded. The binary state is limited only by its
+    /// size.
     pub deleted: u64,
-    /// The defect that is planted, for tests of the tests.
+    /// The bug to inject, to check that the simulator finds it.
     #[cfg(feature = "canaries")]
     #[serde(skip)]
     pub canary: Option<crate::canary::Canary>,
@@ -202,7 +215,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Records that a catchup of a log may have in flight, however large they are.
+    /// The number of records that a log catchup may have in flight regardless of their size.
     pub(crate) const fn log_catchup_records(&self) -> u64 {
         (self.append_entries_in_flight as u64).saturating_mul(2)
     }
@@ -220,43 +233,48 @@ impl Limits {
     }
 }
 
-/// The intervals of one node's groups. The defaults are upstream's.
+/// The timeouts and intervals of a node's groups. The defaults are nats-server's, where it has the
+/// same timer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Timers {
-    /// The shortest silence of a leader after which a follower becomes a candidate.
+    /// Minimum election timeout: the time without contact from a leader after which a follower
+    /// becomes a candidate.
     pub election_min: Duration,
-    /// The longest such silence; each wait is drawn between the two.
+    /// Maximum election timeout. Each timeout is drawn at random between the minimum and this.
     pub election_max: Duration,
-    /// How often an idle leader is heard.
+    /// The interval between an idle leader's heartbeats.
     pub heartbeat: Duration,
-    /// How long a leader that hears no quorum goes on.
+    /// The time after which a leader without contact to a quorum steps down.
     pub lost_quorum: Duration,
-    /// How long a follower in a catchup of its log waits for the next message. Each further time in vain it
-    /// waits twice as long, up to three quarters of [`lost_quorum`](Self::lost_quorum): its leader hears
-    /// nothing else of it.
+    /// The time that a follower waits for the next message of a log catchup. It doubles with each
+    /// consecutive stall, up to three quarters of [`lost_quorum`](Self::lost_quorum), because the
+    /// repeated request is the follower's only contact with its leader.
     pub log_catchup_stall: Duration,
-    /// How long a stream's catchup waits for its first message.
+    /// The time that a stream catchup waits for its first message.
     pub catchup_start: Duration,
-    /// How long a stream's catchup bears silence, on either side.
+    /// The inactivity timeout of a stream catchup, on both sides.
     pub catchup_silence: Duration,
-    /// How long a stream's catchup rests before it asks again, and waits for the first message of a
-    /// member that has just begun to lead.
+    /// The delay before a stream catchup is retried. Also the time that it waits for the first
+    /// message from a newly elected leader.
     pub catchup_retry: Duration,
-    /// How long a leader rests after it has compared its stream with the other replicas; it does so
-    /// again only if the stream has changed. Zero if streams are not to be compared.
+    /// The pause after a leader has scrubbed its stream, that is, compared it with the other
+    /// replicas. It scrubs again only if the stream has changed. Zero disables scrubbing.
+    #[doc(alias = "scrub_interval")]
     pub comparison_rest: Duration,
-    /// How long after one stream of the node the next one may read to be compared, or the same one go
-    /// on: [`Limits::comparison`] bytes in this time are the most that it costs.
+    /// The length of a scrub time slot. A node's streams take turns, one per slot, so scrubbing
+    /// reads at most [`Limits::comparison`] bytes in this time.
+    #[doc(alias = "scrub_slot")]
     pub comparison_turn: Duration,
 }
 
-/// How often the wait for the answer to a catchup of a log is doubled at most.
+/// Maximum number of times that the log catchup timeout doubles.
 const MAX_STALL_DOUBLINGS: u32 = 4;
 
 impl Timers {
-    /// How long a follower whose catchup stalled so often in a row waits for the answer: it may be large, and still
-    /// on its way to where nobody listens any more.
+    /// The time that a follower waits for a catchup response after this many consecutive stalls. It
+    /// backs off because a large response may still be in transit when the follower abandons its
+    /// inbox.
     pub(crate) fn log_catchup_timeout(&self, stalls: u32) -> Duration {
         let doubled =
             self.log_catchup_stall * (1 << stalls.saturating_sub(1).min(MAX_STALL_DOUBLINGS));

@@ -1,23 +1,20 @@
-//! All groups of one server: routes events, collects commands.
+//! A server's membership in all its Raft groups: routes events and collects commands.
 //!
-//! The contract, in full: hand in one event, then poll until there is no command left, then wait
-//! for the next event or for the deadline.
+//! A driver handles an event, polls until no command is left, and then waits for the next event or
+//! the deadline.
 //!
-//! * [`Node::handle`] takes one fact. It never blocks and costs what the fact itself costs, not
-//!   what the history or the number of groups would.
-//! * [`Node::poll`] gives the next command. Proposals of all events since the last drain leave in
-//!   one append entry a group, when the commands before them are drained: a driver that hands in
-//!   all that is ready before it polls gets larger ones.
-//! * [`Node::status`] and [`Node::health`] tell how a group stands, and change nothing;
-//!   [`Node::check_invariants`] tells whether the node contradicts itself.
-//! * [`Node::deadline`] tells when to hand in [`Event::DeadlineReached`].
-//!
-//! The rooms: `group` is one group, between its consensus and what its entries mean: `plain` with `feedback`, `stream`,
-//! `consumer` or `meta`. `assigned` opens and closes the groups that the meta group wants here, `let_go` erases copies
-//! that nobody needs; `resizing` and `admitting` change members, `membership` answers who asked for that. `api`
-//! answers clients, `questions` other servers, and `info` describes. `configured` checks the settings, `timers` knows
-//! who is to be woken, `invariants` whether the node is sound.
+//! * [`Node::handle`] takes one event and never blocks. The cost of a message, request or disk
+//!   completion does not depend on the length of the history or scan all groups.
+//! * [`Node::poll`] returns the next command. Once the queued commands are drained, it batches each
+//!   group's new proposals into an append entry, so a driver that handles all ready events before
+//!   polling gets larger batches.
+//! * [`Node::deadline`] returns when to send [`Event::DeadlineReached`].
+//! * [`Node::status`], [`Node::health`] and [`Node::check_invariants`] are read-only.
 
+// `group` connects one Raft instance to its state machine: `plain` (with `state_machine_events`),
+// `stream`, `consumer` or `meta`. `assigned` opens and closes the groups that the meta group
+// assigns here, and `replica_gc` erases removed replicas. `resizing`, `scale_up` and
+// `membership` change members. `api` responds to clients and `info_requests` to other servers.
 mod api;
 mod assigned;
 mod consumer;
@@ -74,16 +71,17 @@ use group::{Group, NewGroup, StateMachine};
 use info::Names;
 use timers::Timers;
 
-/// How often in a row the deadline of a group may stay the same although it was handled.
+/// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
 
-/// One server's part in all its groups.
+/// One server's replicas of all its Raft groups. See the [module documentation](self) for the
+/// contract.
 #[derive(Debug)]
 pub struct Node {
     config: Config,
     me: PeerId,
     now: Time,
-    /// When the first event came.
+    /// The time of the first event.
     started: Option<Time>,
     random: Random,
     out: Outbox,
@@ -91,7 +89,7 @@ pub struct Node {
     pace: Pace,
     batches: OpenBatches,
     usage: Usage,
-    /// By their numbers; none where a group was closed.
+    /// Indexed by [`GroupId`]; `None` for a closed group.
     groups: Vec<Option<Box<Group>>>,
     names: BTreeMap<GroupName, GroupId>,
     /// The names of all servers that are members of a group.
@@ -102,13 +100,14 @@ pub struct Node {
     /// The name of the meta group's cluster; empty without one.
     cluster: String,
     assigned: Assigned,
-    /// Groups that have the members that they were to have, of which the meta group is to be told.
+    /// Groups that have reached their target membership, which must be reported to the meta group.
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
     unflushed: BTreeSet<GroupId>,
 }
 
-/// Three quarters at most for one peer: one that is dead must not keep the others waiting.
+/// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
+/// not block the others.
 fn budget(limits: &Limits) -> Budget {
     let max = limits.stream_catchups_in_flight.get();
     let max_per_peer = max - max / 4;
@@ -117,10 +116,10 @@ fn budget(limits: &Limits) -> Budget {
 }
 
 impl Node {
-    /// A node that waits for [`Event::Opened`] of each of its groups.
+    /// Creates a node. Each configured group starts when its [`Event::Opened`] arrives.
     ///
     /// # Errors
-    /// [`ConfigError`] names the field that cannot work.
+    /// [`ConfigError`] names the first invalid field.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         validate_config::check(&config)?;
         let me = PeerId::from_name(&config.name);
@@ -193,9 +192,10 @@ impl Node {
         self.groups.get(id.0 as usize)?.as_deref()
     }
 
-    /// One thing happened.
+    /// Handles one event that happened at `now`.
     ///
-    /// A time before that of an earlier event counts as that of the earlier event.
+    /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
+    /// previous event's time.
     pub fn handle(&mut self, now: Time, event: Event) {
         self.now = self.now.max(now);
         self.started.get_or_insert(self.now);
@@ -263,7 +263,7 @@ impl Node {
         self.settle();
     }
 
-    /// Does what follows from an event: between the groups, and with what they told each other.
+    /// Runs the work that an event causes between groups, including their messages to each other.
     fn settle(&mut self) {
         while let Some((subject, reply, payload)) = self.out.next_own() {
             self.receive(Some(self.me), &subject, reply, &payload);
@@ -278,7 +278,7 @@ impl Node {
         }
     }
 
-    /// A server says whether it reads binary snapshots.
+    /// Passes a server's support for binary snapshots to every group.
     fn announced(&mut self, peer: PeerId, binary_snapshots: bool) {
         for index in 0..self.groups.len() {
             // Groups are numbered by `u32`.
@@ -304,7 +304,7 @@ impl Node {
         }
     }
 
-    /// What a server tells of itself is for the meta group, if it is a member.
+    /// Passes a server's report to the meta group, if the server is a member of it.
     fn handle_server_report(&mut self, peer: PeerId, server: Server) {
         let member = |meta: &GroupId| self.group_at(*meta).is_some_and(|group| group.has(peer));
         if let Some(meta) = self.meta.filter(member) {
@@ -313,7 +313,7 @@ impl Node {
         }
     }
 
-    /// The next thing to do; call until there is none.
+    /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
         while self.out.is_empty() {
             let group = self.unflushed.pop_first()?;
@@ -322,7 +322,8 @@ impl Node {
         self.out.pop()
     }
 
-    /// When to hand in [`Event::DeadlineReached`], and why; none while nothing is due.
+    /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
+    /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         if !self.out.is_empty() || !self.unflushed.is_empty() {
             return Some((self.now, Wake::Commands));
@@ -330,35 +331,35 @@ impl Node {
         self.timers.first().map(|(time, _, wake)| (time, wake))
     }
 
-    /// What it was told before it started.
+    /// The configuration that the node was created with.
     pub const fn config(&self) -> &Config {
         &self.config
     }
 
-    /// The group of this name.
+    /// Looks up an open group by name.
     pub fn group(&self, name: &GroupName) -> Option<GroupId> {
         self.names.get(name).copied()
     }
 
-    /// How a group stands; none if there is no such group.
+    /// Returns a group's Raft state; `None` if there is no such group.
     pub fn status(&self, group: GroupId) -> Option<raft::Status> {
         self.group_at(group).map(Group::status)
     }
 
-    /// The last record that a group has applied, as its [`status`](Self::status) says it, for who asks after each
-    /// event; none if there is no such group.
+    /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call
+    /// after every event; `None` if there is no such group.
     pub fn applied(&self, group: GroupId) -> Option<Index> {
         self.group_at(group).map(Group::applied)
     }
 
-    /// Whether a group has here what it has elsewhere, at a time that is not before the last event;
-    /// none if there is no such group.
+    /// Returns whether this replica of a group is current at `now`, and if not, why; `None` if
+    /// there is no such group. A `now` before the last event counts as that event's time.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
         let group = self.group_at(group)?;
         Some(group.health(now.max(self.now), &self.config.timers))
     }
 
-    /// How far a consumer is; none if the group is not that of one.
+    /// Returns a consumer's replica; `None` if the group is not a consumer's.
     pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
         match &self.group_at(group)?.machine {
             StateMachine::Consumer(consumer) => Some(consumer),
@@ -366,21 +367,21 @@ impl Node {
         }
     }
 
-    /// Bytes in flight of all catchups of streams that the node serves: at most
-    /// [`Limits::stream_catchups_in_flight`](crate::limits::Limits::stream_catchups_in_flight), or
-    /// what a single one has.
+    /// Bytes in flight for all stream catchups that the node serves. This exceeds
+    /// [`Limits::stream_catchups_in_flight`](crate::limits::Limits::stream_catchups_in_flight) only
+    /// if a single catchup does.
     pub const fn catchup_bytes(&self) -> u64 {
         self.budget.total()
     }
 
-    /// Runs a step of the group that asked for this load.
+    /// Runs a step on the group that issued this load.
     fn with_load(&mut self, load: LoadId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         if let Some(group) = self.out.take_load(load) {
             self.with(group, step);
         }
     }
 
-    /// Runs a step of one group, and what follows from it.
+    /// Runs a step on one group, then settles the group and updates the node's indexes of it.
     fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
         let mut context = Context {
@@ -437,7 +438,7 @@ impl Node {
         self.with(id, |group, cx| group.handle_message(cx, from, subject, reply, payload));
     }
 
-    /// Runs a step of one group that tells the names of servers.
+    /// Like `with`, for a step that needs the names of servers.
     fn with_names(
         &mut self,
         id: GroupId,
@@ -475,8 +476,8 @@ impl Node {
                 group.answer_due(cx, names);
                 group.retry_fanouts(cx);
             });
-            // A group whose deadline does not move would be asked for ever: that is a bug here. Two
-            // of one group may fall on one moment, though, and the next of one on that of the other.
+            // A deadline that never moves is a bug, and would loop forever. It may recur a few
+            // times, because several timers of one group can expire at the same time.
             repeats =
                 if self.timers.first() == Some((time, group, wake)) { repeats + 1 } else { 0 };
             assert!(
@@ -487,12 +488,12 @@ impl Node {
     }
 }
 
-/// An error without the name of a stream: `{"error":{…}}`.
+/// An error response without a stream name: `{"error":{…}}`.
 fn error_answer(error: ApiError) -> Answer {
     Answer::Json(PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes())
 }
 
-/// What a client is told about a proposal that was not taken.
+/// The API error for a rejected proposal.
 fn refusal(error: ProposeError) -> ApiError {
     match error {
         ProposeError::Busy => ApiError::INSUFFICIENT_RESOURCES,

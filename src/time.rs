@@ -1,4 +1,4 @@
-//! Time as the core sees it: an argument, never a reading.
+//! Time as an argument: the core never reads a clock.
 
 use core::fmt;
 use core::ops::Add;
@@ -6,12 +6,12 @@ pub use core::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// A moment: nanoseconds since the Unix epoch on the driver's clock, which never runs back.
+/// A point in time: nanoseconds since the Unix epoch on the driver's monotonic clock.
 ///
-/// Message timestamps are these moments, and the core's timers run by them. So a driver measures them with a monotonic
-/// clock; where the wall clock is set they follow it no faster than timers bear, or jump ahead, which may cost a
-/// leader its leadership. A [`Node`](crate::node::Node) that is handed an earlier time than before carries on with the
-/// later one. A driver reports a wall clock that was set far back with
+/// Both timers and message timestamps use this time. When the wall clock is adjusted, a driver
+/// should either slew towards it slowly enough not to disturb timers, or jump forward, which may
+/// cost a leader its leadership. A [`Node`](crate::node::Node) that is given an earlier time than
+/// before keeps using the later one. A driver reports a wall clock that was set far back with
 /// [`Event::WallClockBehind`](crate::event::Event::WallClockBehind).
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -20,10 +20,10 @@ use serde::{Deserialize, Serialize};
 pub struct Time(u64);
 
 impl Time {
-    /// The epoch itself.
+    /// The Unix epoch.
     pub const ZERO: Self = Self(0);
 
-    /// A moment from nanoseconds since the Unix epoch.
+    /// Creates a time from nanoseconds since the Unix epoch.
     pub const fn from_nanos(nanos: u64) -> Self {
         Self(nanos)
     }
@@ -33,12 +33,12 @@ impl Time {
         self.0
     }
 
-    /// Nanoseconds since the Unix epoch as the wire carries them; stays at the largest `i64`.
+    /// Nanoseconds since the Unix epoch as in the wire format, saturating at `i64::MAX`.
     pub const fn as_timestamp(self) -> i64 {
         if self.0 > i64::MAX as u64 { i64::MAX } else { self.0 as i64 }
     }
 
-    /// How long after `earlier` this is; zero if it is not.
+    /// The time elapsed since `earlier`; zero if `earlier` is later.
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
@@ -58,20 +58,20 @@ impl fmt::Display for Time {
     }
 }
 
-/// Converts between the time of timers, which never runs back, and the time of message timestamps, which may.
+/// Converts between timer time, which is monotonic, and timestamp time, which may step back.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WallClock {
-    /// How far timestamps are behind timers.
+    /// The amount by which timestamps are behind timers.
     pub(crate) behind: Duration,
 }
 
 impl WallClock {
-    /// The wall-clock time at this time of the timers.
+    /// The wall-clock time at this timer time.
     pub(crate) fn at(self, time: Time) -> Time {
         Time::ZERO + time.since(Time::ZERO + self.behind)
     }
 
-    /// The time of the timers at which the wall clock reaches this timestamp.
+    /// The timer time at which the wall clock reaches this timestamp.
     pub(crate) fn reaches(self, timestamp: i64) -> Time {
         Time(u64::try_from(timestamp).unwrap_or(0)) + self.behind
     }

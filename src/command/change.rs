@@ -1,4 +1,4 @@
-//! Changes of what a disk holds: a group's log, and a stream's store.
+//! Changes to a group's log and to a stream's store.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 use crate::event::{RecoveryStatus, TermAndVote};
 use crate::ids::{Index, Sequence, Term};
 
-/// A change of a group's log or of what lies beside it.
+/// A change to a group's log, vote, snapshot or recovery state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum LogChange {
-    /// Add a record after the last.
+    /// Append a record.
     Append {
-        /// Its place: one more than the last.
+        /// The record's index: the last index plus one.
         index: Index,
         /// The record: one encoded append entry.
         record: Bytes,
@@ -25,19 +25,19 @@ pub enum LogChange {
         /// The new last record.
         last: Index,
     },
-    /// Remove every record up to this one.
+    /// Remove every record up to and including this one.
     Compact {
         /// The last record removed.
         through: Index,
     },
-    /// Remove every record; the next one has the place after this one.
+    /// Remove every record, and continue the log after `last`.
     Reset {
-        /// The place that counts as the last.
+        /// The new last index.
         last: Index,
     },
-    /// Replace the term and vote, in the older of the two slots.
+    /// Replace the term and vote, by overwriting the older of the two slots.
     TermAndVote(TermAndVote),
-    /// Put a snapshot in the place of the one before, which goes only when this is durable.
+    /// Replace the snapshot. Delete the previous one only once this one is durable.
     Snapshot {
         /// The last record that it covers.
         index: Index,
@@ -46,83 +46,87 @@ pub enum LogChange {
         /// The whole file.
         file: Bytes,
     },
-    /// Remember how the member stands. Comes before everything that an impaired member discards,
-    /// and behind all that it took in its place.
+    /// Persist the member's recovery state. The node issues it before an impaired member discards
+    /// any data, and again after the writes that restore that data.
+    #[doc(alias = "RecoveryStatus")]
     Standing(RecoveryStatus),
-    /// Add bytes to the snapshot file that is being written in parts, beside the one that counts. A
-    /// start finds nothing of it.
+    /// Append a chunk to a temporary snapshot file, beside the current snapshot. The temporary file
+    /// must not be found after a restart.
     SnapshotPart {
-        /// How many bytes of it there are before; zero begins it, and forgets another one.
+        /// The file's length before this chunk. Zero starts a new file and discards any earlier
+        /// one.
         offset: u64,
-        /// The bytes.
+        /// The chunk.
         part: Bytes,
     },
-    /// Put the file that was written in parts in the place of the snapshot before, which goes only
-    /// when this is durable. The core has read it back.
+    /// Make the temporary file the current snapshot. Delete the previous one only once this one is
+    /// durable. The node has already read the file back and verified it.
     PlaceSnapshot {
         /// The last record that it covers.
         index: Index,
         /// The term of that record.
         term: Term,
-        /// How many bytes it has.
+        /// The file's length in bytes.
         length: u64,
     },
-    /// Forget the file that was being written in parts.
+    /// Discard the temporary snapshot file.
     DropSnapshotParts,
 }
 
-/// A change of a stream's store.
+/// A change to a stream's store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StoreChange {
-    /// Add messages, in order of sequence, all above those there are.
+    /// Append messages. Their sequences ascend, and are higher than those of all stored messages.
     Messages {
-        /// The bytes that the places point into.
+        /// The buffer that `places` points into.
         block: Bytes,
-        /// Where each message lies.
+        /// The location of each message in `block`.
         places: Vec<Place>,
     },
-    /// Remove messages: inclusive ranges, ascending, apart from each other.
+    /// Remove messages. The ranges are inclusive, ascending and disjoint.
     Remove(Vec<(Sequence, Sequence)>),
-    /// Remove messages, and add others, in one piece.
+    /// Remove some messages and append others, atomically.
     Exchange(Box<Exchange>),
     /// Remove every message.
     Clear,
-    /// Move the mark alone.
+    /// Update only the mark.
     Mark,
-    /// Remember these bytes, until a mark says no more that it only added: the snapshot whose messages are
-    /// being asked for, or the state before whose record nothing is taken out. A start is handed them as
-    /// [`Opened::only_adds`](crate::event::Opened::only_adds).
+    /// Persist these bytes until a mark clears
+    /// [`StoreMark::only_added`](crate::event::StoreMark::only_added). They hold the snapshot whose
+    /// messages are being fetched, or the state before whose record no message is removed. Return
+    /// them in [`Opened::only_adds`](crate::event::Opened::only_adds).
     OnlyAdds(Bytes),
-    /// Remember these bytes in the place of those before: how the stream is, as its log said last. A start
-    /// is handed them as [`Opened::configured`](crate::event::Opened::configured).
+    /// Persist these bytes, replacing the previous ones: the latest stream configuration from the
+    /// log. Return them in [`Opened::configured`](crate::event::Opened::configured).
     Configure(Bytes),
-    /// Remember these bytes in the place of those before: when the stream's schedules send. A start is handed them as
-    /// [`Opened::schedules`](crate::event::Opened::schedules).
+    /// Persist these bytes, replacing the previous ones: the times at which the stream's schedules
+    /// fire. Return them in [`Opened::schedules`](crate::event::Opened::schedules).
     Schedules(Bytes),
-    /// Put messages in the place of lost ones, or of ones that are not believed, in one piece.
+    /// Replace a range of lost or untrusted messages, atomically.
+    #[doc(alias = "Repair")]
     Mend(Box<RepairRange>),
 }
 
-/// Messages in the place of those that [`Event::MessagesLost`](crate::event::Event::MessagesLost)
-/// named, or that can be read and are others elsewhere: whatever lies between the two sequences goes,
-/// and nothing else.
+/// Replacements for messages that [`Event::MessagesLost`](crate::event::Event::MessagesLost)
+/// reported, or that are readable but differ from other replicas. Every stored message in
+/// `first..=last` is removed, and no other.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RepairRange {
-    /// The first sequence of the run.
+    /// The first sequence of the range.
     pub first: Sequence,
-    /// The last sequence of the run.
+    /// The last sequence of the range.
     pub last: Sequence,
-    /// As in [`StoreChange::Messages`], but of the run; may be empty.
+    /// As in [`StoreChange::Messages`], but within the range. May be empty.
     pub block: Bytes,
-    /// As in [`StoreChange::Messages`], but of the run; may be none.
+    /// As in [`StoreChange::Messages`], but within the range. May be empty.
     pub places: Vec<Place>,
 }
 
-/// Messages that go when others come, as a stream's bounds take them out.
+/// New messages, together with the old ones that the stream's retention limits remove for them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Exchange {
-    /// As in [`StoreChange::Remove`]; all below those that are added.
+    /// As in [`StoreChange::Remove`]. All are before the added messages.
     pub removed: Vec<(Sequence, Sequence)>,
     /// As in [`StoreChange::Messages`].
     pub block: Bytes,
@@ -130,12 +134,12 @@ pub struct Exchange {
     pub places: Vec<Place>,
 }
 
-/// Where a message lies in a block.
+/// The location of a message in a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// The message.
+    /// The message's sequence.
     pub sequence: Sequence,
-    /// Its first byte, the op.
+    /// The offset of its first byte, which is the op byte.
     pub offset: u32,
     /// Its length in bytes.
     pub length: u32,

@@ -1,4 +1,4 @@
-//! What a machine is told of the snapshots that it makes.
+//! Updates to a state machine about its snapshots.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,145 +8,146 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{CheckpointId, Index, LogSize};
 
-/// What a machine is told of the snapshots that it makes.
+/// An update to the state machine of a plain group about its snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum CheckpointUpdate {
-    /// A snapshot would free as much as
-    /// [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot); said once until
-    /// the log was compacted.
+    /// A snapshot would free at least
+    /// [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot) bytes of log.
+    /// Repeated only when the log has grown by that much again.
     Wanted {
-        /// What it would free.
+        /// The amount of log that a snapshot would free.
         frees: LogSize,
     },
     /// A checkpoint began.
     Begun {
-        /// Its number.
+        /// The checkpoint.
         id: CheckpointId,
-        /// The last record that it covers: its state must contain that one and none behind it.
+        /// The last record that it covers. The state must contain this record and no later one.
         index: Index,
-        /// The last record that the snapshot before covers; zero if there is none.
+        /// The last record that the previous snapshot covers; zero if there is none.
         before: Index,
-        /// What it will free.
+        /// The amount of log that it will free.
         frees: LogSize,
     },
-    /// The snapshot before it.
+    /// The previous snapshot, in one piece.
     Snapshot {
         /// The checkpoint.
         id: CheckpointId,
-        /// The data of that snapshot; none if there is none.
+        /// Its data; `None` if there is no previous snapshot.
         data: Option<Bytes>,
     },
-    /// Records that it adds to the snapshot before it.
+    /// Records that the checkpoint adds to the previous snapshot.
     Records {
         /// The checkpoint.
         id: CheckpointId,
-        /// Each record's place and its normal entries, as
-        /// [`Command::Apply`](super::Command::Apply) handed them out.
+        /// Each record's index and normal entries, as in [`Command::Apply`](super::Command::Apply).
         records: Vec<(Index, Vec<Bytes>)>,
-        /// Where to read on; none after the last.
+        /// The index at which to continue loading; `None` after the last record.
         next: Option<Index>,
     },
-    /// It is durable, and the log was compacted.
+    /// The snapshot is durable, and the log was compacted.
     Durable {
         /// The checkpoint.
         id: CheckpointId,
         /// The last record that it covers.
         index: Index,
-        /// What went from the log.
+        /// The amount of log that was removed.
         freed: LogSize,
     },
-    /// No snapshot was begun, and why.
+    /// The node refused to begin a snapshot.
     Refused(SnapshotRefusal),
-    /// The checkpoint of this number came to nothing, or is over.
+    /// The checkpoint failed, or is no longer in progress.
     Ended {
-        /// Its number.
+        /// The checkpoint.
         id: CheckpointId,
-        /// Why.
+        /// The reason.
         why: SnapshotRefusal,
     },
-    /// A part of the snapshot before it, which is large; the answer to
-    /// [`CheckpointStep::LoadSnapshot`](crate::event::CheckpointStep::LoadSnapshot) and
+    /// A chunk of a large previous snapshot, in response to
+    /// [`CheckpointStep::LoadSnapshot`](crate::event::CheckpointStep::LoadSnapshot) or
     /// [`CheckpointStep::NextPart`](crate::event::CheckpointStep::NextPart).
     SnapshotPart {
         /// The checkpoint.
         id: CheckpointId,
-        /// Some bytes of its data, in order.
+        /// The next chunk of its data.
         part: Bytes,
-        /// Whether nothing follows. Only then the hash was checked.
+        /// Whether this is the last chunk. The hash is verified only then.
         last: bool,
     },
-    /// Parts of it are on disk.
+    /// More chunks of the checkpoint are on disk.
     Written {
         /// The checkpoint.
         id: CheckpointId,
-        /// How many bytes of its data.
+        /// Bytes of its data written so far.
         bytes: u64,
     },
 }
 
-/// Why a snapshot was not taken.
+/// The reason why a snapshot was not taken.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum SnapshotRefusal {
-    /// The disk is being read.
+    /// The group's disk is still being read.
     #[error("the group's disk is still being read")]
     Opening,
-    /// The group stands aside.
+    /// The member has halted, for this reason.
+    #[doc(alias = "Halted")]
     #[error("the group stands aside: {0}")]
     Aside(String),
-    /// Another one is made or written.
+    /// Another snapshot is being created or written.
     #[error("another snapshot is under way")]
     UnderWay,
-    /// They would have to start again from the snapshot.
+    /// Followers are catching up from the log, and would have to restart from the snapshot.
     #[error("{followers} followers are being fed from the log")]
     CatchupsRunning {
-        /// How many.
+        /// The number of such followers.
         followers: usize,
     },
-    /// All that the machine has applied is in the snapshot that there is.
+    /// The current snapshot already covers everything that the state machine has applied.
     #[error("nothing was applied behind record {covered}, which the last snapshot covers")]
     NothingNew {
         /// The last record that is covered.
         covered: Index,
     },
-    /// The machine cannot know of it.
+    /// The snapshot claims a record that was not dispatched to the state machine.
     #[error("record {index} was not handed to the machine, only {handed}")]
     NotApplied {
         /// The record.
         index: Index,
-        /// The last that was handed out.
+        /// The last dispatched record.
         handed: Index,
     },
-    /// It would be refused when it is read again, or by a follower.
+    /// The snapshot is too large to be loaded again, or to be accepted by a follower.
     #[error("it has {found} bytes, of which {limit} are allowed")]
     TooLarge {
-        /// Bytes of data that the limits allow.
+        /// Maximum bytes of data.
         limit: u64,
-        /// Bytes of data that there were.
+        /// Actual bytes of data.
         found: u64,
     },
-    /// It could not be read again.
+    /// The snapshot could not be read back.
     #[error("it cannot be read again: {0}")]
     Unreadable(String),
-    /// A snapshot of the leader's took its place.
+    /// A snapshot from the leader superseded it.
     #[error("the leader's snapshot of {index} took its place")]
     Replaced {
-        /// What that one covers.
+        /// The last record that the leader's snapshot covers.
         index: Index,
     },
-    /// It was finished or abandoned before, or never begun.
+    /// The checkpoint was already finished or abandoned, or never began.
     #[error("this checkpoint is over")]
     Over,
-    /// The core takes the snapshots of streams and of the meta group itself.
+    /// The group is not a plain group. The core takes the snapshots of streams, consumers and the
+    /// meta group itself.
     #[error("a stream takes its snapshots itself")]
     OfAStream,
-    /// The machine did not wait for the disk.
+    /// The state machine wrote chunks without waiting for the disk.
     #[error("{found} bytes of it wait for the disk, and {limit} may")]
     TooFast {
         /// [`Limits::snapshot_parts_in_flight`](crate::limits::Limits::snapshot_parts_in_flight).
         limit: u64,
-        /// Bytes that would have waited.
+        /// Bytes that would have been waiting for the disk.
         found: u64,
     },
 }

@@ -1,4 +1,4 @@
-//! What a node tells of itself, for its driver's log.
+//! Reports: notable events for the driver's log.
 
 use alloc::format;
 use alloc::string::String;
@@ -10,24 +10,24 @@ use super::SnapshotRefusal;
 use crate::event::{Damaged, Impairment};
 use crate::ids::{Index, LogSize, PeerId, RequestId, Sequence, Term};
 
-/// News for the log of a driver, and for tests that follow a group's story.
+/// A notable event, for the driver's log and for tests.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Report {
     /// The node's role in a group changed.
     Role {
-        /// `leader`, `candidate`, `follower` or `observer`.
+        /// The new role.
         role: Role,
-        /// In which term.
+        /// The current term.
         term: Term,
-        /// Who leads, as far as is known.
+        /// The leader, if known.
         leader: Option<PeerId>,
     },
-    /// A message was dropped, and why.
+    /// A message from a peer was dropped.
     Refused {
-        /// Who sent it, if that is known.
+        /// The sender, if known.
         from: Option<PeerId>,
-        /// What was wrong with it.
+        /// The reason.
         why: String,
     },
     /// A catchup of the log or of the stream entered a new phase.
@@ -39,16 +39,17 @@ pub enum Report {
         /// Whether it came from the leader.
         installed: bool,
     },
-    /// What became of a message that its publisher wants traced.
+    /// The outcome of a message for which the publisher requested tracing.
     Traced {
         /// The request that published it.
         request: RequestId,
-        /// Where it is stored; none if it is not, as one that is only to be traced.
+        /// The message's sequence; `None` if it was not stored, as with a trace-only message.
         sequence: Option<Sequence>,
     },
-    /// The group stands aside: it neither votes, acknowledges nor leads.
+    /// The member halted, for this reason. It no longer votes, acknowledges or leads.
+    #[doc(alias = "Halted")]
     StoodAside(String),
-    /// The disk was read, and the member takes part from here on.
+    /// The disk has been read, and the member now takes part in the group.
     Opened {
         /// The last record that its snapshot covers; zero if it has none.
         covered: Index,
@@ -57,55 +58,55 @@ pub enum Report {
     },
     /// The log was compacted.
     Compacted {
-        /// The last record that went.
+        /// The last record removed.
         through: Index,
-        /// How much went.
+        /// The amount of log removed.
         freed: LogSize,
     },
-    /// A snapshot was not taken, and why.
+    /// A snapshot was not taken.
     SnapshotRefused(SnapshotRefusal),
-    /// A machine makes a snapshot.
+    /// The state machine began a checkpoint.
     CheckpointBegun {
         /// The last record that it will cover.
         index: Index,
     },
-    /// The machine takes nothing for now.
+    /// The state machine paused.
     Paused,
-    /// The machine goes on.
+    /// The state machine resumed.
     Resumed {
-        /// How many records it lacks.
+        /// The number of records waiting to be dispatched to it.
         waiting: u64,
     },
-    /// A leader that cannot go on asked this follower to lead.
+    /// A leader that cannot continue asked a follower to take over.
     HandedOver {
-        /// Who should lead next.
+        /// The target of the leadership transfer.
         to: PeerId,
     },
-    /// The members of a group changed, or a change of them was committed or taken back.
+    /// The membership changed, or a membership change was committed or reverted.
     Members {
-        /// The members that count now.
+        /// The members now in effect.
         members: Vec<PeerId>,
-        /// Whether that is committed.
+        /// Whether this membership is committed.
         committed: bool,
     },
-    /// The member lost something that it may have promised: it neither votes, acknowledges nor
-    /// leads until it has it again from the others.
+    /// The member may have lost votes or acknowledged records. It does not vote, acknowledge or
+    /// lead until it has recovered from the other members.
     Impaired(Impairment),
-    /// The member has all that it may ever have promised, and takes part again.
+    /// The member has recovered, and takes part in the group again.
     Repaired {
         /// The last record of its log.
         last: Index,
     },
-    /// Something on the disk was damaged, and nothing that was promised rested on it.
+    /// Part of the disk was damaged, but no vote or acknowledgement depended on it.
     Damaged(Damaged),
-    /// The replicas of a stream had not the same messages; said by its leader.
+    /// A scrub found that the replicas of a stream hold different messages. Reported by the leader.
     Differs {
         /// The first message that differs.
         first: Sequence,
-        /// The last one.
+        /// The last message that differs.
         last: Sequence,
-        /// Who has others than the majority, and fetches them anew; nobody if there is no majority:
-        /// then nothing is changed.
+        /// The replicas that differ from the majority, and fetch the messages again. Empty if there
+        /// is no majority, in which case nothing is changed.
         wrong: Vec<PeerId>,
     },
     /// A member's settings for a [self-managed](crate::event::Event::SelfManaged) stream differ
@@ -154,9 +155,9 @@ impl SettingDifference {
 pub enum Role {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks for votes.
+    /// Requests votes in an election.
     Candidate,
-    /// Leads.
+    /// Leads the group.
     Leader,
     /// Follows, and never becomes a candidate.
     Observer,

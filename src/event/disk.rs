@@ -1,4 +1,4 @@
-//! What a disk holds, what it gives back, and what of it is damaged.
+//! The contents of a group's disk, and descriptions of disk failures and corruption.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,102 +9,106 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{Index, PeerId, Sequence, Term};
 
-/// What a group's disk holds when a node starts.
+/// The contents of a group's disk when it is opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opened {
-    /// The term and vote, of the newer of the two slots that passes its checksum; none on a
-    /// disk that was never written.
+    /// The term and vote from the newer of the two slots that has a valid checksum; `None` if they
+    /// were never written.
     pub vote: Option<TermAndVote>,
     /// The newest snapshot file; the core verifies it.
     pub snapshot: Option<SnapshotFound>,
-    /// The first and last record of the log, if it has any.
+    /// The first and last index of the log; `None` if it is empty.
     pub log: Option<(Index, Index)>,
-    /// How far the store has got, if it was ever written.
+    /// The store's progress; `None` if the store was never written.
     pub store: Option<StoreMark>,
-    /// What the last [`StoreChange::OnlyAdds`](crate::command::StoreChange::OnlyAdds) said; needed
-    /// only where the mark says so.
+    /// The bytes of the last [`StoreChange::OnlyAdds`](crate::command::StoreChange::OnlyAdds).
+    /// Needed only if [`StoreMark::only_added`] is set.
     pub only_adds: Option<Bytes>,
-    /// What the last [`StoreChange::Configure`](crate::command::StoreChange::Configure) said, if there
-    /// was one.
+    /// The bytes of the last [`StoreChange::Configure`](crate::command::StoreChange::Configure), if
+    /// any.
     pub configured: Option<Bytes>,
-    /// What the last [`StoreChange::Schedules`](crate::command::StoreChange::Schedules) said, if there was one.
+    /// The bytes of the last [`StoreChange::Schedules`](crate::command::StoreChange::Schedules), if
+    /// any.
     pub schedules: Option<Bytes>,
-    /// What the disk says of itself: the last
-    /// [`LogChange::Standing`](crate::command::LogChange::Standing), or
-    /// [`RecoveryStatus::Unknown`] if it was never written for this group.
+    /// The value of the last [`LogChange::Standing`](crate::command::LogChange::Standing), or
+    /// [`RecoveryStatus::Unknown`] if none was ever written for this group.
+    #[doc(alias = "recovery")]
     pub standing: RecoveryStatus,
-    /// What could not be read or does not hold together. A member that lost what it may have
-    /// promised promises nothing until it is repaired.
+    /// The parts that are unreadable or inconsistent. A member that may have lost votes or
+    /// acknowledged records neither votes nor acknowledges until it has recovered.
     pub damage: Vec<Damaged>,
 }
 
 impl Opened {
-    /// Whether nothing of the group is there, nor looks as if it had been.
+    /// Whether the disk holds no data of the group, and no damage that suggests it once did.
     pub fn is_blank(&self) -> bool {
         let written = self.snapshot.is_some() || self.log.is_some() || self.store.is_some();
         !written && self.vote.is_none() && self.damage.is_empty()
     }
 }
 
-/// A snapshot file that a start finds.
+/// A snapshot file found when a disk is opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SnapshotFound {
-    /// Its bytes.
+    /// The complete file.
     Whole(Bytes),
-    /// One that is too large to be handed in whole: the core reads it with
+    /// A file that is too large to pass in one piece. The node reads it with
     /// [`Command::LoadSnapshot`](crate::command::Command::LoadSnapshot).
     InParts {
-        /// How many bytes it has.
+        /// The file's length in bytes.
         length: u64,
     },
 }
 
-/// What a member's disk says of the promises that were made on it.
+/// A member's persisted recovery state: whether its disk still holds all its votes and acknowledged
+/// records.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RecoveryStatus {
-    /// All that the member ever acknowledged or voted is on it.
+    /// The disk holds every vote and every acknowledged record.
+    #[doc(alias = "Intact")]
     #[default]
     Whole,
-    /// Nothing was ever written: the member is new, or its disk is.
+    /// Nothing was ever written: either the member or its disk is new.
     Unknown,
-    /// Something that it may have promised is lost.
+    /// Votes or acknowledged records may be lost.
+    #[doc(alias = "Recovering")]
     Impaired(Impairment),
 }
 
-/// What a member lost, as it stands on its disk until it has it again.
+/// A description of a member's data loss. It stays on disk until the member has recovered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Impairment {
-    /// What may be gone.
+    /// The kind of data that may be lost.
     pub lost: Loss,
-    /// What was found damaged, the first [`Impairment::DAMAGES`] of it.
+    /// The damage found, up to [`Impairment::DAMAGES`] items.
     pub found: Vec<Damage>,
 }
 
 impl Impairment {
-    /// Damages that are remembered; more of them help nobody.
+    /// Maximum length of [`found`](Self::found).
     pub const DAMAGES: usize = 16;
-    /// What an empty disk is called among the damages.
+    /// The [`Damage::file`] that stands for an empty disk.
     pub(crate) const EMPTY_DISK: &str = "disk";
 
-    /// Whether nothing was found but an empty disk. A server that is new has one, too.
+    /// Whether the only finding is an empty disk, which a new server also has.
     pub fn is_of_empty_disk(&self) -> bool {
         !self.found.is_empty() && self.found.iter().all(|damage| damage.file == Self::EMPTY_DISK)
     }
 }
 
-/// What an impaired member may have promised and no longer knows.
+/// The kind of data that an impaired member may have lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Loss {
-    /// Records that it acknowledged. It promised nothing in a term behind `promised`.
+    /// Acknowledged records. The member neither voted nor acknowledged in a term after `promised`.
     Records {
         /// The newest term in which it may have acknowledged or voted.
         promised: Term,
     },
-    /// Whom it voted for, and in which terms.
+    /// Its votes, and the terms in which it cast them.
     Votes,
-    /// Both.
+    /// Both votes and acknowledged records.
     Everything,
 }
 
@@ -138,18 +142,19 @@ impl fmt::Display for Impairment {
 pub enum Damaged {
     /// The term and vote: neither slot can be read.
     Vote(Damage),
-    /// The snapshot; [`Opened::snapshot`] is none then.
+    /// The snapshot. [`Opened::snapshot`] is then `None`.
     Snapshot(Damage),
-    /// The log. Loads give its records up to the first bad one, and fail with
+    /// The log. Loads return the records before the first corrupt one, and fail with
     /// [`Failure::Damaged`] at that one.
     Log(Damage),
-    /// The store. Reads say which messages are lost ([`Event::MessagesLost`](super::Event::MessagesLost)); if
-    /// [`Opened::store`] is none, nothing of it is relied on.
+    /// The store. Reads report the lost messages with
+    /// [`Event::MessagesLost`](super::Event::MessagesLost). If [`Opened::store`] is `None`, the
+    /// node trusts nothing in the store.
     Store(Damage),
 }
 
 impl Damaged {
-    /// What was found.
+    /// The location and description of the damage.
     pub const fn damage(&self) -> &Damage {
         match self {
             Self::Vote(damage)
@@ -160,54 +165,56 @@ impl Damaged {
     }
 }
 
-/// A term and the vote given in it, as they stand on disk.
+/// Raft's persistent state: the current term and the vote cast in it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TermAndVote {
     /// The newest term that the node has seen.
     pub term: Term,
-    /// Whom it voted for in that term.
+    /// The candidate that it voted for in that term.
     pub vote: Option<PeerId>,
 }
 
-/// How far a stream's store has got; written in one piece with what it describes.
+/// The progress of a stream's store. The driver writes it atomically with the change that it
+/// describes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreMark {
-    /// The last log record that is applied.
+    /// The last fully applied log record.
     pub applied: Index,
     /// The term of that record.
     pub term: Term,
-    /// How many normal entries of the record behind it are applied as well: a record with
-    /// messages and purges is stored in steps, and none is repeated after a crash.
+    /// The number of normal entries of the next record that are also applied. A record that mixes
+    /// messages and purges is stored in steps, and no step may be repeated after a crash.
     pub entries: u32,
-    /// Whether the store's messages are not what its stream had at that record, since it is being caught
-    /// up, or was by a replica that was ahead: up to what
-    /// [`StoreChange::OnlyAdds`](crate::command::StoreChange::OnlyAdds) said.
+    /// Whether the store's messages differ from the stream's state at `applied`, because a catchup
+    /// is in progress or was served by a replica that was ahead. The last
+    /// [`StoreChange::OnlyAdds`](crate::command::StoreChange::OnlyAdds) records up to where.
     pub only_added: bool,
     /// The first sequence of the stream.
     pub first: Sequence,
-    /// The last sequence that the stream ever had.
+    /// The last sequence ever assigned, even if that message was removed.
     pub last: Sequence,
-    /// Proposed messages that failed when they were applied (upstream's `clfs`).
+    /// The number of proposed messages that failed when applied. Upstream: `clfs`.
     pub failed: u64,
-    /// When the last message came, which may be gone, in nanoseconds since the epoch; zero if that is not known.
+    /// The timestamp of the last message, even if it was removed, in nanoseconds since the Unix
+    /// epoch; zero if unknown.
     pub last_time: i64,
 }
 
 impl StoreMark {
-    /// The last record of which anything is applied.
+    /// The last record that is at least partly applied.
     pub(crate) fn begun(&self) -> Index {
         self.applied.plus(u64::from(self.entries > 0))
     }
 }
 
-/// A part of a disk that cannot be trusted.
+/// The location and description of a disk fault.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Damage {
     /// The file.
     pub file: String,
-    /// Where in the file, in bytes, if that is known.
+    /// The byte offset in the file, if known.
     pub offset: Option<u64>,
-    /// What was found there.
+    /// A description of the fault.
     pub what: String,
 }
 
@@ -220,42 +227,41 @@ impl fmt::Display for Damage {
     }
 }
 
-/// A run of messages that a store had, and cannot give any more.
+/// A range of messages that a store can no longer read.
 ///
-/// They stay lost until [`StoreChange::Mend`](crate::command::StoreChange::Mend) puts others in
-/// their place.
+/// They stay lost until [`StoreChange::Mend`](crate::command::StoreChange::Mend) replaces them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LostMessages {
-    /// The first sequence of the run; not above the first message that was asked for.
+    /// The first sequence of the range; not after the first message requested.
     pub first: Sequence,
-    /// The last sequence of the run.
+    /// The last sequence of the range.
     pub last: Sequence,
-    /// How many messages the store has between the two, if it knows.
+    /// The number of messages that the store had in the range, if known.
     pub count: Option<u64>,
-    /// What was found.
+    /// The cause.
     pub damage: Damage,
 }
 
-/// Why a disk did not do what it was asked.
+/// The reason why a disk operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// No space is left.
+    /// The disk is full.
     #[error("no space is left: {0}")]
     Full(Damage),
-    /// What is there is not what was written.
+    /// The data read differs from the data written.
     #[error("damaged: {0}")]
     Damaged(Damage),
-    /// The operating system refused.
+    /// The operating system returned another error.
     #[error("{0}")]
     Io(Damage),
 }
 
-/// A message as the store gives it back.
+/// A message as read from the store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredMessage {
-    /// Its place in the stream.
+    /// The stream sequence.
     pub sequence: Sequence,
-    /// Its record, op byte first, as it was handed to the store.
+    /// The encoded message, starting with the op byte, exactly as it was stored.
     pub record: Bytes,
 }

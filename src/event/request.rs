@@ -5,108 +5,114 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::{ByteCount, PeerId, Sequence};
 
-/// What a client asks of a group, on the node that it is connected to.
+/// A client's request to a group, on the node that the client is connected to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Request {
-    /// Store a message; answered with upstream's PubAck JSON when a quorum has it on disk.
-    /// Only the leader takes it. In a plain group it is an entry, made of the payload alone, and
-    /// the answer is `{"index":n}`.
+    /// Stores a message. The response is a PubAck in nats-server's JSON format, sent once a quorum
+    /// has the message on disk. Leader only.
+    ///
+    /// In a plain group, the payload alone becomes an entry, and the response is `{"index":n}`.
     Publish {
-        /// The subject, which one of the stream's subjects must match.
+        /// The subject. It must match one of the stream's subjects.
         subject: Bytes,
         /// NATS header block, `NATS/1.0\r\n…\r\n\r\n`, or empty.
         header: Bytes,
         /// The body.
         payload: Bytes,
     },
-    /// Read a run of messages from this replica, applied or not by others.
+    /// Reads a range of messages from this replica, which may lag or be ahead of other replicas.
     Read {
         /// The first sequence.
         first: Sequence,
-        /// Messages at most.
+        /// Maximum number of messages.
+        #[doc(alias = "max_messages")]
         most: usize,
-        /// Bytes at most, but at least one message.
+        /// Maximum bytes. The first message is returned even if it is larger.
         bytes: ByteCount,
     },
-    /// Delete one message. Only the leader takes it.
+    /// Deletes one message. Leader only.
     Delete {
-        /// Which.
+        /// The message's sequence.
         sequence: Sequence,
-        /// Whether its bytes may stay on the disks of nats-servers, which otherwise overwrite them.
+        /// Whether nats-server replicas may leave the message's bytes on disk instead of
+        /// overwriting them.
         no_erase: bool,
     },
-    /// Remove messages from the front. Only the leader takes it.
+    /// Removes the oldest messages. Leader only.
     Purge {
-        /// Only those whose subject matches; all if empty.
+        /// Removes only messages whose subject matches; empty matches all.
         filter: Bytes,
-        /// Only those below this sequence; all if zero.
+        /// Removes only messages before this sequence; zero means no such limit.
         before: Sequence,
-        /// Keep this many of the newest.
+        /// The number of newest messages to keep.
         keep: u64,
     },
-    /// Describe the group, and its stream if it has one, as this replica sees it.
+    /// Describes the group and its stream or consumer, as this replica sees them.
     Info,
-    /// Take a snapshot now and compact the log.
+    /// Takes a snapshot now and compacts the log.
     Snapshot,
-    /// Give up leadership, to this peer if it is named.
+    /// Makes the leader step down.
     StepDown {
-        /// Who should lead next.
+        /// The peer to transfer leadership to, if any.
         to: Option<PeerId>,
     },
-    /// Add a member to the group: the leader gives it what it lacks, and then counts it. Answered
-    /// when that is committed. Only the leader takes it.
+    /// Adds a member. The leader catches the peer up and then counts it towards the quorum. The
+    /// response is sent once the change is committed. Leader only.
     AddPeer {
-        /// Who; its node waits for this, or was a member before.
+        /// The peer. Its node must be waiting to be added, or be a former member.
         peer: PeerId,
     },
-    /// Remove a member from the group, a dead one too; answered when that is committed. A
-    /// member that does not lead forwards it.
+    /// Removes a member, even one that is down. The response is sent once the change is committed.
+    /// A follower forwards the request to the leader.
     RemovePeer {
-        /// Who; a leader that is to go hands over first.
+        /// The peer. A leader that is to be removed first transfers its leadership.
         peer: PeerId,
     },
-    /// Hand an entry of a plain group, or of the meta group, to whoever leads. Answered at once:
-    /// nothing is promised.
+    /// Forwards an entry of a plain group or of the meta group to the leader. The response is
+    /// immediate and does not mean that the entry will be committed.
     Forward {
         /// The entry.
         payload: Bytes,
     },
-    /// Ask for votes now, unless a leader is heard.
+    /// Starts an election now, unless this member has a live leader.
     Campaign,
-    /// Follow and vote, but never ask for votes; or be an ordinary member again. A leader
-    /// hands over first. Not remembered over a restart.
+    /// Turns observer mode on or off. An observer follows and votes, but never campaigns. A leader
+    /// first transfers its leadership. The mode does not survive a restart.
     Observe {
         /// Whether to be an observer.
         observer: bool,
     },
-    /// What JetStream's API offers for streams and consumers: create, update, delete, info, names
-    /// and lists. Only the leader of the meta group takes it. A wish is answered when it is committed
-    /// there: the members of the stream or consumer begin then.
+    /// A JetStream API request for streams or consumers: create, update, delete, info, names or
+    /// list. Meta leader only.
+    ///
+    /// The response to a change is sent once the meta group has committed it. The members of a new
+    /// stream or consumer start only then.
     Api {
-        /// Upstream's client information as JSON, from which the account and the cluster follow; or
-        /// empty.
+        /// nats-server's client information as JSON, which determines the account and the cluster.
+        /// May be empty.
         client: Bytes,
         /// The subject, such as `$JS.API.STREAM.CREATE.ORDERS`.
         subject: Bytes,
-        /// Upstream's JSON, or empty.
+        /// The request in nats-server's JSON format, or empty.
         payload: Bytes,
     },
-    /// A step of a consumer, asked for by who delivers its messages. Only its leader takes it;
-    /// answered when it is committed, or at once if it changes nothing. A delivery is answered by
-    /// `{"consumer_seq":n,"stream_seq":m,"deliveries":k}`, with `"exceeded":true` if the message was
-    /// delivered as often as it may be before, and is not to be sent.
+    /// A consumer action from the delivery layer. Consumer leader only. The response is sent once
+    /// the action is committed, or immediately if it changes nothing.
+    ///
+    /// The response to a delivery is `{"consumer_seq":n,"stream_seq":m,"deliveries":k}`. It has
+    /// `"exceeded":true` if the message has already exhausted its deliveries and must not be sent.
     Consumer(ConsumerAction),
-    /// Read the newest message of some subjects from this replica, applied or not by others; answered
-    /// by one message, or by none.
+    /// Reads the newest message that matches a filter from this replica, which may lag or be ahead
+    /// of other replicas. The response has one message, or none.
     ReadLast {
-        /// The subjects, with wildcards; all if empty.
+        /// The subject filter, with wildcards; empty matches all.
         filter: Bytes,
     },
-    /// Store a message of another stream, for who pulls from it: as [`Publish`](Self::Publish), but on
-    /// any subject, and as it was stored there. Its header names where it comes from
-    /// (`Nats-Stream-Source`), and has none of the fields that begin with `Nats-Expected-` or
-    /// `Nats-Batch-`.
+    /// Stores a message that the caller sourced from another stream. Like
+    /// [`Publish`](Self::Publish), but accepts any subject and stores the message as the origin
+    /// did. The header names the origin (`Nats-Stream-Source`), and has no fields that begin with
+    /// `Nats-Expected-` or `Nats-Batch-`.
     Source {
         /// The subject.
         subject: Bytes,

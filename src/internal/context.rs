@@ -1,4 +1,4 @@
-//! What every room may use while it handles one event, handed down from the node.
+//! The node-wide state that a group may use while it handles one event.
 
 use crate::budget::Budget;
 use crate::limits::{Limits, Timers};
@@ -9,31 +9,32 @@ use crate::stream::OpenBatches;
 use crate::time::Time;
 use crate::usage::Stored;
 
-/// The node's own things, lent to one group for one event.
+/// Node-wide state, borrowed by one group for one event.
 #[derive(Debug)]
 pub struct Context<'a> {
     /// The time of the event.
     pub now: Time,
-    /// The bounds of the node.
+    /// The node's limits.
     pub limits: &'a Limits,
-    /// The intervals of the node.
+    /// The node's timeouts and intervals.
     pub timers: &'a Timers,
-    /// The node's randomness.
+    /// The node's random number generator.
     pub random: &'a mut Random,
-    /// Where commands go.
+    /// The queue of outgoing commands.
     pub out: &'a mut Outbox,
     /// The bytes in flight of all catchups that the node serves.
     pub budget: &'a mut Budget,
-    /// When streams may compare what they have with others.
+    /// The schedule on which streams take turns to scrub, and the wall clock's offset.
     pub pace: &'a mut Pace,
-    /// The batches that streams gather.
+    /// The count of open atomic batches.
     pub batches: &'a OpenBatches,
-    /// What the node's streams, and those of this group's account, had before the event.
+    /// The bytes stored before the event, on the node and by this group's account.
     pub stored: Stored,
 }
 
 impl Context<'_> {
-    /// The wall-clock time of the event: for message timestamps and everything compared with them, never for timers.
+    /// The wall-clock time of the event. Use it for message timestamps and everything compared with
+    /// them, never for timers.
     pub(crate) fn wall_time(&self) -> Time {
         self.pace.wall.at(self.now)
     }

@@ -1,22 +1,22 @@
-//! What the messages of a node's streams take up: of all accounts, and of each.
+//! Storage accounting: the message bytes on a node, in total and per account.
 
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// Bytes of messages, as the streams count them.
+/// Message bytes, as streams count them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stored {
-    /// Of all streams that the node has a replica of.
+    /// The total of all stream replicas on the node.
     pub node: u64,
-    /// Of those that belong to the account in question.
+    /// The total of one account's stream replicas.
     pub account: u64,
 }
 
-/// An account that has had a stream on the node.
+/// A handle for an account that has had a stream on the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AccountNumber(usize);
 
-/// The bytes of a node's accounts. As many are known as have ever had a stream there.
+/// The message bytes per account. An account is never removed once it has had a stream here.
 #[derive(Debug, Default)]
 pub struct Usage {
     node: u64,
@@ -24,7 +24,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The number of an account, by which it is found at once.
+    /// Returns the account's handle for constant-time access, adding the account if it is new.
     pub fn account(&mut self, name: &str) -> AccountNumber {
         let known = self.accounts.iter().position(|(account, _)| account == name);
         AccountNumber(known.unwrap_or_else(|| {
@@ -33,13 +33,13 @@ impl Usage {
         }))
     }
 
-    /// What is stored, with an eye on one account.
+    /// The bytes stored on the node and by one account.
     pub fn stored(&self, account: AccountNumber) -> Stored {
         let account = self.accounts.get(account.0).map_or(0, |(_, bytes)| *bytes);
         Stored { node: self.node, account }
     }
 
-    /// A stream of an account had so many bytes, and has so many now.
+    /// Records that one of the account's streams changed in size from `before` to `now` bytes.
     pub fn changed(&mut self, account: AccountNumber, (before, now): (u64, u64)) {
         if before == now {
             return;

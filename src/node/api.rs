@@ -1,5 +1,5 @@
-//! Questions of clients about streams and consumers: the leader of the meta group answers what is assigned, and
-//! asks those who have it how it is.
+//! Info, names and list requests. The meta leader responds from its assignments, and queries the
+//! replicas for the state of streams and consumers.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
@@ -27,12 +27,12 @@ use crate::wire::{
     StreamList, Untold,
 };
 
-/// Names in one answer (upstream: `JSApiNamesLimit`).
+/// Maximum names in one response. Upstream: `JSApiNamesLimit`.
 const MAX_LIST_NAMES: u64 = 1024;
-/// Streams or consumers told of in one answer (upstream: `JSApiListLimit`).
+/// Maximum streams or consumers described in one response. Upstream: `JSApiListLimit`.
 const MAX_LIST_ITEMS: u64 = 256;
 
-/// What a question is answered from.
+/// A query, and the state needed to respond to it.
 struct Query<'a> {
     request: RequestId,
     meta: &'a Meta,
@@ -44,21 +44,22 @@ struct Query<'a> {
     now: GoTime,
 }
 
-/// What becomes of a question.
+/// The result of a query: a response, or a fan-out to the replicas.
 enum Outcome {
     Answer(Bytes),
     FanOut(Box<Gathering>),
 }
 
 impl Node {
-    /// Answers a question, or asks others for the answer; whether it is one.
+    /// Responds to a read-only API request, or starts a fan-out for it. Returns false if the
+    /// request is not such a query.
     pub(super) fn handle_api_query(
         &mut self,
         id: RequestId,
         group: GroupId,
         (client, subject, payload): (&Bytes, &Bytes, &Bytes),
     ) -> bool {
-        // What cannot be read is refused by who takes wishes.
+        // `handle_api_change` rejects requests that cannot be parsed.
         let Ok(api_request) = ApiRequest::parse(subject, payload, &self.config.limits) else {
             return false;
         };
@@ -115,7 +116,7 @@ impl Node {
 }
 
 impl Group {
-    /// Asks those who have what a client wants to know of.
+    /// Queries the replicas of the streams or consumers that a client asked about.
     fn fan_out(&mut self, context: &mut Context<'_>, fanout: Gathering) {
         if fanout.is_complete() {
             return self.answer_fanout(context, fanout);
@@ -130,7 +131,7 @@ impl Group {
         self.info.fanouts.begin(context.now, inbox, fanout);
     }
 
-    /// A server tells of a stream or consumer.
+    /// Handles a replica's info response.
     pub(super) fn handle_info_response(
         &mut self,
         context: &mut Context<'_>,
@@ -147,7 +148,7 @@ impl Group {
         }
     }
 
-    /// Asks again where nothing was told, or gives it up.
+    /// Finishes the fan-outs that timed out, and resends the unanswered requests of the others.
     pub(super) fn retry_fanouts(&mut self, context: &mut Context<'_>) {
         let Some(overdue) = self.info.fanouts.overdue(context.now) else { return };
         for inbox in overdue {
@@ -172,7 +173,7 @@ impl Group {
     }
 }
 
-/// Asks for what is not known yet.
+/// Sends an info request for each item that has no response yet.
 fn send_info_requests(context: &mut Context<'_>, inbox: &Subject, fanout: &Gathering) {
     for subject in fanout.subjects() {
         context.out.publish(subject, Some(inbox.clone()), Bytes::new());
@@ -188,7 +189,7 @@ impl<'a> Query<'a> {
         self.meta.assignments().stream(key).ok_or(ApiError::STREAM_NOT_FOUND)
     }
 
-    /// The streams that are asked for.
+    /// The account's streams that match the request's subject filter.
     fn streams(&self, part: &Part) -> Vec<(&'a StreamKey, &'a Assigned)> {
         let subject = part.subject.as_bytes();
         let takes = |stream: &Assigned| {
@@ -200,11 +201,11 @@ impl<'a> Query<'a> {
         all.filter(|(key, stream)| key.account == account && takes(stream)).collect()
     }
 
-    /// A part of a list.
+    /// Selects one page of a list.
     fn page<T>(&self, all: Vec<T>, part: &Part, limit: u64) -> (Page, Vec<T>) {
         let total = all.len() as u64;
         let offset = part.offset.min(total);
-        // No list is longer than memory.
+        // Both fit into `usize`: the offset is at most the list's length, and the limit is small.
         let (skip, max) = (offset as usize, limit as usize);
         let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
         let page = Page { total: number(total), offset: number(offset), limit: number(limit) };
@@ -216,7 +217,7 @@ impl<'a> Query<'a> {
         Gathering { request, client, kind, page, untold, told }
     }
 
-    /// What is told of a group that has lost all servers.
+    /// The cluster info of a group whose servers are all offline; `None` for any other group.
     fn lost(&self, group: &RaftGroup) -> Option<ClusterInfo> {
         let lost = self.servers.all_offline(&group.peers);
         lost.then(|| offline_cluster_info(self.cluster, group, &self.servers))
@@ -243,8 +244,8 @@ impl<'a> Query<'a> {
                 untold.add(&key.name, stream.offline());
             }
             if stream.offline().is_none() {
-                let assigned = |cluster| assigned_stream(&stream.assignment, cluster, self.now);
-                told.insert(key.name.clone(), lost.map(assigned).map(Box::new));
+                let describe = |cluster| assigned_stream(&stream.assignment, cluster, self.now);
+                told.insert(key.name.clone(), lost.map(describe).map(Box::new));
             }
         }
         self.fan_out(page, untold, Told::Streams(told))
@@ -275,8 +276,8 @@ impl<'a> Query<'a> {
                 untold.add(name, consumer.offline());
             }
             if !offline {
-                let assigned = |cluster| assigned_consumer(&consumer.assignment, cluster, self.now);
-                told.insert(name.clone(), lost.map(assigned).map(Box::new));
+                let describe = |cluster| assigned_consumer(&consumer.assignment, cluster, self.now);
+                told.insert(name.clone(), lost.map(describe).map(Box::new));
             }
         }
         Ok(self.fan_out(page, untold, Told::Consumers(stream, told)))

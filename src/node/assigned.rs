@@ -1,10 +1,10 @@
-//! The groups of what the meta group assigned to this server: opened, told of changes, closed.
+//! Opens, updates and closes the groups that the meta group assigned to this server.
 //!
-//! The rule: a group's disk is erased only when an entry or a snapshot of the meta group says that
-//! its stream or consumer is gone, or that this server was let go; never because nothing is said.
+//! Invariant: a group's disk is erased only when a meta entry or snapshot shows that its stream or
+//! consumer was deleted, or that this server was removed from it; never for lack of information.
 //!
-//! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval` in
-//! `server/jetstream_cluster.go`.
+//! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval`
+//! in `server/jetstream_cluster.go`.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -26,16 +26,16 @@ use crate::raft::Founding;
 use crate::subject::Subject;
 use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment};
 
-/// The groups that were opened because they are assigned here.
+/// The groups that are open because they are assigned to this server.
 #[derive(Debug, Default)]
 pub(super) struct Assigned {
     streams: BTreeMap<StreamKey, Running>,
     consumers: BTreeMap<(StreamKey, String), Running>,
-    /// The stream of each of these groups, and the consumer that it is of, if it is not the stream's own.
+    /// The stream of each group, and the consumer name if it is a consumer's group.
     owners: BTreeMap<GroupId, (StreamKey, Option<String>)>,
     pub(super) removed: RemovedReplicas,
-    /// Groups of which nothing is on disk, until it is known that they are assigned still: one that is gone
-    /// would begin anew.
+    /// Groups with an empty disk, held back until their assignment is confirmed. Otherwise a
+    /// deleted group would be bootstrapped again.
     blank: Vec<(GroupId, Opened)>,
 }
 
@@ -58,7 +58,7 @@ impl Assigned {
         Some((key, consumer.as_deref()?))
     }
 
-    /// The group of a stream, or of a consumer of it, is open.
+    /// Registers the open group of a stream or consumer.
     fn put(&mut self, key: StreamKey, consumer: Option<String>, running: Running) {
         self.owners.insert(running.group, (key.clone(), consumer.clone()));
         match consumer {
@@ -73,7 +73,7 @@ impl Assigned {
         running.map_while(move |((stream, name), _)| (stream == key).then_some(name.as_str()))
     }
 
-    /// A group is no longer open here; its name, if it was.
+    /// Unregisters a group. Returns its name if it was registered.
     pub(super) fn take(&mut self, group: GroupId) -> Option<GroupName> {
         let running = match self.owners.remove(&group)? {
             (key, Some(name)) => self.consumers.remove(&(key, name)),
@@ -84,23 +84,26 @@ impl Assigned {
 }
 
 impl Node {
-    /// The group of a stream that the meta group assigned to this server, while it runs here.
+    /// The group of a stream that the meta group assigned to this server; `None` unless it is
+    /// running here.
     pub fn assigned_stream(&self, key: &StreamKey) -> Option<GroupId> {
         self.assigned.streams.get(key).map(|running| running.group)
     }
 
-    /// The group of a consumer that the meta group assigned to this server, while it runs here.
+    /// The group of a consumer that the meta group assigned to this server; `None` unless it is
+    /// running here.
     pub fn assigned_consumer(&self, key: &StreamKey, name: &str) -> Option<GroupId> {
         let running = self.assigned.consumers.get(&(key.clone(), name.into()));
         running.map(|running| running.group)
     }
 
-    /// What the meta group assigned, as far as this node applied it; none if it is no member of one.
+    /// The meta group's assignments, as far as this node has applied them; `None` if the node has
+    /// no meta group.
     pub fn assignments(&self) -> Option<&Assignments> {
         Some(self.group_at(self.meta?)?.meta()?.assignments())
     }
 
-    /// The disk of a group was opened.
+    /// Handles [`Event::Opened`](crate::event::Event::Opened).
     pub(super) fn opened(&mut self, group: GroupId, disk: Opened) {
         let fixed = (group.0 as usize) < self.config.groups.len();
         match !fixed && disk.is_blank() && !self.knows_assignments() {
@@ -109,7 +112,7 @@ impl Node {
         }
     }
 
-    /// Lets groups begin that waited for the meta group.
+    /// Starts the groups with an empty disk once the assignments are confirmed.
     pub(super) fn open_blank(&mut self) {
         if !self.assigned.blank.is_empty() && self.knows_assignments() {
             for (group, disk) in core::mem::take(&mut self.assigned.blank) {
@@ -118,7 +121,7 @@ impl Node {
         }
     }
 
-    /// Whether a leader of the meta group stands behind what is assigned, and this server's disk says it.
+    /// Whether this server has caught up with a meta leader, and its disk holds those assignments.
     fn knows_assignments(&self) -> bool {
         let group = self.meta.and_then(|meta| self.group_at(meta));
         group.is_some_and(|group| {
@@ -126,7 +129,8 @@ impl Node {
         })
     }
 
-    /// What a snapshot of the meta group does not name is erased: it may take the place of what does.
+    /// Lets a received meta snapshot replace the log. Call it after the groups that the snapshot
+    /// does not name were erased, because the log may hold the last reference to them.
     pub(super) fn replace_meta_log(&mut self) {
         let meta = self.meta.filter(|meta| {
             self.group_at(*meta).is_some_and(|group| group.raft.received().is_some())
@@ -136,7 +140,7 @@ impl Node {
         }
     }
 
-    /// Does what the meta group wants done.
+    /// Applies the meta group's assignment changes to the local groups.
     pub(super) fn follow_assignments(&mut self) {
         while let Some(changes) = self.take_changes() {
             for change in &changes.changes {
@@ -144,7 +148,7 @@ impl Node {
                     Change::StreamAssigned(key)
                     | Change::StreamUpdated(key)
                     | Change::StreamRemoved(key) => self.settle_stream(key),
-                    // One that is not understood takes its stream offline.
+                    // An unsupported consumer takes its stream offline.
                     Change::ConsumerAssigned(key, _) | Change::ConsumerRemoved(key, _)
                         if self.has_to_stop(key) =>
                     {
@@ -156,7 +160,7 @@ impl Node {
                 }
             }
             for name in changes.gone {
-                // Such a name was never opened, and is on no disk.
+                // A group with an invalid name was never opened, and is on no disk.
                 let Ok(name) = GroupName::new(name) else { continue };
                 if !self.assigned.removed.forget(&name) && !self.names.contains_key(&name) {
                     self.out.push(Command::EraseGroup(name));
@@ -178,7 +182,7 @@ impl Node {
                 || self.assigned.consumers_of(key).next().is_some())
     }
 
-    /// Brings the group of a stream to what is assigned, and those of its consumers that run.
+    /// Reconciles a stream's group, and those of its running consumers, with the assignment.
     fn settle_stream(&mut self, key: &StreamKey) {
         if let Err(why) = self.check_described(key) {
             self.stop_stream(key, format!("stopped - {why}"));
@@ -190,7 +194,7 @@ impl Node {
         }
     }
 
-    /// Whether a stream's log can say how it is, whichever servers it is on.
+    /// Checks that the stream's configuration fits into a log entry, whichever servers it is on.
     fn check_described(&self, key: &StreamKey) -> Result<(), String> {
         let stream = self.assignments().and_then(|assignments| assignments.stream(key));
         match stream.filter(|stream| stream.offline().is_none()) {
@@ -201,7 +205,7 @@ impl Node {
         }
     }
 
-    /// Brings the group of a consumer to what is assigned.
+    /// Reconciles a consumer's group with its assignment.
     fn settle_consumer(&mut self, key: &StreamKey, name: &str) {
         let wanted = self.wanted_consumer(key, name);
         let owner = (key.clone(), String::from(name));
@@ -230,7 +234,7 @@ impl Node {
         }
     }
 
-    /// The consumer, if it is to run here, and the servers that it is to be on in the end.
+    /// The consumer's assignment and target members, if it should run on this server.
     fn wanted_consumer(
         &self,
         key: &StreamKey,
@@ -252,7 +256,7 @@ impl Node {
         members: &[PeerId],
     ) -> Result<(), String> {
         let ConsumerAssignment { config, group, created, .. } = consumer;
-        // Whoever comes has an empty disk, and takes part in nothing before those that are there let it.
+        // A new member has an empty disk, and takes no part until the existing members admit it.
         let kind = GroupKind::Consumer(config);
         let (stream, name) = owner.clone();
         let topic =
@@ -282,7 +286,7 @@ impl Node {
                 }
             }
         }
-        // What takes the place of another is asked for anew: it may be another one.
+        // Look the assignment up again: closing a group may have changed the result.
         if let Some(wanted) = self.wanted_stream(key)
             && let Err(why) = self.open_stream(key, wanted)
         {
@@ -290,7 +294,7 @@ impl Node {
         }
     }
 
-    /// The stream, if it is to run here.
+    /// The stream's assignment, if it should run on this server.
     fn wanted_stream(&self, key: &StreamKey) -> Option<StreamAssignment> {
         let stream = self.assignments()?.stream(key)?;
         let group = &stream.assignment.group;
@@ -354,7 +358,7 @@ impl Node {
         Ok(Running { group, name })
     }
 
-    /// The members that a group begins with, if it is new to this server's disk.
+    /// A group's initial members, if it is new to this server's disk.
     fn founders(&self, group: &str) -> Option<&[PeerId]> {
         self.group_at(self.meta?)?.meta()?.founders(group)
     }

@@ -1,4 +1,4 @@
-//! A consumer's group in a node: between its consensus and its machine, and what who delivers is told.
+//! Connects a consumer to its Raft group, and responds to the delivery layer.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -18,7 +18,7 @@ use crate::raft::Committed;
 use crate::wire::{ApiError, ConsumerOp, EntryKind};
 
 impl Group {
-    /// A step that who delivers asks for: proposed, and answered when it is committed.
+    /// Proposes an action of the delivery layer. The response is sent once it is committed.
     pub(super) fn handle_consumer_action(
         &mut self,
         context: &mut Context<'_>,
@@ -61,7 +61,7 @@ impl Group {
         consumer.reached(committed.index);
     }
 
-    /// Makes a snapshot of the state; whether it did, though it may be refused.
+    /// Takes a snapshot of the consumer. Returns whether one was created, even if Raft rejected it.
     pub(super) fn snapshot_consumer(&mut self, context: &mut Context<'_>) -> bool {
         let StateMachine::Consumer(consumer) = &self.machine else { return false };
         let (index, data) = (consumer.applied(), consumer.snapshot());
@@ -82,7 +82,7 @@ impl Group {
     }
 }
 
-/// What who asked for a step is told when it is committed.
+/// The response to a committed action.
 fn outcome(consumer: &Consumer, decided: &Decided) -> Answer {
     let ConsumerOp::Delivered { consumer: delivery, stream, count, .. } = &decided.step else {
         return done();

@@ -1,4 +1,4 @@
-//! What the entries of a group mean, and the glue between that and the group's consensus.
+//! One group: connects its Raft instance to its state machine.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -29,26 +29,27 @@ use crate::time::Time;
 use crate::usage::AccountNumber;
 use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, WireError};
 
-/// One group: its consensus, and what its entries mean.
+/// A Raft instance and its state machine.
 #[derive(Debug)]
 pub(super) struct Group {
     pub(super) id: GroupId,
     pub(super) raft: Raft,
     pub(super) machine: StateMachine,
-    /// The leadership that the machine was told of.
+    /// The term in which the state machine was last notified that this member leads, if it does.
     pub(super) leading: Option<Term>,
-    /// Clients that asked for the snapshot that is under way.
+    /// Requests waiting for the snapshot in progress.
     pub(super) snapshot_requests: Vec<RequestId>,
-    /// Bytes that a snapshot must free before another one is thought of.
+    /// The compactable log bytes at which the next snapshot is attempted.
     snapshot_at: u64,
-    /// Whether the last snapshot was made of messages that were fetched anew since: followers are not to get it.
+    /// Whether the last snapshot describes messages that were since repaired, so that followers
+    /// must not receive it.
     pub(super) snapshot_stale: bool,
     pub(super) info: PendingInfoRequests,
-    /// Whose storage it takes up.
+    /// The account that the group's storage is charged to.
     pub(super) account: AccountNumber,
-    /// Clients that asked for a change of the members.
+    /// Pending membership requests.
     changes: Changes,
-    /// The members that the meta group wants it to have.
+    /// The membership that the meta group has assigned.
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<MemberSettings>,
@@ -62,19 +63,19 @@ pub(super) enum StateMachine {
     Meta(Box<Meta>),
 }
 
-/// What a group is made of.
+/// The parameters for creating a group.
 #[derive(Debug)]
 pub(super) struct NewGroup {
     pub(super) name: GroupName,
     pub(super) members: Vec<PeerId>,
     pub(super) kind: GroupKind,
-    /// What others may ask about it; none unless it is a stream's or a consumer's.
+    /// The target of info requests; `None` unless the group is a stream or consumer.
     pub(super) topic: Option<Topic>,
-    /// Where catchups of an assigned stream are asked for.
+    /// The catchup subject of an assigned stream.
     pub(super) sync: Option<Subject>,
-    /// Who should lead first.
+    /// The preferred first leader.
     pub(super) preferred: Option<PeerId>,
-    /// What is known of how it began.
+    /// This server's part in the group's bootstrap, as far as it is known.
     pub(super) founding: raft::Founding,
 }
 
@@ -155,12 +156,12 @@ impl Group {
         self.raft.status()
     }
 
-    /// The last record that it has applied.
+    /// The last record dispatched to the state machine.
     pub(super) fn applied(&self) -> Index {
         self.raft.handed().index
     }
 
-    /// When the group wants to be woken, and why.
+    /// The group's next deadline, and its reason.
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         let machine = match &self.machine {
             StateMachine::Plain(_) | StateMachine::Consumer(_) => None,
@@ -197,9 +198,9 @@ impl Group {
                 self.raft.open(context, disk, None)
             }
             StateMachine::Stream(stream) => {
-                // Nothing may be led before the store was read.
+                // The member must not lead until the store has been read.
                 self.raft.set_may_lead(false);
-                // A store that has to be emptied has applied nothing.
+                // A store that must be cleared counts as having applied nothing.
                 let only_adds = disk.only_adds.clone();
                 let applied = Stream::known_mark(mark, only_adds.as_ref(), context.limits);
                 stream.remember_schedules(disk.schedules.as_ref());
@@ -215,7 +216,7 @@ impl Group {
         }
     }
 
-    /// A message of a peer, on a subject that this group listens to.
+    /// Handles a peer's message on a subject that this group subscribes to.
     pub(super) fn handle_message(
         &mut self,
         context: &mut Context<'_>,
@@ -249,14 +250,14 @@ impl Group {
         }
     }
 
-    /// An entry that another member hands to its leader.
+    /// Handles an entry that another member forwarded to the leader.
     fn take_forwarded(&mut self, context: &mut Context<'_>, from: Option<PeerId>, payload: &Bytes) {
         let taken = match &mut self.machine {
             StateMachine::Plain(plain) => {
                 self.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
             }
             StateMachine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
-            // Every entry of a stream rests on what its leader knows to be in flight.
+            // A stream's entries depend on the leader's knowledge of the proposals in flight.
             StateMachine::Stream(_) => Err("a stream's entries are made by its leader".into()),
             StateMachine::Consumer(_) => Err("a consumer's steps are made by its leader".into()),
         };
@@ -265,7 +266,7 @@ impl Group {
         }
     }
 
-    /// A write of the group's log or store failed.
+    /// Handles a failed write to the group's log or store.
     pub(super) fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.handle_failure(context, failure);
@@ -369,8 +370,7 @@ impl Group {
         }
     }
 
-    /// Hands to the machine what the step made ready for it, and to the group what the machine
-    /// says.
+    /// Exchanges the results of a step between Raft and the state machine, until neither has more.
     pub(super) fn settle(&mut self, context: &mut Context<'_>) {
         self.raft.settle(context);
         loop {
@@ -483,10 +483,10 @@ impl Group {
         self.leading = leading;
     }
 
-    /// Begins a snapshot when the log has grown enough, and another time when it has grown by as
-    /// much again. Followers that are being fed are let finish, until it is twice as large.
+    /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
+    /// same amount. Log catchups in progress delay it until the log is twice the threshold.
     fn compact_log(&mut self, context: &mut Context<'_>) {
-        // A snapshot that costs more than the log that it frees would keep the disk from the log.
+        // A snapshot larger than the log that it frees would take disk bandwidth from the log.
         let step = context.limits.log_before_snapshot.get().max(self.raft.snapshot_bytes());
         let bytes = match self.raft.log_bytes() < step {
             true => 0,
@@ -504,14 +504,14 @@ impl Group {
             StateMachine::Consumer(_) => self.snapshot_consumer(context),
             StateMachine::Meta(_) => self.snapshot_meta(context),
         };
-        // One that is refused costs as much, and would be refused again at once.
+        // A rejected snapshot costs as much, and an immediate retry would be rejected too.
         if made {
             self.snapshot_at = bytes.saturating_add(step);
         }
     }
 
-    /// The group ends here: whoever waits is told that nothing is known. Its disk is no longer
-    /// changed by it.
+    /// Closes the group. Pending requests fail with an unknown outcome, and the group issues no
+    /// more writes.
     pub(super) fn close(&mut self, context: &mut Context<'_>) {
         let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
         match &mut self.machine {
@@ -534,7 +534,7 @@ impl Group {
             StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
             StateMachine::Consumer(_) | StateMachine::Meta(_) => self.raft.snapshotting(),
         };
-        // Who stands aside ends none.
+        // A halted member never finishes its snapshot.
         if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {
             return;
         }
@@ -545,7 +545,7 @@ impl Group {
     }
 }
 
-/// That a request without an answer of its own is done.
+/// The success response for a request that has no response format of its own.
 pub(super) fn done() -> Answer {
     Answer::Json(Bytes::from_static(b"{\"success\":true}"))
 }

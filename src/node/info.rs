@@ -1,5 +1,5 @@
-//! How a group describes itself: upstream's words for who leads and how far the others are, and
-//! what this replica knows besides in a field of its own.
+//! Info responses: nats-server's stream, consumer and cluster info, plus this replica's own state
+//! in the field `jetwake`.
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -25,16 +25,16 @@ use crate::wire::{
     SequencePair, StreamInfo, StreamInfoResponse,
 };
 
-/// What a group needs to know of its node to describe itself.
+/// The server and cluster names that a group needs for its info.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Names<'a> {
     pub(super) of_peers: &'a BTreeMap<PeerId, String>,
-    /// The cluster's; empty if it has none.
+    /// The cluster name; empty if there is none.
     pub(super) cluster: &'a str,
 }
 
 impl Names<'_> {
-    /// A server's name, or its id if nobody told the name.
+    /// A server's name, or its id if the name is unknown.
     fn name(&self, peer: &PeerId) -> String {
         self.of_peers.get(peer).cloned().unwrap_or_else(|| peer.to_string())
     }
@@ -48,7 +48,7 @@ impl Names<'_> {
 }
 
 impl Group {
-    /// Whether the group has here what it has elsewhere.
+    /// The health of this replica, taking both its log and its messages into account.
     pub(super) fn health(&self, now: Time, timers: &Timers) -> Health {
         let raft = self.raft.health_at(now, timers.heartbeat * 2);
         if let (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. }) =
@@ -58,7 +58,7 @@ impl Group {
             return Health::NoSpace(why.to_string());
         }
         match (&self.machine, raft) {
-            // Who lacks messages lacks applied records too: say what they wait for.
+            // Missing messages also block applying, so report them as the cause.
             (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. })
                 if stream.is_catching_up() =>
             {
@@ -80,8 +80,8 @@ impl Group {
         }
     }
 
-    /// Upstream's stream info of a stream, of other groups its part that says who leads; with what
-    /// this replica knows besides in the field `jetwake`.
+    /// Encodes nats-server's stream or consumer info, or only the cluster info for other groups,
+    /// and adds the field `jetwake`.
     pub(super) fn describe(&self, context: &Context<'_>, names: Names<'_>) -> Bytes {
         let mut own = self.group_info(context, names, &self.raft.status());
         let json = match &self.machine {
@@ -125,7 +125,7 @@ impl Group {
         }
     }
 
-    /// What is said of any group.
+    /// The fields of `jetwake` that every group has.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
         let health = self.health(context.now, context.timers);
         let ago = |time| milliseconds(context.now.since(time));
@@ -164,7 +164,7 @@ impl Group {
     }
 }
 
-/// What an impaired member lost, and what it waits for.
+/// Describes an impaired member's loss, and what its recovery is waiting for.
 fn impaired(status: &Status, names: Names<'_>) -> Option<Value> {
     let RecoveryStatus::Impaired(impairment) = &status.standing else { return None };
     let found = impairment.found.iter().map(|found| names.in_text(found));
@@ -187,7 +187,7 @@ fn milliseconds(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Upstream's stream info.
+/// Builds nats-server's stream info.
 pub(super) fn stream_info(
     stream: &Stream,
     raft: &Raft,
@@ -204,7 +204,8 @@ pub(super) fn stream_info(
     }
 }
 
-/// Upstream's consumer info, as far as a replica knows it: not what waits to be delivered.
+/// Builds nats-server's consumer info, except for the undelivered messages, which a consumer's
+/// replica does not know.
 pub(super) fn consumer_info(
     consumer: &Consumer,
     raft: &Raft,
@@ -218,7 +219,7 @@ pub(super) fn consumer_info(
     };
     let (config, state) = (consumer.config(), consumer.state());
     let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
-    // Of what is delivered once, the state tells what was given up.
+    // With a single delivery, `redelivered` holds only messages that exhausted their deliveries.
     let num_redelivered = if config.max_deliver == 1 { 0 } else { count(state.redelivered.len()) };
     let now = context.wall_time();
     let pause = consumer.paused_until(now).map(|until| until.since(now));

@@ -1,4 +1,5 @@
-//! Questions about a stream or consumer, put to all of its members, and those of the meta group's clients.
+//! Info requests that other servers send to all members of a stream or consumer, and the state of
+//! the meta leader's fan-outs.
 
 use super::group::{Group, StateMachine};
 use super::info::{Names, consumer_info, stream_info};
@@ -9,37 +10,37 @@ use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::{ConsumerInfo, StreamInfo};
 
-/// Questions that wait, and what decides who answers them.
+/// A group's pending info requests, and the state that decides which member responds.
 #[derive(Debug, Default)]
 pub(super) struct PendingInfoRequests {
-    /// Where they come; none in a group that is neither a stream's nor a consumer's.
+    /// The subject of the requests; `None` unless the group is a stream or consumer.
     pub(super) subject: Option<Subject>,
-    /// What they are about.
+    /// The stream or consumer that they ask about.
     pub(super) topic: Topic,
     pub(super) requests: InfoRequests,
     /// When the group was opened here.
     pub(super) opened: Time,
-    /// Whether somebody has led it since.
+    /// Whether the group has had a leader since then.
     pub(super) had_leader: bool,
-    /// What clients of the meta group wait for.
+    /// In the meta group, the fan-outs that clients are waiting for.
     pub(super) fanouts: Gatherings,
 }
 
 impl PendingInfoRequests {
-    /// Those of a group of which others may ask this, if anything.
+    /// Creates the state for a group. Without a topic, it receives no info requests.
     pub(super) fn new(topic: Option<Topic>) -> Self {
         let subject = topic.as_ref().map(Topic::subject);
         Self { subject, topic: topic.unwrap_or_default(), ..Self::default() }
     }
 
-    /// When an answer is due.
+    /// The time at which the next response or retry is due.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.requests.deadline().into_iter().chain(self.fanouts.deadline()).min()
     }
 }
 
 impl Group {
-    /// A server asks about the stream or consumer; this one runs since `started`.
+    /// Handles another server's info request. `started` is the time at which this node started.
     pub(super) fn handle_info_request(
         &mut self,
         context: &mut Context<'_>,
@@ -49,7 +50,7 @@ impl Group {
     ) {
         let Some(reply) = reply else { return };
         let leads = self.raft.leader() == Some(self.raft.me());
-        // Upstream's other members of a consumer do not even listen.
+        // In nats-server, only a consumer's leader subscribes to these requests.
         if matches!(self.machine, StateMachine::Consumer(_)) && !leads {
             return;
         }
@@ -68,7 +69,8 @@ impl Group {
         }
     }
 
-    /// Answers the questions whose time has come. Who leads by now was asked as well.
+    /// Sends the delayed responses that are due, unless another member has become the leader: it
+    /// received the requests too.
     pub(super) fn answer_due(&mut self, context: &mut Context<'_>, names: Names<'_>) {
         let follows = self.raft.leader().is_some_and(|leader| leader != self.raft.me());
         while let Some(reply) = self.info.requests.due(context.now) {
@@ -96,7 +98,7 @@ impl Group {
         context.out.publish(reply, None, payload);
     }
 
-    /// Whether a subject is where servers ask about the stream or consumer.
+    /// Whether this is the subject of the group's info requests.
     pub(super) fn is_info_subject(&self, subject: &Subject) -> bool {
         self.info.subject.as_ref() == Some(subject)
     }

@@ -1,5 +1,4 @@
-//! Whether a node is sound: what its groups' members and their machines say of themselves, and of each
-//! other.
+//! Consistency checks within and between each group's Raft instance and state machine.
 
 use alloc::string::String;
 
@@ -8,25 +7,24 @@ use super::group::{Group, StateMachine};
 use crate::ids::GroupName;
 use crate::limits::Limits;
 
-/// A relation between parts of a node's state that does not hold: a defect of this crate, whatever the
-/// node was sent.
+/// An inconsistency in a node's state. It is always a bug in this crate, whatever the input was.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("group {group}: {what}")]
 pub struct InvariantViolation {
-    /// Whose state it is.
+    /// The affected group.
     pub group: GroupName,
-    /// What contradicts what.
+    /// A description of the inconsistency.
     pub what: String,
 }
 
 impl Node {
-    /// Looks for a relation between parts of the state that does not hold. For simulations, fuzz targets
-    /// and tests, which may ask between any two events; a server at work has no need to.
+    /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it
+    /// between any two events; a production server does not need to.
     ///
-    /// Costs time for the groups, their members, and what of them waits for the disk.
+    /// Takes time proportional to the groups, their members and their pending disk operations.
     ///
     /// # Errors
-    /// [`InvariantViolation`]: the first that was found.
+    /// The first [`InvariantViolation`] found.
     pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
         for group in self.groups.iter().flatten() {
             group

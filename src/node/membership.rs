@@ -1,4 +1,4 @@
-//! Clients that asked for a change of a group's members, and what each is told when it is known.
+//! Clients' requests to add or remove a member, and their responses.
 
 use alloc::vec::Vec;
 
@@ -11,23 +11,24 @@ use crate::raft::{Change, ChangeError, ChangeState, Raft};
 use crate::time::Time;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
 
-/// Clients of one group that wait for the end of a change.
+/// The pending membership requests of one group.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     waiting: Vec<Waiting>,
 }
 
-/// One who waits.
+/// A pending request.
 #[derive(Debug)]
 struct Waiting {
     request: RequestId,
     change: Change,
-    /// When it is told that nothing is known; none if this node leads, and will know.
+    /// The time at which a forwarded request fails with an unknown outcome. `None` on the leader,
+    /// which always learns the outcome.
     until: Option<Time>,
 }
 
 impl Changes {
-    /// Begins a change, and remembers who asked. A removal is handed on by who does not lead.
+    /// Begins a change and records the request. A follower forwards a removal to the leader.
     pub(super) fn begin(
         &mut self,
         context: &mut Context<'_>,
@@ -39,7 +40,7 @@ impl Changes {
             return answer(context, request, change, Err(ApiError::INSUFFICIENT_RESOURCES));
         }
         let begun = match (raft.change_members(context, change), change) {
-            // It would seem to be done at once.
+            // If forwarded, the removal would appear to be committed immediately.
             (Err(ChangeError::NotLeader), Change::Remove(peer))
                 if !raft.members().contains(&peer) =>
             {
@@ -57,7 +58,7 @@ impl Changes {
         }
     }
 
-    /// Tells those whose change is committed, or will not be.
+    /// Responds to the requests whose change is committed, has failed or has timed out.
     pub(super) fn settle(&mut self, context: &mut Context<'_>, raft: &Raft) {
         self.waiting.retain(|waiting| {
             let outcome = match (raft.state_of(waiting.change), waiting.until) {
@@ -74,12 +75,12 @@ impl Changes {
         });
     }
 
-    /// All who wait, as the group ends here.
+    /// Takes all pending requests, when the group closes.
     pub(super) fn take_waiting(&mut self) -> impl Iterator<Item = RequestId> {
         self.waiting.drain(..).map(|waiting| waiting.request)
     }
 
-    /// When somebody is to be told that nothing is known.
+    /// The time at which the next forwarded request times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.waiting.iter().filter_map(|waiting| waiting.until).min()
     }
@@ -98,7 +99,7 @@ fn answer(
         (Change::Remove(_), Err(error)) => {
             ApiResponse::error(ResponseType::StreamRemovePeer, error).to_bytes()
         }
-        // Upstream has no such request: its leaders add whoever was caught up.
+        // nats-server has no such request: its leaders add any peer that they have caught up.
         (Change::Add(_), Ok(())) => Bytes::from_static(b"{\"success\":true}"),
         (Change::Add(_), Err(error)) => {
             return context.out.answer(request, super::error_answer(error));

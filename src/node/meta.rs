@@ -1,4 +1,4 @@
-//! The meta group in a node: between its consensus and its machine, and what its clients are told.
+//! Connects the meta state machine to its Raft group, and responds to API requests for changes.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -30,17 +30,18 @@ use crate::wire::{
     StreamInfo, StreamInfoResponse,
 };
 
-/// Who has a wish.
+/// The origin of an API request.
 struct Requester<'a> {
     request: RequestId,
     client: Option<ClientInfo>,
     subject: &'a Bytes,
-    /// Who leads the consumer that it is about.
+    /// The leader of the consumer that the request concerns.
     leader: Option<PeerId>,
 }
 
 impl Node {
-    /// A client's wish: decided on by the meta group, and answered when that is committed.
+    /// Handles an API request for a change. The response is sent once the meta group has committed
+    /// it.
     pub(super) fn handle_api_change(
         &mut self,
         meta: GroupId,
@@ -66,8 +67,8 @@ impl Node {
         });
     }
 
-    /// Who leads the consumer that is to be changed, if this server has a replica of it that hears the leader: one
-    /// that fell silent may be gone.
+    /// The leader of the consumer to be changed, if this server has a healthy replica of it. A
+    /// leader without recent contact may be gone.
     fn leader_of_consumer(
         &self,
         client: Option<&ClientInfo>,
@@ -83,7 +84,7 @@ impl Node {
 }
 
 impl Group {
-    /// The machine, if this is the meta group.
+    /// The state machine, if this is the meta group.
     pub(super) fn meta(&self) -> Option<&Meta> {
         match &self.machine {
             StateMachine::Meta(meta) => Some(meta),
@@ -91,7 +92,7 @@ impl Group {
         }
     }
 
-    /// What the meta group wants done on this server.
+    /// Takes the assignment changes that this server must act on.
     pub(super) fn take_changes(&mut self) -> Option<Changes> {
         match &mut self.machine {
             StateMachine::Meta(meta) => meta.take_changes(),
@@ -99,7 +100,7 @@ impl Group {
         }
     }
 
-    /// A stream that is assigned here cannot run.
+    /// Takes a stream offline that is assigned here but cannot run.
     pub(super) fn stop_stream(&mut self, key: &StreamKey, why: String) {
         if let StateMachine::Meta(meta) = &mut self.machine {
             meta.stop_stream(key, why);
@@ -111,21 +112,22 @@ impl Group {
         self.raft.members().contains(&peer)
     }
 
-    /// A member told of itself.
+    /// Records a member's report about itself.
     pub(super) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
         if let StateMachine::Meta(meta) = &mut self.machine {
             meta.told(peer, server);
         }
     }
 
-    /// Lets the machine do what it gathered, and tells the group how far it is.
+    /// Lets the state machine apply its staged entries, and reports its progress to Raft.
     pub(super) fn settle_meta(&mut self, context: &Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.settle(context.now, self.raft.is_current());
         self.raft.machine_processed(meta.applied(), meta.settled());
     }
 
-    /// Lets consumers follow their streams. What there is no room for now is proposed later.
+    /// Proposes to move consumers to their stream's servers. A proposal that does not fit now is
+    /// retried later.
     pub(super) fn propose_consumer_remaps(&mut self, context: &mut Context<'_>) {
         while self.leading.is_some()
             && let StateMachine::Meta(meta) = &mut self.machine
@@ -138,8 +140,8 @@ impl Group {
         }
     }
 
-    /// Records of the log, for the consensus; those of the first reading name what the run before had
-    /// open.
+    /// Passes loaded records to Raft. At startup, the meta state machine also scans them for the
+    /// groups that the previous run had open.
     pub(super) fn handle_loaded(
         &mut self,
         context: &mut Context<'_>,
@@ -149,7 +151,7 @@ impl Group {
         if let StateMachine::Meta(meta) = &mut self.machine
             && self.raft.is_opening()
         {
-            // What cannot be read is refused below.
+            // Raft rejects undecodable records below.
             for entry in records.iter().filter_map(|record| AppendEntry::decode(record).ok()) {
                 let normal = entry.entries.iter().filter(|part| part.kind == EntryKind::Normal);
                 let index = entry.previous_index.next();
@@ -159,7 +161,7 @@ impl Group {
         self.raft.handle_loaded(context, load, records);
     }
 
-    /// What a leader's snapshot says to be assigned counts before it takes the place of the log.
+    /// Applies the assignments of a leader's snapshot before that snapshot replaces the log.
     pub(super) fn replace_assignments(&mut self, context: &mut Context<'_>) {
         let StateMachine::Meta(meta) = &mut self.machine else { return };
         meta.may_have_forgotten(self.raft.may_have_forgotten());
@@ -170,7 +172,8 @@ impl Group {
         }
     }
 
-    /// Makes a snapshot of what is assigned; whether it did, though it may be refused.
+    /// Takes a snapshot of the assignments. Returns whether one was created, even if Raft rejected
+    /// it.
     pub(super) fn snapshot_meta(&mut self, context: &mut Context<'_>) -> bool {
         let StateMachine::Meta(meta) = &self.machine else { return false };
         let Some(data) = meta.snapshot() else { return false };
@@ -211,7 +214,7 @@ impl Group {
         }
     }
 
-    /// An entry that a client hands to whoever leads.
+    /// Proposes a local client's entry, or forwards it to the leader.
     pub(super) fn forward_assignment(
         &mut self,
         context: &mut Context<'_>,
@@ -228,7 +231,7 @@ impl Group {
         Ok(())
     }
 
-    /// An entry that another member hands to its leader.
+    /// Handles an entry that another member forwarded to the leader.
     pub(super) fn take_forwarded_assignment(
         &mut self,
         context: &mut Context<'_>,
@@ -243,7 +246,7 @@ impl Group {
         Ok(())
     }
 
-    /// The one way by which this server's own entries get into the log.
+    /// Proposes an entry. All entries that this server proposes itself go through here.
     fn propose_assignment(&mut self, context: &Context<'_>, entry: &Bytes) -> Result<(), ApiError> {
         check_readable(entry, context.limits)?;
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(entry);
@@ -277,7 +280,8 @@ impl Group {
         let (decided, waiting) = meta.decide(api_request, input, context.random)?;
         let entry = decided.to_bytes();
         if !decided.is_removal() {
-            // What is said of it later is longer: where it is then, or who removes it.
+            // Leave headroom: later entries for the same asset add its new servers or the deleting
+            // client.
             let json = ByteCount::new(context.limits.json.get() / 16 * 15);
             check_readable(&entry, &Limits { json, ..context.limits.clone() })?;
             if !meta.has_room_for(&decided, context.limits) {
@@ -291,8 +295,8 @@ impl Group {
         Ok(())
     }
 
-    /// What is known of the members: those that a leader heard lately are online, and those that it did not hear yet
-    /// are awaited for two heartbeats.
+    /// The leader's view of the members. Those with recent contact are online. Those without any
+    /// contact yet are awaited for two heartbeats after the election.
     pub(super) fn servers(&self, now: Time, timers: &Timers) -> Servers {
         let status = self.raft.status();
         let heard = |heard: Time| now.since(heard) < timers.lost_quorum;
@@ -307,7 +311,7 @@ impl Group {
         self.meta().map(servers).unwrap_or_default()
     }
 
-    /// Tells a client that its wish is committed.
+    /// Responds to a request that has been committed.
     fn answer_committed(&self, context: &mut Context<'_>, waiting: &Waiting) {
         let answer = match self.outcome(context.wall_time(), waiting) {
             Ok(answer) => answer,
@@ -351,13 +355,13 @@ impl Group {
     }
 }
 
-/// Refuses what nobody could apply: once it is committed, it would stop every member.
+/// Rejects an entry that cannot be decoded: once committed, it would halt every member.
 fn check_readable(entry: &Bytes, limits: &Limits) -> Result<(), ApiError> {
     let read = decode(entry, limits);
     read.map(|_| ()).map_err(|error| ApiError::INVALID_JSON.with(&[("err", &error)]))
 }
 
-/// Who asks, if that was said.
+/// Parses the client information of a request, if it has any.
 pub(super) fn read_client(
     client: &Bytes,
     context: &Context<'_>,
@@ -369,7 +373,7 @@ pub(super) fn read_client(
     read.map(Some).map_err(|error| ApiError::INVALID_JSON.with(&[("err", &error)]))
 }
 
-/// What is known of a stream that is assigned and not on this server, or not yet.
+/// Builds a stream's info from its assignment alone, without a replica's state.
 pub(super) fn assigned_stream(
     stream: &StreamAssignment,
     cluster: ClusterInfo,
@@ -384,7 +388,7 @@ pub(super) fn assigned_stream(
     }
 }
 
-/// What is known of a consumer that is assigned.
+/// Builds a consumer's info from its assignment alone.
 pub(super) fn assigned_consumer(
     consumer: &ConsumerAssignment,
     cluster: ClusterInfo,

@@ -1,4 +1,4 @@
-//! The machine of a plain group: committed entries are handed to the driver as they are.
+//! The core's side of a plain group: committed entries are dispatched to the driver unchanged.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -11,27 +11,27 @@ use crate::outbox::Outbox;
 use crate::raft::{Committed, Installed};
 use crate::wire::{ApiError, EntryKind};
 
-/// What the core keeps of a plain group's machine.
+/// The pending proposals of a plain group.
 #[derive(Debug, Default)]
 pub(super) struct Plain {
-    /// Proposals of this leadership whose entries are not committed yet, in order.
-    /// What another member forwarded has nobody who waits for it here.
+    /// The uncommitted proposals of this leadership, in order. `None` stands for a forwarded
+    /// proposal, which has no local client.
     waiting: VecDeque<Option<RequestId>>,
 }
 
 impl Plain {
-    /// A proposal was taken; it is answered when it is committed.
+    /// Records an accepted proposal, to respond once it is committed.
     pub(super) fn proposed(&mut self, id: RequestId) {
         self.waiting.push_back(Some(id));
     }
 
-    /// A proposal that another member forwarded was taken.
+    /// Records an accepted proposal that another member forwarded.
     pub(super) fn forwarded(&mut self) {
         self.waiting.push_back(None);
     }
 
-    /// Hands a committed record out, and answers those who proposed its entries. Whether there was
-    /// anything to hand out.
+    /// Dispatches a committed record, and responds to the clients that proposed its entries.
+    /// Returns whether it had entries to dispatch.
     pub(super) fn apply(
         &mut self,
         group: GroupId,
@@ -55,7 +55,7 @@ impl Plain {
         any
     }
 
-    /// Hands a leader's snapshot out, or a part of it.
+    /// Dispatches a snapshot, or one chunk of it.
     pub(super) fn install(&mut self, group: GroupId, installed: Installed, out: &mut Outbox) {
         let Installed { position, offset, data, last } = installed;
         let index = position.index;
@@ -65,7 +65,7 @@ impl Plain {
         });
     }
 
-    /// Leadership is gone: what was proposed may or may not be committed by another.
+    /// Fails all pending proposals. The next leader may or may not commit them.
     pub(super) fn leadership_lost(&mut self, out: &mut Outbox) {
         for id in self.waiting.drain(..).flatten() {
             out.answer(id, super::error_answer(ApiError::CLUSTER_NOT_AVAIL));

@@ -1,10 +1,12 @@
-//! Copies of groups that let this server go.
+//! Garbage collection of replicas whose group has removed this server.
 //!
-//! The rule: the meta group says who was let go, and up to where in the group's log nobody needs their copies. A
-//! server may hear of it late, or hear it again after a start, when it is a member anew, or is being added, and
-//! others count on what it acknowledged. So such a copy is opened, or stays open, until its log is read; it is
-//! erased if that goes no further. Else the group's leader is asked, and the meta group says so anew if nobody
-//! needs the copy. Who was let go stands in the assignment, so each start looks again, and no copy is forgotten.
+//! The assignment lists the removed servers, and the log position up to which their replicas are
+//! not needed. A server may learn of its removal late, or again after a restart, when it has been
+//! added back or is being added, and others rely on its acknowledgements. Such a replica is
+//! therefore opened, or stays open, until its log has been read, and is erased only if the log does
+//! not extend past that position. Otherwise the server asks the group's leader, and the meta group
+//! records a new position if the replica is not needed. Because removals are part of the
+//! assignment, every restart checks again, and no replica is leaked.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -16,22 +18,22 @@ use crate::ids::{GroupId, GroupName, PeerId};
 use crate::raft::Position;
 use crate::wire::RaftGroup;
 
-/// What is known of such copies.
+/// The local replicas of groups that removed this server.
 #[derive(Debug, Default)]
 pub(super) struct RemovedReplicas {
-    /// Groups that are open and let this server go, and up to where in their logs its copies are not needed.
+    /// The open ones, each with the log position up to which it is not needed.
     open: BTreeMap<GroupId, Position>,
-    /// Groups of which nothing is left here.
+    /// The names of those already erased.
     erased: BTreeSet<String>,
 }
 
 impl RemovedReplicas {
-    /// Whether a group is to be open on a server.
+    /// Whether a group should be open on this server.
     pub(super) fn wants(&self, group: &RaftGroup, me: PeerId) -> bool {
         group.peers.contains(&me) || group.may_be_on(me) && !self.erased.contains(&group.name)
     }
 
-    /// An open group is assigned like this.
+    /// Records the current assignment of an open group.
     pub(super) fn note(&mut self, id: GroupId, group: &RaftGroup, me: PeerId) {
         if group.peers.contains(&me) {
             self.open.remove(&id);
@@ -45,14 +47,14 @@ impl RemovedReplicas {
         self.open.remove(&id);
     }
 
-    /// A group is no more; whether nothing was left of it here.
+    /// Forgets a deleted group. Returns whether its replica was already erased.
     pub(super) fn forget(&mut self, name: &GroupName) -> bool {
         self.erased.remove(name.as_str())
     }
 }
 
 impl Node {
-    /// Erases the copies that nobody needs.
+    /// Erases the removed replicas that are not needed.
     pub(super) fn erase_removed_replicas(&mut self) {
         let removed = self.assigned.removed.open.iter();
         let needed = |id: GroupId, at: Position| {

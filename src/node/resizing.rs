@@ -1,12 +1,12 @@
-//! Brings the members of a group to those that the meta group wants.
+//! Moves a group's membership to the target that the meta group assigned.
 //!
-//! The rule: one change at a time, by the group's own leader. Nobody who is there goes before all who come
-//! are members, nor while those who stay lack what the group has, which for a stream is its messages too.
-//! Only then the meta group is told, and what it commits of that closes and erases those who went. So a
-//! server whose copy is needed keeps it, however often anybody starts again meanwhile.
+//! The group's own leader makes one change at a time. It removes no member before all new ones are
+//! added, nor while the remaining members are missing records or, in a stream, messages. Only then
+//! does it report to the meta group, whose committed entry closes and erases the removed replicas.
+//! A replica that is still needed is therefore kept, however often servers restart in between.
 //!
-//! Upstream: `monitorStream` and `monitorConsumer` in `server/jetstream_cluster.go` do so when a stream is
-//! moved; when replicas are taken away they let them go at once.
+//! Upstream: `monitorStream` and `monitorConsumer` in `server/jetstream_cluster.go` do the same for
+//! a stream move; when scaling down, they remove replicas immediately.
 
 use alloc::vec::Vec;
 
@@ -26,29 +26,30 @@ use crate::wire::{
     ConsumerAssignment, ConsumerChange, LetGo, RaftGroup, StreamAssignment, StreamChange,
 };
 
-/// The members that a group is to have.
+/// A group's target membership, and the progress towards it.
 #[derive(Debug)]
 pub(super) struct ResizeTarget {
     members: Vec<PeerId>,
-    /// All that it is assigned to: also those who wait to be let go.
+    /// All servers in the assignment, including those waiting to be removed.
     assigned: Vec<PeerId>,
-    /// Up to where nobody needs the copies of all others, as the meta group was told.
+    /// The log position up to which the replicas of all other servers are not needed, as recorded
+    /// by the meta group.
     not_needed: Position,
     step: Step,
 }
 
-/// What a leader did last for it.
+/// The last step taken towards the target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Step {
-    /// Nothing, or all that there was to do.
+    /// Nothing was started, or nothing is left to do.
     None,
-    /// This change was begun; if it fails, the next is begun not before this moment.
+    /// This change was begun. If it fails, the next one begins no earlier than this time.
     Change(Change, Time),
-    /// Whoever is to stay lacks something, and is looked at again at this moment.
+    /// A remaining member is missing data. Check again at this time.
     Wait(Time),
-    /// The meta group is to be told, and again at this moment.
+    /// The result must be reported to the meta group, and again at this time.
     Report(Time),
-    /// This server is none of them any more: whether its copy is needed is asked again at this moment.
+    /// This server was removed. Ask again at this time whether its replica is needed.
     Probe(Time),
 }
 
@@ -63,9 +64,8 @@ impl ResizeTarget {
         }
     }
 
-    /// The change that comes next: who is lacking first, one after the other; then who is too many,
-    /// those first that lack something, and who leads last. No memory, as it is asked after every
-    /// event.
+    /// The next change. Missing members are added first, in turn. Surplus members are then removed:
+    /// lagging ones first, the leader last. Does not allocate, because it runs after every event.
     fn next_change(
         &self,
         members: &Members,
@@ -77,12 +77,13 @@ impl ResizeTarget {
             Step::Change(Change::Add(last), _) => Some(last),
             _ => None,
         };
-        // Whoever was silent must not keep another from being added.
+        // Rotate, so that an unresponsive peer does not block the addition of another.
         let tried = self.members.iter().position(|peer| Some(*peer) == last);
         let turn = tried.map_or(0, |tried| tried + 1);
         let in_turn = self.members.iter().skip(turn).chain(self.members.iter().take(turn));
         if let Some(peer) = in_turn.copied().find(|peer| !members.contains(peer)) {
-            // Who comes waits for an answer of every member: one that is gone for good would keep it out.
+            // A joining peer waits for a response from every member, so a dead member would block
+            // it.
             let lost =
                 members.iter().find(|peer| self.can_go_first(*peer, members, &keeps_others_out));
             return Some(lost.map_or(Change::Add(peer), Change::Remove));
@@ -92,8 +93,8 @@ impl ResizeTarget {
         surplus.min_by_key(priority).map(Change::Remove)
     }
 
-    /// Whether a member that is not wanted goes before others have come: it keeps them out, and those who are
-    /// left are a majority of as many as there are to be.
+    /// Whether a surplus member is removed before the new ones are added: it blocks their addition,
+    /// and the remaining members are a majority of the target size.
     fn can_go_first(
         &self,
         peer: PeerId,
@@ -105,20 +106,23 @@ impl ResizeTarget {
         adding && enough && !self.members.contains(&peer) && keeps_others_out(peer)
     }
 
-    /// Half of the members that there are to be, or of those that there are.
+    /// Half of the target or the current number of members, whichever is smaller.
     fn half_of(&self, members: &Members) -> usize {
         self.members.len().min(members.iter().count()) / 2
     }
 
-    /// Whether the meta group has to be told that the group has these members: somebody waits to be let go, or
-    /// has a copy whom a leader wanted back that had not heard of the end of it.
+    /// Whether the membership must be reported to the meta group: a server is waiting to be
+    /// removed, or a non-member has a newer replica, because a leader with an outdated assignment
+    /// added it back.
     fn must_report(&self, raft: &Raft) -> bool {
         let waits = self.assigned.len() > self.members.len();
         (waits || raft.has_stray_after(self.not_needed)) && raft.status().change.is_none()
     }
 
-    /// Whether a quorum of those who are left has the log, and a majority of those who are to stay has all; or of
-    /// all who are left, where one goes first. No change means that the copies of all others are erased.
+    /// Whether a change is safe. A quorum of the remaining members must have the log, and a
+    /// majority of the target members must have all data; for an early removal, a majority of the
+    /// remaining members instead. `None` stands for the final report, which erases all other
+    /// replicas.
     fn is_safe(
         &self,
         change: Option<Change>,
@@ -147,7 +151,7 @@ impl ResizeTarget {
 }
 
 impl Group {
-    /// These members of a group are to stay; others than before, or the same again.
+    /// Sets the target membership. Repeating the current target keeps the progress.
     pub(super) fn want_members(&mut self, members: &[PeerId], group: &RaftGroup) {
         let not_needed = Position::from(&group.let_go);
         let same = self.wanted.as_ref().is_some_and(|wanted| {
@@ -164,8 +168,9 @@ impl Group {
         self.wanted = Some(ResizeTarget { members, assigned, not_needed, step: Step::None });
     }
 
-    /// Where nothing of the group is here, whom the meta group names now counts: what was said when the group was opened
-    /// may be old, and whoever was alone in it then would lead without the others.
+    /// Makes a group with an empty disk start with the currently assigned members. The assignment
+    /// at the time of opening may be outdated, and a server that was then the only member would
+    /// lead without the others.
     pub(super) fn begin_as_assigned(&mut self, limits: &Limits, disk: &Opened) {
         if let Some(wanted) = &self.wanted
             && wanted.assigned.len() <= limits.members
@@ -174,7 +179,8 @@ impl Group {
         }
     }
 
-    /// Asks whether the copy of a server that was let go is needed, if that may be.
+    /// If this server was removed and its replica may still be needed, asks the members
+    /// periodically.
     fn ask_whether_needed(&mut self, context: &mut Context<'_>) {
         let Some(wanted) = &mut self.wanted else { return };
         let probing = !wanted.assigned.contains(&self.raft.me())
@@ -190,8 +196,8 @@ impl Group {
         }
     }
 
-    /// Takes the next step towards the members that are wanted; whether the meta group is to be told
-    /// that they are the members.
+    /// Takes the next step towards the target. Returns whether the target is reached and must be
+    /// reported to the meta group.
     pub(super) fn resize(&mut self, context: &mut Context<'_>) -> bool {
         if !self.raft.leads() {
             self.ask_whether_needed(context);
@@ -205,7 +211,7 @@ impl Group {
         match wanted.step {
             Step::Change(change, retry_at) => match self.raft.state_of(change) {
                 ChangeState::Committed => {}
-                // Under way, or given up a moment ago.
+                // The change is in progress, or failed only recently.
                 _ if now < retry_at => return false,
                 ChangeState::UnderWay => {
                     wanted.step = Step::Change(change, now + context.timers.lost_quorum);
@@ -226,7 +232,7 @@ impl Group {
         }
         let has_messages = |peer| match &self.machine {
             StateMachine::Stream(stream) => stream.has_all(peer, self.raft.snapshot_sent(peer)),
-            // Its log and snapshot are all that there is.
+            // Other groups have no data besides their log and snapshot.
             _ => true,
         };
         let has_all = |peer| self.raft.has_last_change(peer) && has_messages(peer);
@@ -234,7 +240,7 @@ impl Group {
         inject_bug!(context.limits, GoneBeforeCaughtUp, safe = true);
         if !safe {
             wanted.step = Step::Wait(now + context.timers.heartbeat);
-            // Whoever does not count yet may still lose what it says it has.
+            // Ask only peers that keep up: any other may still lose the data that it reports.
             let mut incomplete = wanted.members.clone();
             incomplete.extend(members.iter().filter(|peer| !wanted.members.contains(peer)));
             incomplete.retain(|peer| self.raft.keeps_up(context, *peer) && !has_all(*peer));
@@ -253,32 +259,33 @@ impl Group {
         if let (Change::Add(peer), StateMachine::Stream(stream)) = (change, &mut self.machine) {
             stream.forget_of(context, peer);
         }
-        // What is refused now, as another change is under way, is tried again.
+        // A change that is rejected because another is in progress is retried later.
         let _ = self.raft.change_members(context, change);
         wanted.step = Step::Change(change, now + context.timers.election_max);
         false
     }
 
-    /// Whether the meta group is to be told that the members are those that it wants.
+    /// Whether the target is reached and must be reported to the meta group.
     fn is_resized(&self) -> bool {
         self.wanted.as_ref().is_some_and(|wanted| matches!(wanted.step, Step::Report(_)))
     }
 
-    /// Tells the meta group that another group of this server has the members that it wants.
+    /// Proposes or forwards the meta entry which reports that another local group has reached its
+    /// target.
     fn report_resized(&mut self, context: &mut Context<'_>, resized: Bytes) {
         if !matches!(self.machine, StateMachine::Meta(_)) {
             return;
         }
-        // Where nobody takes it now, it is told again.
+        // If no leader accepts it now, the report is repeated later.
         let _ = self.forward_assignment(context, &resized);
     }
 }
 
 impl Node {
-    /// Tells the meta group of groups that have the members that it wants.
+    /// Reports the groups that have reached their target to the meta group.
     pub(super) fn report_resized(&mut self) {
         while let Some(group) = self.resized.pop() {
-            // Others may be wanted since.
+            // The target may have changed since.
             if !self.group_at(group).is_some_and(Group::is_resized) {
                 continue;
             }
@@ -309,7 +316,7 @@ impl Node {
         Some(ConsumerAssignment { group, ..current.clone() })
     }
 
-    /// How far a group's log is that let somebody go.
+    /// The end of a group's log, up to which the removed replicas are not needed.
     fn let_go(&self, group: GroupId) -> Option<LetGo> {
         let Position { term, index } = self.status(group)?.last;
         Some(LetGo { peers: Vec::new(), term, index })

@@ -1,19 +1,19 @@
-//! Lets the second member of a group in once it has the stream's messages.
+//! Admits the second member of a stream's group once it has the stream's messages.
 //!
-//! The rule: whoever is alone needs nobody. From its second member on, a group does nothing without that one, so
-//! it must not be one that has only the log, and lacks the messages that a snapshot stands for: all that was
-//! acknowledged would hang on how long it takes to get them.
+//! A single member is its own quorum, but a group of two needs both. If the second member had only
+//! the log, and not the messages that a snapshot covers, all acknowledged messages would depend on
+//! how long it takes to fetch them.
 //!
 //! A self-managed stream applies the rule to every new member. A jetwake node is admitted only on
 //! proof; a nats-server cannot give one, and is admitted once it has stopped requesting messages.
 //!
-//! Upstream counts a peer from the moment that it has the log.
+//! nats-server counts a peer as soon as it has the log.
 
 use super::group::{Group, StateMachine};
 use crate::context::Context;
 
 impl Group {
-    /// Asks a peer that is held back for what it has, and admits it when that is all.
+    /// Asks a joining peer which messages it has, and admits it once it has all.
     pub(super) fn admit_joining(&mut self, context: &mut Context<'_>) {
         let Some((peer, since)) = self.raft.held_back() else { return };
         let StateMachine::Stream(stream) = &mut self.machine else { return };
@@ -21,8 +21,8 @@ impl Group {
             let lag = stream.catchup_peers().lag(peer);
             return self.raft.hold_on(context.now, lag);
         }
-        // A nats-server does not answer what is asked here. It is served as long as it lacks something, and rests for
-        // no longer than this in between.
+        // A nats-server does not respond to this request. It keeps requesting catchups while it is
+        // missing messages, and pauses no longer than this between them.
         let max_silence = context.timers.catchup_silence + context.timers.lost_quorum;
         let silent = context.now.since(since) >= max_silence;
         let proven = stream.has_all(peer, self.raft.snapshot_sent(peer));

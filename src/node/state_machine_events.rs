@@ -1,8 +1,8 @@
-//! What the machine of a plain group, which the driver keeps, says to its group: how far it is, that
-//! it rests, that it lost its state, and the snapshots that it makes.
+//! Events from the state machine of a plain group, which the driver runs: its progress, pauses,
+//! loss of state and snapshots.
 //!
-//! The machines of streams, of consumers and of the meta group are in the core, so nothing of this
-//! concerns them.
+//! Streams, consumers and the meta group have their state machines in the core, so these events do
+//! not apply to them.
 
 use bytes::Bytes;
 
@@ -13,7 +13,7 @@ use crate::event::StateMachineEvent;
 use crate::ids::Index;
 
 impl Group {
-    /// A word of the machine's.
+    /// Passes a state machine's event to Raft.
     pub(super) fn handle_state_machine_event(
         &mut self,
         context: &mut Context<'_>,
@@ -41,7 +41,7 @@ impl Group {
         }
     }
 
-    /// The machine offers its state in one piece.
+    /// Handles a snapshot that the state machine offers in one piece.
     pub(super) fn handle_snapshot_taken(
         &mut self,
         context: &mut Context<'_>,
@@ -65,7 +65,7 @@ impl Group {
         context.out.push(Command::Checkpoint { group: self.id, news });
     }
 
-    /// Tells the machine that its snapshot is wanted.
+    /// Asks the state machine for a snapshot.
     pub(super) fn ask_for_snapshot(&self, context: &mut Context<'_>) -> bool {
         let news = CheckpointUpdate::Wanted { frees: self.raft.compactable() };
         context.out.push(Command::Checkpoint { group: self.id, news });

@@ -1,4 +1,4 @@
-//! A stream's group in a node: between its consensus and its machine.
+//! Connects a stream to its Raft group.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,7 +15,7 @@ use crate::subject::{Subject, Token};
 use crate::wire::{ApiError, EntryKind, StreamAssignment};
 
 impl Group {
-    /// What a client asks of a stream, and of no other group.
+    /// Handles the requests that only a stream supports.
     pub(super) fn handle_stream_request(
         &mut self,
         context: &mut Context<'_>,
@@ -60,7 +60,7 @@ impl Group {
         }
     }
 
-    /// Bytes of the messages that its store has.
+    /// Bytes of messages in the group's store.
     pub(super) fn stored_bytes(&self) -> u64 {
         match &self.machine {
             StateMachine::Stream(stream) => stream.stored_bytes(),
@@ -68,21 +68,22 @@ impl Group {
         }
     }
 
-    /// Others made the stream.
+    /// Sets the catchup subject of a stream that was created elsewhere.
     pub(super) fn assigned(&mut self, sync: Subject) {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.set_sync(sync);
         }
     }
 
-    /// The members made the stream, and its log says how it is.
+    /// Makes the log the source of the stream's configuration, for a stream that its members
+    /// created.
     pub(super) fn configure_from_log(&mut self) {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.reconfigure(stream.config().clone(), 0);
         }
     }
 
-    /// The meta group wants its stream to be so, and there.
+    /// Applies the configuration and the target members of the stream's assignment.
     pub(super) fn follow_assignment(&mut self, assigned: &StreamAssignment) {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.reconfigure(assigned.config.clone(), assigned.group.updates);
@@ -91,7 +92,7 @@ impl Group {
         self.want_members(members, &assigned.group);
     }
 
-    /// A server says whether it reads binary snapshots.
+    /// Records whether a server reads binary snapshots.
     pub(super) fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
         if let StateMachine::Stream(stream) = &mut self.machine {
             stream.announced(context, peer, binary);
@@ -128,7 +129,7 @@ impl Group {
         }
     }
 
-    /// The store says that it lost messages, which it was asked for.
+    /// Handles a read that found lost messages.
     pub(super) fn handle_messages_lost(
         &mut self,
         context: &mut Context<'_>,
@@ -146,7 +147,8 @@ impl Group {
         }
     }
 
-    /// A log that a snapshot is to take the place of waits until the stream has its messages on disk.
+    /// Delays replacing the log with a snapshot until the stream's messages from that log are
+    /// durable.
     pub(super) fn sync_store_before_install(&mut self, context: &mut Context<'_>) {
         if let (StateMachine::Stream(stream), Some(through)) =
             (&mut self.machine, self.raft.awaits_store())
@@ -156,7 +158,7 @@ impl Group {
         }
     }
 
-    /// Whether there was one.
+    /// Passes the stream's proposals and notices to Raft. Returns whether there was a notice.
     pub(super) fn take_notices(&mut self, context: &mut Context<'_>) -> bool {
         let StateMachine::Stream(stream) = &mut self.machine else { return false };
         while let Some(proposal) = stream.next_proposal(context) {
@@ -171,7 +173,7 @@ impl Group {
                     self.raft.set_may_lead(stream.is_current());
                 }
                 Notice::Snapshot { index, data, .. } => {
-                    // Whether followers are being fed was asked when it was begun.
+                    // Forced, because running catchups were considered when the snapshot was begun.
                     if let Err(why) = self.raft.take_snapshot(context, index, data, true) {
                         context.out.report(self.id, Report::SnapshotRefused(why));
                     }
@@ -194,7 +196,7 @@ impl Group {
         any
     }
 
-    /// Begins a snapshot in the place of one that was made of other messages than there are now.
+    /// Starts a snapshot to replace one that describes messages which were since repaired.
     pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
         if let StateMachine::Stream(stream) = &mut self.machine
             && self.snapshot_stale
@@ -205,7 +207,7 @@ impl Group {
     }
 }
 
-/// Hands a decision of the stream to its group.
+/// Passes a stream's proposal to Raft.
 fn propose(
     stream: &mut Stream,
     raft: &mut Raft,
@@ -213,7 +215,7 @@ fn propose(
     proposal: Option<Proposal>,
 ) {
     let Some(proposal) = proposal else { return };
-    // All of a batch fits, or none of it is proposed.
+    // A batch is proposed completely or not at all.
     let mut taken = raft.check_room(context, proposal.bytes());
     for entry in 0..proposal.entries() {
         let length = proposal.encoded_len(entry);

@@ -1,4 +1,4 @@
-//! When each group wants to be woken: the earliest is found without asking them all.
+//! An index of the groups' deadlines, which finds the earliest without scanning all groups.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -6,7 +6,7 @@ use super::Wake;
 use crate::ids::GroupId;
 use crate::time::Time;
 
-/// The deadline of each group. Every change costs the logarithm of the number of groups.
+/// The deadline of each group. An update takes O(log groups).
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     by_time: BTreeSet<(Time, GroupId, Wake)>,

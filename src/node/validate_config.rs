@@ -1,4 +1,4 @@
-//! What is wrong with a node's configuration, before it begins.
+//! Validation of a node's configuration.
 
 use alloc::collections::BTreeSet;
 use alloc::format;
@@ -10,10 +10,10 @@ use crate::limits::Limits;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::stream;
 
-/// Whether a node can be as it is told to be.
+/// Validates a configuration.
 ///
 /// # Errors
-/// [`ConfigError`] names the first field that cannot work.
+/// [`ConfigError`] names the first invalid field.
 pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     let error = |field: String, why: String| Err(ConfigError { field, why });
     if config.name.is_empty() {
@@ -79,7 +79,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether something can go on. At these bounds it waits, or is asked for again: with none at all, for ever.
+/// Rejects zero for limits at which work waits or is retried, because it would never progress.
 fn check_nonzero(limits: &Limits) -> Result<(), ConfigError> {
     for (name, is_zero) in [
         ("peer_message", limits.peer_message == ByteCount::ZERO),
@@ -98,9 +98,9 @@ fn check_nonzero(limits: &Limits) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// Whether the replicas of a stream can be sent each message that it takes, and can unpack it.
+/// Checks that every message that a stream accepts can be sent to its replicas and decompressed.
 fn check_message(limits: &Limits) -> Result<(), ConfigError> {
-    // Its subject goes with it.
+    // The subject is sent with the message.
     let overhead = u64::from(u16::MAX) + APPEND_ENTRY_OVERHEAD;
     for (name, limit) in
         [("peer_message", limits.peer_message), ("decompressed", limits.decompressed)]
