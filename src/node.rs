@@ -422,7 +422,7 @@ impl Node {
         let Some(id) = self.out.subscriber(subject) else { return };
         let (found, limit) = (payload.len() as u64, self.config.limits.peer_message.get());
         if found > limit {
-            let why = format!("{subject}: {found} bytes are more than the {limit} allowed");
+            let why = format!("{subject}: message of {found} bytes exceeds the limit of {limit}");
             return self.out.report(id, Report::Refused { from, why });
         }
         if self.group_at(id).is_some_and(|group| group.is_info_subject(subject)) {
@@ -482,7 +482,7 @@ impl Node {
                 if self.timers.first() == Some((time, group, wake)) { repeats + 1 } else { 0 };
             assert!(
                 repeats < MAX_DEADLINE_REPEATS,
-                "{wake:?} of group {group} at {time} was handled and did not move"
+                "the {wake:?} deadline of group {group} is still {time} after it was handled"
             );
         }
     }

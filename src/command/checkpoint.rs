@@ -93,25 +93,25 @@ pub enum SnapshotRefusal {
     Opening,
     /// The member has halted, for this reason.
     #[doc(alias = "Halted")]
-    #[error("the group stands aside: {0}")]
+    #[error("the member has halted: {0}")]
     Aside(String),
     /// Another snapshot is being created or written.
-    #[error("another snapshot is under way")]
+    #[error("another snapshot is in progress")]
     UnderWay,
     /// Followers are catching up from the log, and would have to restart from the snapshot.
-    #[error("{followers} followers are being fed from the log")]
+    #[error("cannot take a snapshot while {followers} followers are catching up from the log")]
     CatchupsRunning {
         /// The number of such followers.
         followers: usize,
     },
     /// The current snapshot already covers everything that the state machine has applied.
-    #[error("nothing was applied behind record {covered}, which the last snapshot covers")]
+    #[error("nothing was applied after record {covered}, which the last snapshot covers")]
     NothingNew {
         /// The last record that is covered.
         covered: Index,
     },
     /// The snapshot claims a record that was not dispatched to the state machine.
-    #[error("record {index} was not handed to the machine, only {handed}")]
+    #[error("record {index} was not dispatched to the state machine; the last one was {handed}")]
     NotApplied {
         /// The record.
         index: Index,
@@ -119,7 +119,7 @@ pub enum SnapshotRefusal {
         handed: Index,
     },
     /// The snapshot is too large to be loaded again, or to be accepted by a follower.
-    #[error("it has {found} bytes, of which {limit} are allowed")]
+    #[error("the snapshot has {found} bytes, but the limit is {limit}")]
     TooLarge {
         /// Maximum bytes of data.
         limit: u64,
@@ -127,23 +127,23 @@ pub enum SnapshotRefusal {
         found: u64,
     },
     /// The snapshot could not be read back.
-    #[error("it cannot be read again: {0}")]
+    #[error("the snapshot cannot be read back: {0}")]
     Unreadable(String),
     /// A snapshot from the leader superseded it.
-    #[error("the leader's snapshot of {index} took its place")]
+    #[error("superseded by the leader's snapshot at index {index}")]
     Replaced {
         /// The last record that the leader's snapshot covers.
         index: Index,
     },
     /// The checkpoint was already finished or abandoned, or never began.
-    #[error("this checkpoint is over")]
+    #[error("this checkpoint is not in progress")]
     Over,
     /// The group is not a plain group. The core takes the snapshots of streams, consumers and the
     /// meta group itself.
-    #[error("a stream takes its snapshots itself")]
+    #[error("only the state machine of a plain group can supply snapshots")]
     OfAStream,
     /// The state machine wrote chunks without waiting for the disk.
-    #[error("{found} bytes of it wait for the disk, and {limit} may")]
+    #[error("{found} bytes of the snapshot are waiting for the disk, but the limit is {limit}")]
     TooFast {
         /// [`Limits::snapshot_parts_in_flight`](crate::limits::Limits::snapshot_parts_in_flight).
         limit: u64,

@@ -343,14 +343,14 @@ impl Node {
         let RaftGroup { name, storage, preferred, .. } = group;
         let name = GroupName::new(name).map_err(|error| format!("{error}"))?;
         if members.len() > self.config.limits.members {
-            return Err(format!("{} members are too many", members.len()));
+            return Err(format!("{} members exceed limits.members", members.len()));
         }
         if self.names.contains_key(&name) {
-            return Err(format!("this server has another group of the name {name}"));
+            return Err(format!("this server already has a group named {name}"));
         }
         let group = u32::try_from(self.groups.len())
             .map(GroupId)
-            .map_err(|_| String::from("this server has had too many groups"))?;
+            .map_err(|_| String::from("this server has run out of group ids"))?;
         self.out.push(Command::OpenGroup { group, name: name.clone(), storage });
         let topic = Some(topic);
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };

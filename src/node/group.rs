@@ -258,8 +258,8 @@ impl Group {
             }
             StateMachine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
             // A stream's entries depend on the leader's knowledge of the proposals in flight.
-            StateMachine::Stream(_) => Err("a stream's entries are made by its leader".into()),
-            StateMachine::Consumer(_) => Err("a consumer's steps are made by its leader".into()),
+            StateMachine::Stream(_) => Err("a stream does not accept forwarded entries".into()),
+            StateMachine::Consumer(_) => Err("a consumer does not accept forwarded entries".into()),
         };
         if let Err(why) = taken {
             context.out.report(self.id, Report::Refused { from, why });

@@ -31,14 +31,14 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         ("timers.comparison_turn", timers.comparison_turn),
     ] {
         if interval.is_zero() {
-            return error(field.into(), "found zero, expected a time to wait".into());
+            return error(field.into(), "found zero, expected a positive duration".into());
         }
     }
     check_nonzero(&config.limits)?;
     let (mut names, mut meta) = (BTreeSet::new(), false);
     for (index, group) in config.groups.iter().enumerate() {
         if !names.insert(&group.name) {
-            let why = format!("{} is named twice", group.name);
+            let why = format!("duplicate group name {}", group.name);
             return error(format!("groups[{index}].name"), why);
         }
         if group.members.len() > config.limits.members {
@@ -50,7 +50,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
             return error(format!("groups[{index}].members"), why);
         }
         if matches!(group.kind, GroupKind::Meta(_)) && core::mem::replace(&mut meta, true) {
-            let why = "there is another meta group before it".into();
+            let why = "a node can have only one meta group".into();
             return error(format!("groups[{index}].kind"), why);
         }
         if let GroupKind::Meta(meta) = &group.kind
@@ -72,7 +72,7 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
         }
         let peers: BTreeSet<_> = group.members.iter().map(|name| PeerId::from_name(name)).collect();
         if peers.len() != group.members.len() {
-            let why = "two of the names are the same, or give the same peer id".into();
+            let why = "two members have the same name or peer id".into();
             return error(format!("groups[{index}].members"), why);
         }
     }
