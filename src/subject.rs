@@ -363,17 +363,20 @@ pub fn remove_peer(group: &GroupName) -> Subject {
 }
 
 /// A new inbox for responses to append entries and vote requests.
+#[doc(hidden)]
 pub fn raft_reply(random: &mut Random) -> Subject {
     join(RAFT_REPLY, &random.inbox_token())
 }
 
 /// A new inbox for a catchup of a group's log.
+#[doc(hidden)]
 pub fn raft_catchup(random: &mut Random) -> Subject {
     join(RAFT_CATCHUP, &random.inbox_token())
 }
 
 /// A new inbox for a log catchup that may start with a snapshot in parts. nats-server treats it
 /// like any other inbox.
+#[doc(hidden)]
 pub fn raft_catchup_in_parts(random: &mut Random) -> Subject {
     let mut last = random.inbox_token().to_vec();
     last.extend_from_slice(IN_PARTS.as_bytes());
@@ -398,11 +401,13 @@ pub fn is_catchup_progress(subject: &Subject) -> bool {
 }
 
 /// Joins `prefix`, a dot and eight random base-62 digits. Upstream: `syncSubject`.
+#[doc(hidden)]
 pub fn sync_subject(prefix: &str, random: &mut Random) -> Subject {
     join(&format!("{prefix}."), &random.inbox_token())
 }
 
 /// A new subject for a stream's catchup requests.
+#[doc(hidden)]
 pub fn sync_subject_for_stream(random: &mut Random) -> Subject {
     join(SYNC, &random.inbox_token())
 }
@@ -414,17 +419,20 @@ pub fn comparison(sync: &Subject) -> Subject {
 }
 
 /// A new inbox for a stream's catchup.
+#[doc(hidden)]
 pub fn sync_reply_subject(random: &mut Random) -> Subject {
     join(SYNC_REPLY, &random.inbox_token())
 }
 
 /// A new inbox for responses to stream info requests.
+#[doc(hidden)]
 pub fn info_reply_subject(random: &mut Random) -> Subject {
     join(SYNC_REPLY, &random.inbox_token())
 }
 
 /// A new inbox at which a mirror or source in `account` receives API responses about its consumer
 /// on the origin `stream` in `domain`. Upstream: `infoReplySubject`.
+#[doc(hidden)]
 pub fn api_reply(
     domain: Option<&str>,
     account: &str,
