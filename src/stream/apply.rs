@@ -146,7 +146,7 @@ impl Stream {
         applied: Applied,
     ) {
         let index = applied.index;
-        let exact = self.contents.catch_up_with_removals(index, &mut changes.removed);
+        let exact = self.contents.leave_add_only_mode(index, &mut changes.removed);
         match changes.take(record) {
             None if exact => {
                 self.contents.applied = applied;
@@ -161,7 +161,7 @@ impl Stream {
         if exact {
             self.contents.settle(context.out);
         }
-        self.contents.note_schedules(context.out, context.now);
+        self.contents.persist_schedules(context.out, context.now);
         self.contents.dedupe.expire(context.wall_time().as_timestamp());
     }
 
@@ -279,7 +279,7 @@ impl Stream {
         self.report_trace(context, &message, proposed == expected);
         if proposed < expected {
             // It is there already, or a purge went past it.
-            self.pass_over(context, own, &message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
+            self.reject_applied(context, own, &message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
             return Ok(());
         }
         if proposed > expected {
@@ -295,10 +295,10 @@ impl Stream {
         let fields = Fields::of(message.header);
         if let Some(error) = self.contents.wrong_last_message_id(&fields) {
             self.contents.failed += 1;
-            self.pass_over(context, own, &message, &error);
+            self.reject_applied(context, own, &message, &error);
             return Ok(());
         }
-        let (subject, header) = self.stored_otherwise(&message, &fields)?;
+        let (subject, header) = self.rewritten_parts(&message, &fields)?;
         let fields = header.as_deref().map_or(fields, Fields::of);
         let (offset, length) = match (&subject, &header) {
             (None, None) => changes.place(record, data)?,
@@ -320,9 +320,9 @@ impl Stream {
             return Err(ApplyError::TooLarge);
         }
         changes.places.push(Place { sequence, offset, length });
-        self.contents.make_room(sequence, &fields, &mut changes.removed);
+        self.contents.enforce_retention(sequence, &fields, &mut changes.removed);
         if let Some(leadership) = &mut self.leadership {
-            leadership.sendings.applied(&fields);
+            leadership.firings.applied(&fields);
             if self.config.allow_msg_counter {
                 leadership.counters.applied(message.subject, sequence);
             }
@@ -349,7 +349,7 @@ impl Stream {
     }
 
     /// The subject and the header of a message, each where it is not stored as it was proposed.
-    fn stored_otherwise(
+    fn rewritten_parts(
         &self,
         message: &StreamMessageView<'_>,
         fields: &Fields<'_>,
@@ -368,7 +368,7 @@ impl Stream {
     }
 
     /// A message is not stored. If this leader proposed it, nothing waits for it any longer, and its publisher is told.
-    fn pass_over(
+    fn reject_applied(
         &mut self,
         context: &mut Context<'_>,
         own: Option<RequestId>,
@@ -380,12 +380,12 @@ impl Stream {
         if let Some(id) = fields.message_id {
             self.contents.dedupe.withdraw(id);
         }
-        leadership.sendings.applied(&fields);
+        leadership.firings.applied(&fields);
         if self.config.allow_msg_counter {
             let transform = self.contents.transform.as_ref();
             let stored = transform.map(|by| by.stored(message.subject, message.sequence));
             let stored = stored.and_then(Result::ok);
-            leadership.counters.passed_over(stored.as_deref().unwrap_or(message.subject));
+            leadership.counters.rejected(stored.as_deref().unwrap_or(message.subject));
         }
         if let Some(request) = own {
             let answer = refusal(&self.acks, error).silent_if(self.config.no_ack);
@@ -513,7 +513,7 @@ impl Stream {
     /// counts messages, its memory store sequences.
     fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
         let index = &self.contents.index;
-        match self.contents.bounds.storage {
+        match self.contents.retention.storage {
             StorageType::File => index.cut_to_keep(keep),
             StorageType::Memory if keep == 0 || keep >= index.messages() => None,
             StorageType::Memory => Some(Sequence::new(index.last().get() - (keep - 1))),
@@ -621,9 +621,9 @@ fn ranges(removed: Ranges) -> StoreChange {
 }
 
 /// Where `part` lies in `whole`, if it is a slice of it.
-fn part_of(whole: &[u8], part: &[u8]) -> Option<(u32, u32)> {
-    let offset = (part.as_ptr() as usize).checked_sub(whole.as_ptr() as usize)?;
-    let inside = offset.checked_add(part.len()).is_some_and(|end| end <= whole.len());
+fn part_of(outer: &[u8], part: &[u8]) -> Option<(u32, u32)> {
+    let offset = (part.as_ptr() as usize).checked_sub(outer.as_ptr() as usize)?;
+    let inside = offset.checked_add(part.len()).is_some_and(|end| end <= outer.len());
     inside.then_some(())?;
     Some((u32::try_from(offset).ok()?, u32::try_from(part.len()).ok()?))
 }

@@ -8,13 +8,13 @@ use alloc::vec::Vec;
 use super::dedupe::Dedupe;
 use super::index::{Ranges, StreamIndex, message_size};
 use super::publish::header::{self, Fields};
-use super::retention::limits::Bounds;
+use super::retention::limits::RetentionLimits;
 use super::retention::markers;
 use super::retention::ttl::Lifetimes;
 use super::schedule::Schedules;
 use super::staging::StagedBatch;
 use super::store::StoreQueue;
-use super::transform::SubjectsStored;
+use super::transform::SubjectTransform;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
@@ -41,10 +41,10 @@ pub(super) struct Contents {
     pub(super) sync: Subject,
     pub(super) index: StreamIndex,
     pub(super) dedupe: Dedupe,
-    pub(super) bounds: Bounds,
+    pub(super) retention: RetentionLimits,
     pub(super) lifetimes: Lifetimes,
     pub(super) schedules: Schedules,
-    pub(super) transform: Option<SubjectsStored>,
+    pub(super) transform: Option<SubjectTransform>,
     /// The configuration that the log said last, if it ever did.
     pub(super) configured: Option<Box<ConfigureStream>>,
     /// How often `configured` was set or cleared since the node started.
@@ -61,7 +61,7 @@ pub(super) struct Contents {
     /// A batch that is not decided yet.
     pub(super) staged: Option<StagedBatch>,
     /// Whether messages of a snapshot lack, which the store remembers.
-    pub(super) lacks: bool,
+    pub(super) snapshot_incomplete: bool,
     /// Until when nothing is taken out, and what the stream has then.
     pub(super) until: Option<CatchupState>,
     /// The change of the store by which it is exact again, until that is on disk: who loses it only
@@ -85,10 +85,10 @@ impl Contents {
             sync,
             index: StreamIndex::new(key),
             dedupe: Dedupe::new(key, config.duplicate_window, ids),
-            bounds: Bounds::of(config),
+            retention: RetentionLimits::of(config),
             lifetimes: Lifetimes::of(config),
             schedules: Schedules::new(config.allow_msg_schedules),
-            transform: SubjectsStored::of(config),
+            transform: SubjectTransform::of(config),
             configured: None,
             configuration_changes: 0,
             last_message_id: Some(Vec::new()),
@@ -96,7 +96,7 @@ impl Contents {
             failed: 0,
             applied: Applied::default(),
             staged: None,
-            lacks: false,
+            snapshot_incomplete: false,
             until: None,
             settling: None,
             store: StoreQueue::new(group),
@@ -126,7 +126,7 @@ impl Contents {
             applied: applied.index,
             term: applied.term,
             entries: applied.entries,
-            only_added: self.lacks || self.only_adds(),
+            only_added: self.snapshot_incomplete || self.only_adds(),
             first: self.index.first(),
             last: self.index.last(),
             failed: self.failed,
@@ -143,7 +143,7 @@ impl Contents {
         fields: &Fields<'_>,
     ) -> bool {
         let StreamMessageView { subject, header, payload, timestamp, .. } = *message;
-        let size = message_size(self.bounds.storage, subject, header, payload);
+        let size = message_size(self.retention.storage, subject, header, payload);
         let Some(size) = size else { return false };
         if !self.index.append(sequence, subject, size, timestamp) {
             return false;
@@ -197,11 +197,16 @@ impl Contents {
 
     /// Takes out what the stream has no room for, now that a message was added, and what the message
     /// itself takes the place of.
-    pub(super) fn make_room(&mut self, added: Sequence, fields: &Fields<'_>, removed: &mut Ranges) {
+    pub(super) fn enforce_retention(
+        &mut self,
+        added: Sequence,
+        fields: &Fields<'_>,
+        removed: &mut Ranges,
+    ) {
         if self.only_adds() {
             return;
         }
-        self.bounds.enforce(&mut self.index, added, removed);
+        self.retention.enforce(&mut self.index, added, removed);
         let is =
             |kind: &[u8]| fields.rollup.is_some_and(|rollup| rollup.eq_ignore_ascii_case(kind));
         if is(header::ROLLUP_SUBJECT) {
@@ -217,8 +222,8 @@ impl Contents {
         {
             removed.append(self.index.remove_matching(scheduler, Sequence::ZERO, 0));
         }
-        self.schedules.stay_small(&self.index);
-        self.lifetimes.stay_small(&self.index);
+        self.schedules.prune(&self.index);
+        self.lifetimes.prune(&self.index);
     }
 
     /// Why a message that expects an id before it cannot be stored, if it cannot. A replica that

@@ -21,7 +21,7 @@ const DEFAULT_WINDOW: i64 = 120_000_000_000;
 pub struct Dedupe {
     hasher: SipHasher13,
     window: i64,
-    most: usize,
+    max: usize,
     /// In the order in which they were seen.
     ids: VecDeque<Id>,
     /// How many ids left at the front: what a place in the table counts from.
@@ -51,11 +51,11 @@ pub enum Seen {
 impl Dedupe {
     /// Keeps ids for `window` nanoseconds (zero for upstream's two minutes, less for not at all),
     /// and `most` at most.
-    pub fn new(key: u64, window: i64, most: usize) -> Self {
+    pub fn new(key: u64, window: i64, max: usize) -> Self {
         Self {
             hasher: SipHasher13::new_with_keys(key, 1),
             window: or_default(window),
-            most,
+            max,
             ids: VecDeque::new(),
             gone: 0,
             places: HashTable::new(),
@@ -171,10 +171,10 @@ impl Dedupe {
     }
 
     fn insert(&mut self, id: Id) {
-        if self.window <= 0 || self.most == 0 {
+        if self.window <= 0 || self.max == 0 {
             return;
         }
-        if self.ids.len() >= self.most {
+        if self.ids.len() >= self.max {
             self.forget_oldest();
         }
         if let Some(position) = self.position(id.hash) {

@@ -32,13 +32,13 @@ pub(super) fn parse(text: &[u8]) -> Option<i64> {
     }
     let mut sum: u64 = 0;
     while !rest.is_empty() {
-        let (whole, after, digits) = digits(rest)?;
+        let (integer, after, digits) = digits(rest)?;
         let (fraction, scale, after) = fraction(after);
         if !digits && scale == 1 {
             return None;
         }
         let (unit, after) = unit(after)?;
-        sum = sum.checked_add(whole.checked_mul(unit)?)?;
+        sum = sum.checked_add(integer.checked_mul(unit)?)?;
         // Go rounds a fraction down too.
         let part = u128::from(fraction) * u128::from(unit) / u128::from(scale);
         sum = sum.checked_add(u64::try_from(part).ok()?)?;

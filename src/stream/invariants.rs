@@ -11,8 +11,8 @@ impl Stream {
         let index = &self.contents.index;
         let (first, last, messages) = (index.first(), index.last(), index.messages());
         holds!(first <= last.next(), "the first message is {first}, and the last {last}");
-        let room = last.next().since(first);
-        holds!(messages <= room, "{messages} messages between {first} and {last}");
+        let span = last.next().since(first);
+        holds!(messages <= span, "{messages} messages between {first} and {last}");
         let (bytes, subjects) = (index.bytes(), index.subjects() as u64);
         holds!((messages == 0) == (bytes == 0), "{messages} messages of {bytes} bytes");
         holds!(subjects <= messages, "{messages} messages of {subjects} subjects");

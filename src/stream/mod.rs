@@ -69,11 +69,11 @@ use catchup::follower::{CatchupProgress, Follower};
 use catchup::leader::{Reach, Server, Verdict};
 use catchup::peers::CatchupPeers;
 use contents::{Applied, Contents};
-use peer_completeness::OthersHave;
+use peer_completeness::PeerCompleteness;
 use publish::inflight::Leadership;
 use read::Reads;
 use restore::Restore;
-use scrub::Comparisons;
+use scrub::ScrubState;
 
 pub use publish::Proposal;
 pub use publish::batch::OpenBatches;
@@ -114,10 +114,10 @@ pub struct Stream {
     leadership: Option<Leadership>,
     reads: Reads,
     server: Server,
-    comparisons: Comparisons,
+    scrub: ScrubState,
     /// What this leader knows of the messages of others.
-    others_have: OthersHave,
-    snapshot: Option<SnapshotUnderWay>,
+    completeness: PeerCompleteness,
+    snapshot: Option<PendingSnapshot>,
     /// A snapshot that came before the store was read.
     snapshot_waiting: Option<(Applied, Snapshot)>,
     /// How the last catchup went.
@@ -147,7 +147,7 @@ enum Phase {
 
 /// A snapshot whose store is not on disk yet.
 #[derive(Debug)]
-struct SnapshotUnderWay {
+struct PendingSnapshot {
     index: Index,
     term: Term,
     data: Bytes,
@@ -296,8 +296,8 @@ impl Stream {
             leadership: None,
             reads: Reads::default(),
             server: Server::new(group),
-            comparisons: Comparisons::default(),
-            others_have: OthersHave::default(),
+            scrub: ScrubState::default(),
+            completeness: PeerCompleteness::default(),
             snapshot: None,
             snapshot_waiting: None,
             last_catchup: None,
@@ -409,13 +409,13 @@ impl Stream {
         let changed = self.members != *members;
         self.members = members.clone();
         if changed {
-            self.compare_anew(context);
+            self.restart_scrub(context);
         }
     }
 
     /// How this replica compared with the others; none if it did not yet.
     pub const fn compared(&self) -> Option<&Compared> {
-        self.comparisons.last.as_ref()
+        self.scrub.last.as_ref()
     }
 
     /// A server says whether it reads binary snapshots.
@@ -439,7 +439,7 @@ impl Stream {
         let after = self.contents.applied.index;
         self.leadership = Some(Leadership::new(self.key, after, last, id));
         self.begin_configured();
-        self.begin_comparing(context);
+        self.begin_scrub(context);
     }
 
     /// This node leads no longer: clients whose proposals are in flight are told to ask another.
@@ -450,9 +450,9 @@ impl Stream {
                 self.contents.dedupe.drop_in_flight();
             }
             self.proposals.clear();
-            self.others_have.forget(context.out);
+            self.completeness.forget(context.out);
         }
-        self.stop_comparing(context);
+        self.stop_scrub(context);
     }
 
     /// Begins a snapshot of what is applied: [`Notice::Snapshot`] follows when the store is on disk.
@@ -468,7 +468,7 @@ impl Stream {
         let Some(data) = self.state_snapshot(context) else { return false };
         self.contents.write_mark(context.out);
         let through = self.contents.store.sync(context.out);
-        self.snapshot = Some(SnapshotUnderWay { index, term, data, through });
+        self.snapshot = Some(PendingSnapshot { index, term, data, through });
         self.snapshot_synced();
         true
     }
@@ -493,9 +493,8 @@ impl Stream {
     }
 
     fn snapshot_synced(&mut self) {
-        let synced =
-            |under_way: &mut SnapshotUnderWay| self.contents.store.is_synced(under_way.through);
-        if let Some(SnapshotUnderWay { index, term, data, .. }) = self.snapshot.take_if(synced) {
+        let synced = |pending: &mut PendingSnapshot| self.contents.store.is_synced(pending.through);
+        if let Some(PendingSnapshot { index, term, data, .. }) = self.snapshot.take_if(synced) {
             self.notices.push_back(Notice::Snapshot { index, term, data });
         }
     }
@@ -529,7 +528,7 @@ impl Stream {
         self.counter_read(context, load, messages);
         self.schedule_read(context, load, messages);
         self.client_read(context, load, messages, next);
-        self.comparison_read(context, load, messages, next);
+        self.scrub_read(context, load, messages, next);
     }
 
     /// The store says that it lost messages which this stream asked for: they are mended. Who wanted
@@ -541,12 +540,12 @@ impl Stream {
         lost: LostMessages,
     ) {
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
-            return self.begin_mending(context, lost);
+            return self.begin_repair(context, lost);
         }
         let why =
             format!("messages {} to {} are lost here: {}", lost.first, lost.last, lost.damage);
         self.handle_read_failed(context, load, &why);
-        if !self.renew_lost(context) {
+        if !self.rescan_lost(context) {
             self.notices.push_back(Notice::StoreDamaged(lost.damage));
         }
     }
@@ -560,7 +559,7 @@ impl Stream {
         self.counter_read_failed(load);
         self.schedule_read_failed(context, load);
         self.client_read_failed(context, load, why);
-        self.comparison_read_failed(context, load);
+        self.scrub_read_failed(context, load);
     }
 
     /// A peer asks for messages. `log` is the last record of this node's log.
@@ -593,7 +592,7 @@ impl Stream {
                 self.notices.push_back(Notice::Committed(position));
             }
             if let (true, Some(peer)) = (request.state, request.peer) {
-                self.others_have.note_jetwake_peer(peer, context.limits);
+                self.completeness.note_jetwake_peer(peer, context.limits);
             }
             let reach = Reach { log, ..self.reach() };
             let verdict = self.server.start(context, from, &request, inbox, reach);
@@ -631,7 +630,7 @@ impl Stream {
         let follower = match &self.phase {
             Phase::CatchingUp(follower) => follower.deadline(&self.contents),
             Phase::Restoring(restore) => {
-                restore.mending.as_ref().map(repair::fetch::Mending::deadline)
+                restore.repair.as_ref().map(repair::fetch::Repair::deadline)
             }
             Phase::Stopped(stopped) => stopped.deadline(),
             Phase::Opening | Phase::Current => None,
@@ -641,7 +640,7 @@ impl Stream {
         let batch = self.batch_deadline().map(|time| (time, Wake::Batch));
         let schedule = self.schedule_deadline().map(|time| (time, Wake::Schedule));
         let catchup = catchup.map(|time| (time, Wake::Catchup));
-        let comparison = self.comparison_deadline().map(|time| (time, Wake::Comparison));
+        let comparison = self.scrub_deadline().map(|time| (time, Wake::Comparison));
         let others = expiry.into_iter().chain(batch).chain(schedule).chain(comparison);
         catchup.into_iter().chain(others).min()
     }
@@ -650,11 +649,11 @@ impl Stream {
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.server.handle_deadline(context);
         self.catchup_deadline(context);
-        self.mending_deadline(context);
+        self.repair_deadline(context);
         self.remove_ended(context);
-        self.give_up_batches(context);
+        self.expire_batches(context);
         self.send_scheduled(context);
-        self.compare_on(context);
+        self.advance_scrub(context);
     }
 
     /// Lets go on who waited for this replica to apply more.
@@ -662,7 +661,7 @@ impl Stream {
         let verdict = self.server.applied(context, self.reach());
         self.judge(verdict);
         self.end_served(context);
-        self.answer_comparison(context);
+        self.serve_digest_request(context);
     }
 
     fn reach(&self) -> Reach {

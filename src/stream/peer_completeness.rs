@@ -24,25 +24,25 @@ use crate::wire::{CatchupState, SyncRequest};
 
 /// What other members said of their messages, as long as this one leads.
 #[derive(Debug, Default)]
-pub(super) struct OthersHave {
+pub(super) struct PeerCompleteness {
     /// The last record with which each had every message.
-    told: BTreeMap<PeerId, Index>,
+    complete_through: BTreeMap<PeerId, Index>,
     /// What is asked of whom.
-    asked: BTreeMap<PeerId, Asked>,
+    queries: BTreeMap<PeerId, Query>,
     /// Peers whose catchup requests showed that they are jetwake nodes.
     jetwake_peers: BTreeSet<PeerId>,
 }
 
 /// A question for every message up to a record.
 #[derive(Debug)]
-struct Asked {
+struct Query {
     /// Where the answer is awaited.
     inbox: Subject,
     at: Time,
     through: Index,
 }
 
-impl OthersHave {
+impl PeerCompleteness {
     pub(super) fn note_jetwake_peer(&mut self, peer: PeerId, limits: &Limits) {
         if self.jetwake_peers.len() >= limits.members && !self.jetwake_peers.contains(&peer) {
             self.jetwake_peers.pop_first();
@@ -52,7 +52,7 @@ impl OthersHave {
 
     /// Another leads.
     pub(super) fn forget(&mut self, out: &mut Outbox) {
-        self.asked.values().for_each(|asked| out.unsubscribe(&asked.inbox));
+        self.queries.values().for_each(|query| out.unsubscribe(&query.inbox));
         *self = Self::default();
     }
 }
@@ -64,40 +64,40 @@ impl Stream {
         if peer == self.me {
             return self.is_current() && !self.contents.only_adds();
         }
-        let told = self.others_have.told.get(&peer).copied();
+        let complete_through = self.completeness.complete_through.get(&peer).copied();
         let nothing = self.contents.index.last() == Sequence::ZERO;
-        nothing || told.is_some_and(|told| told >= snapshot)
+        nothing || complete_through.is_some_and(|complete_through| complete_through >= snapshot)
     }
 
     /// Whether a peer may be a nats-server, which cannot prove that it has every message. Only a
     /// stream that nats-servers assigned can have such members.
     pub(crate) fn may_be_nats_server(&self, peer: PeerId, group: &GroupName) -> bool {
         let assigned_by_nats = !self.configured_by_log && self.sync != super::sync_subject(group);
-        assigned_by_nats && !self.others_have.jetwake_peers.contains(&peer)
+        assigned_by_nats && !self.completeness.jetwake_peers.contains(&peer)
     }
 
     /// What members said may be old: they are asked again.
     pub fn forget_who_has_all(&mut self) {
-        self.others_have.told.clear();
+        self.completeness.complete_through.clear();
     }
 
     /// What a member said is not true any more.
     pub fn forget_of(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        self.others_have.told.remove(&peer);
+        self.completeness.complete_through.remove(&peer);
         self.stop_asking(context, peer);
     }
 
     /// An answer of a member is not awaited any more.
     pub fn stop_asking(&mut self, context: &mut Context<'_>, peer: PeerId) {
-        if let Some(asked) = self.others_have.asked.remove(&peer) {
-            context.out.unsubscribe(&asked.inbox);
+        if let Some(query) = self.completeness.queries.remove(&peer) {
+            context.out.unsubscribe(&query.inbox);
         }
     }
 
     /// Whether a member was asked a moment ago, and did not answer yet.
     pub fn asked_lately(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let asked = self.others_have.asked.get(&peer);
-        asked.is_some_and(|asked| context.now.since(asked.at) < context.timers.heartbeat)
+        let query = self.completeness.queries.get(&peer);
+        query.is_some_and(|query| context.now.since(query.at) < context.timers.heartbeat)
     }
 
     /// Asks members whether they have every message up to a record each: that before the log's first, or that of
@@ -123,24 +123,24 @@ impl Stream {
                 reply: Some(inbox.clone()),
                 payload: request.to_bytes(),
             });
-            let asked = Asked { inbox, at: context.now, through: *through };
-            if let Some(before) = self.others_have.asked.insert(*peer, asked) {
+            let query = Query { inbox, at: context.now, through: *through };
+            if let Some(before) = self.completeness.queries.insert(*peer, query) {
                 context.out.unsubscribe(&before.inbox);
             }
         }
     }
 
     /// A message reached an inbox of this stream's while it is current.
-    pub(super) fn hear_of_all(
+    pub(super) fn handle_completeness_response(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
         at: &Subject,
         payload: &Bytes,
     ) {
-        let mut asked = self.others_have.asked.iter();
-        let found = asked.find(|(_, asked)| asked.inbox == *at);
-        let Some((peer, through)) = found.map(|(peer, asked)| (*peer, asked.through)) else {
+        let mut queries = self.completeness.queries.iter();
+        let found = queries.find(|(_, query)| query.inbox == *at);
+        let Some((peer, through)) = found.map(|(peer, query)| (*peer, query.through)) else {
             return;
         };
         // The message that was named comes first.
@@ -149,8 +149,8 @@ impl Stream {
         }
         if CatchupState::decode(payload, context.limits).is_ok() {
             // It had that much to answer at all. What it names may be what it still waits for.
-            self.others_have.told.insert(peer, through);
-            self.others_have.asked.remove(&peer);
+            self.completeness.complete_through.insert(peer, through);
+            self.completeness.queries.remove(&peer);
             context.out.unsubscribe(at);
         }
     }

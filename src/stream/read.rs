@@ -15,7 +15,7 @@ use crate::time::Time;
 use crate::wire::{ApiError, StreamMessage, WireError};
 
 /// Reads of clients that wait for the store at the same time; the next is refused.
-const MOST: usize = 1024;
+const MAX_PENDING_READS: usize = 1024;
 
 /// The reads that wait for the store.
 #[derive(Debug, Default)]
@@ -30,13 +30,13 @@ impl Stream {
         context: &mut Context<'_>,
         request: RequestId,
         first: Sequence,
-        (most, bytes): (usize, ByteCount),
+        (max, bytes): (usize, ByteCount),
     ) {
         let Some(first) = self.contents.index.at_or_after(first) else {
             return self.answer_nothing(context, request);
         };
         let range = (first, self.contents.index.last());
-        self.load_for(context, request, range, (most.max(1), bytes));
+        self.load_for(context, request, range, (max.max(1), bytes));
     }
 
     /// Reads the newest message of the subjects that `filter` takes; all if it is empty.
@@ -56,17 +56,17 @@ impl Stream {
         context: &mut Context<'_>,
         request: RequestId,
         range: (Sequence, Sequence),
-        (most, bytes): (usize, ByteCount),
+        (max, bytes): (usize, ByteCount),
     ) {
         if self.is_not_readable() {
             return self.answer_nothing(context, request);
         }
-        if self.reads.0.len() >= MOST {
+        if self.reads.0.len() >= MAX_PENDING_READS {
             let answer = refusal(&self.acks, &ApiError::INSUFFICIENT_RESOURCES);
             return context.out.answer(request, answer);
         }
-        let most = most.min(context.limits.read_messages);
-        let load = context.out.read(self.group, range, most, bytes.min(context.limits.load));
+        let max = max.min(context.limits.read_messages);
+        let load = context.out.read(self.group, range, max, bytes.min(context.limits.load));
         self.reads.0.insert(load, request);
     }
 

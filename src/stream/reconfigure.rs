@@ -24,7 +24,7 @@ use bytes::Bytes;
 use super::contents::Contents;
 use super::publish::Proposal;
 use super::publish::inflight::{Leadership, Pending, PendingKind};
-use super::transform::SubjectsStored;
+use super::transform::SubjectTransform;
 use super::{Stream, complete};
 use crate::command::StoreChange;
 use crate::context::Context;
@@ -36,7 +36,7 @@ use crate::time::{Duration, Time};
 use crate::wire::{ConfigureStream, StreamConfig};
 
 /// Rest before a configuration is proposed again for which the group had no room.
-const REST: Duration = Duration::from_millis(250);
+const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// Bytes of JSON that an entry of a stream's log may have: each replica gets it in one message, and stops if it cannot
 /// read it.
@@ -52,10 +52,10 @@ pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<
     let mut config = config.clone();
     complete(&mut config);
     let entry = ConfigureStream { config, updates: u64::MAX };
-    let most = longest_json(limits);
-    match entry.encoded_len() as u64 > most {
+    let max = longest_json(limits);
+    match entry.encoded_len() as u64 > max {
         true => Err(format!(
-            "it takes more than {most} bytes to describe, by limits.json and limits.peer_message"
+            "it takes more than {max} bytes to describe, by limits.json and limits.peer_message"
         )),
         false => Ok(()),
     }
@@ -127,9 +127,9 @@ impl Stream {
 
     /// What the store remembers of the configuration; before [`open`](Self::open). If that cannot be read,
     /// the log says it again with the next leader.
-    pub fn remember_configuration(&mut self, limits: &Limits, remembered: Option<&Bytes>) {
+    pub fn remember_configuration(&mut self, limits: &Limits, persisted: Option<&Bytes>) {
         let read = |entry| ConfigureStream::decode(entry, limits).ok();
-        if let Some(configured) = remembered.and_then(read) {
+        if let Some(configured) = persisted.and_then(read) {
             self.contents.configure(configured);
         }
     }
@@ -140,15 +140,15 @@ impl Stream {
         let Some(leadership) = &mut self.leadership else { return };
         leadership.transform.clone_from(&self.contents.transform);
         let logged = self.contents.configured.as_deref();
-        let said = logged
+        let is_logged = logged
             .is_some_and(|logged| logged.updates > self.updates || logged.config == self.config);
-        leadership.unconfigured = (self.configured_by_log && !said).then_some(Time::ZERO);
+        leadership.unconfigured = (self.configured_by_log && !is_logged).then_some(Time::ZERO);
     }
 
     /// The entry that the log lacks, if it is time for it.
-    pub(super) fn lacking_configuration(&self, now: Time) -> Option<Proposal> {
-        let lacks = self.leadership.as_ref()?.unconfigured;
-        lacks.filter(|after| *after <= now)?;
+    pub(super) fn configuration_proposal(&self, now: Time) -> Option<Proposal> {
+        let retry_at = self.leadership.as_ref()?.unconfigured;
+        retry_at.filter(|after| *after <= now)?;
         let entry = ConfigureStream { config: self.config.clone(), updates: self.updates };
         let pending = Pending { request: None, kind: PendingKind::Configuration };
         Some(Proposal::json(entry.to_bytes(), pending))
@@ -157,7 +157,7 @@ impl Stream {
     /// The group had no room for the configuration.
     pub(super) fn not_configured(&mut self, now: Time) {
         if let Some(leadership) = &mut self.leadership {
-            leadership.unconfigured = Some(now + REST);
+            leadership.unconfigured = Some(now + RETRY_DELAY);
         }
     }
 
@@ -174,10 +174,10 @@ impl Stream {
         }
         if !old {
             // The mark is still that before the entry: who loses what follows takes it up once more.
-            self.contents.take_up(context.out, configured);
+            self.contents.persist_configuration(context.out, configured);
         }
         if !old && !self.contents.only_adds() {
-            let removed = self.contents.bounds.enforce_anew(&mut self.contents.index);
+            let removed = self.contents.retention.enforce_all(&mut self.contents.index);
             if !removed.is_empty() {
                 self.contents.applied.entries += 1;
                 self.contents.put(context.out, StoreChange::Remove(removed.into_vec()), 0);
@@ -193,7 +193,7 @@ impl Stream {
 impl Leadership {
     /// The configuration was proposed: what is proposed from now on is applied behind it.
     pub(super) fn configured(&mut self, config: &StreamConfig) {
-        (self.transform, self.unconfigured) = (SubjectsStored::of(config), None);
+        (self.transform, self.unconfigured) = (SubjectTransform::of(config), None);
     }
 }
 
@@ -207,10 +207,10 @@ impl Contents {
     fn configure(&mut self, configured: ConfigureStream) {
         let config = &configured.config;
         self.dedupe.set_window(config.duplicate_window);
-        self.bounds = super::retention::limits::Bounds::of(config);
+        self.retention = super::retention::limits::RetentionLimits::of(config);
         self.lifetimes.change(config, &self.index);
-        self.schedules.hear(config.allow_msg_schedules);
-        self.transform = SubjectsStored::of(config);
+        self.schedules.set_enabled(config.allow_msg_schedules);
+        self.transform = SubjectTransform::of(config);
         self.configured = Some(Box::new(configured));
         self.configuration_changes += 1;
     }
@@ -224,7 +224,7 @@ impl Contents {
     }
 
     /// The same, and the store remembers it.
-    pub(super) fn take_up(&mut self, out: &mut Outbox, configured: ConfigureStream) {
+    pub(super) fn persist_configuration(&mut self, out: &mut Outbox, configured: ConfigureStream) {
         self.put(out, StoreChange::Configure(configured.to_bytes()), 0);
         self.configure(configured);
     }

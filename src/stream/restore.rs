@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::{Mend, StoreChange};
+use crate::command::{RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{StoreMark, StoredMessage};
 use crate::ids::{LoadId, Sequence};
@@ -21,9 +21,9 @@ use crate::wire::{CatchupState, StreamMessageView};
 
 use super::index::StreamIndex;
 use super::publish::header::Fields;
-use super::repair::fetch::Mending;
-use super::repair::incomplete::{self, Remembered};
-use super::repair::rescan::Renewals;
+use super::repair::fetch::Repair;
+use super::repair::incomplete::{self, PersistedCatchup};
+use super::repair::rescan::SuspectRanges;
 use super::{Notice, Phase, Stream};
 
 /// A store that is being read.
@@ -34,13 +34,13 @@ pub(super) struct Restore {
     first: Sequence,
     load: LoadId,
     /// Messages that are being fetched from another member.
-    pub(super) mending: Option<Mending>,
+    pub(super) repair: Option<Repair>,
     /// Bytes of the messages in the store, if it has been read before. They keep counting towards the node's limit.
     pub(super) held: Option<u64>,
     /// The state of a member that is ahead, of which messages were taken in.
     until: Option<CatchupState>,
     /// Messages that are there, and are not believed.
-    renewals: Renewals,
+    suspect: SuspectRanges,
     /// Lost messages that are gone elsewhere, in front of all that there are: what is behind them shows where the
     /// stream begins, and only then the store can be told.
     gone: Option<(Sequence, Sequence)>,
@@ -48,14 +48,18 @@ pub(super) struct Restore {
 
 impl Restore {
     /// A store that this mark describes, of which these messages are not believed.
-    pub(super) fn new(mark: StoreMark, until: Option<CatchupState>, renewals: Renewals) -> Self {
+    pub(super) fn new(
+        mark: StoreMark,
+        until: Option<CatchupState>,
+        suspect: SuspectRanges,
+    ) -> Self {
         let (first, load) = (mark.first, LoadId::default());
-        Self { mark, first, load, mending: None, held: None, until, renewals, gone: None }
+        Self { mark, first, load, repair: None, held: None, until, suspect, gone: None }
     }
 
     /// Whether this is its read.
     pub(super) fn reads(&self, load: LoadId) -> bool {
-        self.load == load && self.mending.is_none()
+        self.load == load && self.repair.is_none()
     }
 
     /// What the store's mark says.
@@ -76,13 +80,13 @@ impl Restore {
 
     /// Bytes that the store has in the run from `first` on, if that run is fetched again although it is not lost.
     pub(super) fn replaced_bytes(&self, first: Sequence) -> Option<u64> {
-        self.renewals.next().filter(|run| run.first == first).map(|run| run.bytes)
+        self.suspect.next().filter(|run| run.first == first).map(|run| run.bytes)
     }
 
     /// The messages from `first` on are mended. If they were not believed, or were the first that there were, the
     /// stream may begin elsewhere now.
-    pub(super) fn mended(&mut self, index: &StreamIndex, first: Sequence) {
-        if let Some(run) = self.renewals.next().filter(|run| run.first == first) {
+    pub(super) fn repaired(&mut self, index: &StreamIndex, first: Sequence) {
+        if let Some(run) = self.suspect.next().filter(|run| run.first == first) {
             self.mark.first = run.first_with(index);
         } else if first <= self.mark.first && index.messages() > 0 {
             self.mark.first = index.first();
@@ -91,13 +95,13 @@ impl Restore {
 
     /// Nothing came for the messages from `first` to `last`; whether they stand in front of all that there are, and
     /// were believed. Then the store is told at the end.
-    pub(super) fn begins_behind(
+    pub(super) fn defer_deleted_front(
         &mut self,
         index: &StreamIndex,
         first: Sequence,
         last: Sequence,
     ) -> bool {
-        let believed = self.renewals.next().is_none_or(|run| run.first != first);
+        let believed = self.suspect.next().is_none_or(|run| run.first != first);
         let front = believed && index.messages() == 0;
         if front {
             self.gone = Some((self.gone.map_or(first, |(first, _)| first), last));
@@ -139,7 +143,7 @@ impl Stream {
         context.out.subscribe(self.group, self.sync.clone());
         context.out.subscribe(self.group, subject::comparison(&self.sync));
         let known = incomplete::opened(mark, only_adds, context.limits);
-        let Some((mark, remembered)) = known else {
+        let Some((mark, persisted)) = known else {
             if self.config.first_seq > 1 && !self.first_sequence_from_log {
                 self.contents.index.compact(Sequence::new(self.config.first_seq));
             }
@@ -152,13 +156,13 @@ impl Stream {
             return self.ready(context);
         };
         self.contents.restore(mark);
-        let until = match remembered {
-            Some(Remembered::Snapshot(position, snapshot)) => {
-                self.contents.lacks = true;
+        let until = match persisted {
+            Some(PersistedCatchup::Snapshot(position, snapshot)) => {
+                self.contents.snapshot_incomplete = true;
                 self.await_store(position, snapshot);
                 None
             }
-            Some(Remembered::OnlyAdds(until)) => Some(until),
+            Some(PersistedCatchup::OnlyAdds(until)) => Some(until),
             None => None,
         };
         if mark.first > mark.last {
@@ -169,7 +173,7 @@ impl Stream {
             return self.ready(context);
         }
         self.contents.skip_to(mark.first.previous());
-        self.phase = Phase::Restoring(Restore::new(mark, until, Renewals::default()));
+        self.phase = Phase::Restoring(Restore::new(mark, until, SuspectRanges::default()));
         self.restore_from(context, mark.first);
     }
 
@@ -177,11 +181,11 @@ impl Stream {
     pub(super) fn restore_from(&mut self, context: &mut Context<'_>, first: Sequence) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         restore.first = first;
-        let renewal = restore.renewals.next();
-        if let Some(run) = renewal.filter(|run| run.first <= first) {
-            return self.mend(context, run.as_lost());
+        let next_suspect = restore.suspect.next();
+        if let Some(run) = next_suspect.filter(|run| run.first <= first) {
+            return self.repair_range(context, run.as_lost());
         }
-        let last = renewal.map_or(restore.mark.last, |run| run.first.previous());
+        let last = next_suspect.map_or(restore.mark.last, |run| run.first.previous());
         let limits = context.limits;
         let range = (first, last);
         restore.load = context.out.read(self.group, range, limits.read_messages, limits.load);
@@ -192,13 +196,13 @@ impl Stream {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let (mark, first) = (restore.mark, restore.first);
         // A read ends in front of what is not believed.
-        let next = next.or_else(|| restore.renewals.next().map(|run| run.first));
+        let next = next.or_else(|| restore.suspect.next().map(|run| run.first));
         match next.filter(|next| *next <= mark.last) {
             Some(next) if next <= first => {
                 self.stop(context, format!("the store does not read on from message {next}"));
             }
             Some(next) => {
-                restore.renewals.reached(next);
+                restore.suspect.reached(next);
                 self.restore_from(context, next);
             }
             None => {
@@ -219,7 +223,7 @@ impl Stream {
         if !matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
             return;
         }
-        match self.take_in(context, messages) {
+        match self.index_messages(context, messages) {
             Ok(()) => self.restore_on(context, next),
             Err(why) => self.stop(context, why),
         }
@@ -229,7 +233,7 @@ impl Stream {
     ///
     /// # Errors
     /// Why one of them cannot be what was stored.
-    pub(super) fn take_in(
+    pub(super) fn index_messages(
         &mut self,
         context: &Context<'_>,
         messages: &[StoredMessage],
@@ -273,8 +277,8 @@ impl Stream {
         // A member that is ahead may have removed the first of them.
         let later = gone.is_some() || self.contents.mark().only_added;
         if let Some((first, last)) = gone {
-            let mend = Mend { first, last, block: Bytes::new(), places: Vec::new() };
-            self.contents.put(context.out, StoreChange::Mend(Box::new(mend)), 0);
+            let range = RepairRange { first, last, block: Bytes::new(), places: Vec::new() };
+            self.contents.put(context.out, StoreChange::Mend(Box::new(range)), 0);
             self.contents.store.sync(context.out);
         }
         if first != mark.first && !(later && first > mark.first) {
@@ -293,8 +297,8 @@ impl Stream {
         }
         if self.is_current() {
             // Schedules may have come that the store does not remember yet.
-            self.contents.note_schedules_at_once(context.out, context.now);
-            self.contents.lacks_nothing(context.out, context.now);
+            self.contents.persist_schedules_now(context.out, context.now);
+            self.contents.complete_snapshot(context.out, context.now);
         }
     }
 }

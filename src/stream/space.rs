@@ -36,7 +36,7 @@ impl NoSpace {
     }
 
     /// How long the replica waits before it tries again.
-    pub(super) const fn rest(self, context: &Context<'_>) -> Duration {
+    pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
             Self::Full { .. } => context.timers.catchup_silence,
             Self::Counting => context.timers.catchup_retry,
@@ -57,14 +57,14 @@ impl Stream {
     /// Whether the stream is reading its store for the first time, so that `stored_bytes` is still too low. A repair
     /// does not count: it can wait for other members indefinitely.
     pub(crate) const fn is_uncounted(&self) -> bool {
-        matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_none() && restore.mending.is_none())
+        matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_none() && restore.repair.is_none())
     }
 
     /// The reason why a catchup or a repair is paused, if it waits for space.
     pub(crate) fn no_space(&self) -> Option<NoSpace> {
         match &self.phase {
             Phase::CatchingUp(follower) => follower.no_space,
-            Phase::Restoring(restore) => restore.mending.as_ref()?.no_space,
+            Phase::Restoring(restore) => restore.repair.as_ref()?.no_space,
             Phase::Opening | Phase::Current | Phase::Stopped(_) => None,
         }
     }

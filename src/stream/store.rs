@@ -66,7 +66,8 @@ impl StoreQueue {
     /// Asks that all so far survive a power cut, unless that is asked or so already; the change that
     /// [`is_synced`](Self::is_synced) will be true for.
     pub(super) fn sync(&mut self, out: &mut Outbox) -> StoreId {
-        if !self.is_synced(self.last) && self.syncing.is_none_or(|asked| asked < self.last) {
+        if !self.is_synced(self.last) && self.syncing.is_none_or(|requested| requested < self.last)
+        {
             out.sync_store(self.group, self.last);
             self.syncing = Some(self.last);
         }
@@ -82,7 +83,7 @@ impl StoreQueue {
     pub(super) fn synced(&mut self, through: StoreId) {
         self.stored(through);
         self.synced = self.synced.max(Some(through));
-        if self.syncing.is_some_and(|asked| asked <= through) {
+        if self.syncing.is_some_and(|requested| requested <= through) {
             self.syncing = None;
         }
     }

@@ -16,9 +16,9 @@ use crate::wire::{ApiError, StreamConfig};
 
 /// The transform of a stream.
 #[derive(Clone, Debug)]
-pub(super) struct SubjectsStored(Transform);
+pub(super) struct SubjectTransform(Transform);
 
-impl SubjectsStored {
+impl SubjectTransform {
     /// What a configuration says; none if subjects stay as they are.
     pub(super) fn of(config: &StreamConfig) -> Option<Self> {
         let transform = config.subject_transform.as_ref()?;

@@ -24,12 +24,12 @@ use crate::wire::CatchupNote;
 #[derive(Debug)]
 pub(in crate::stream) struct Stopped {
     why: String,
-    untold: Option<Untold>,
+    pending_cancel: Option<PendingCancel>,
 }
 
 /// A server that sends, and could not be told yet.
 #[derive(Debug)]
-pub(super) struct Untold {
+pub(super) struct PendingCancel {
     pub(super) server: PeerId,
     pub(super) inbox: Subject,
     /// When it has given up by itself.
@@ -47,7 +47,7 @@ impl Ack {
 
 impl Stopped {
     pub(in crate::stream) const fn new(why: String) -> Self {
-        Self { why, untold: None }
+        Self { why, pending_cancel: None }
     }
 
     pub(in crate::stream) const fn why(&self) -> &str {
@@ -55,7 +55,7 @@ impl Stopped {
     }
 
     pub(in crate::stream) fn deadline(&self) -> Option<Time> {
-        self.untold.as_ref().map(|untold| untold.until)
+        self.pending_cancel.as_ref().map(|pending_cancel| pending_cancel.until)
     }
 
     pub(in crate::stream) fn handle_deadline(&mut self, context: &mut Context<'_>) {
@@ -73,7 +73,7 @@ impl Stopped {
         reply: Option<Subject>,
         payload: &Bytes,
     ) {
-        let Some(Untold { server, inbox, .. }) = &self.untold else { return };
+        let Some(PendingCancel { server, inbox, .. }) = &self.pending_cancel else { return };
         if inbox != at || from.is_some_and(|from| from != *server) {
             return;
         }
@@ -89,8 +89,8 @@ impl Stopped {
     }
 
     pub(in crate::stream) fn stop_listening(&mut self, context: &mut Context<'_>) {
-        if let Some(untold) = self.untold.take() {
-            context.out.unsubscribe(&untold.inbox);
+        if let Some(pending_cancel) = self.pending_cancel.take() {
+            context.out.unsubscribe(&pending_cancel.inbox);
         }
     }
 }
@@ -102,10 +102,10 @@ impl Stream {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         let mut progress = follower.progress(&self.contents, context.now);
         let why = alloc::format!("{failure}");
-        let untold = follower.give_up(context, &why);
+        let pending_cancel = follower.cancel(context, &why);
         progress.phase.clone_from(&why);
         self.last_catchup = Some(progress);
         self.report(context, alloc::format!("ends: {why}"));
-        self.phase = Phase::Stopped(Stopped { why, untold });
+        self.phase = Phase::Stopped(Stopped { why, pending_cancel });
     }
 }

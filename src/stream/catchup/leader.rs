@@ -304,10 +304,10 @@ impl Server {
             return;
         }
         let limits = context.limits;
-        let (bytes, mine) = (limits.load, serving.charge.bytes());
+        let (bytes, in_flight) = (limits.load, serving.charge.bytes());
         let whole = limits.planted(Canary::CatchupTakesWholeBudget);
         let share = if whole { u64::MAX } else { limits.stream_catchup_bytes.get() };
-        let full = mine > 0 && mine.saturating_add(bytes.get()) > share
+        let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
             || serving.messages >= limits.stream_catchup_messages;
         if full || !context.budget.try_add((self.group, token), &mut serving.charge, bytes.get()) {
             return;
@@ -438,9 +438,9 @@ impl Serving {
             self.send_one(sending, range, count);
             return Ok(());
         }
-        let told = count.min(sending.skips);
-        sending.skips -= told;
-        self.next = first.plus(told);
+        let skipped = count.min(sending.skips);
+        sending.skips -= skipped;
+        self.next = first.plus(skipped);
         for sequence in (first.get()..self.next.get()).map(Sequence::new) {
             StreamMessageView::skip(sequence).encode(&mut sending.buffer)?;
             let payload = sending.buffer.split().freeze();

@@ -126,11 +126,11 @@ impl Chunk {
     }
 
     /// The message that has this many behind it in the chunk.
-    pub(super) fn nth_last(&self, behind: usize) -> Option<usize> {
+    pub(super) fn nth_last(&self, later: usize) -> Option<usize> {
         match self {
-            Self::Dense(dense) => dense.nth_last(behind),
+            Self::Dense(dense) => dense.nth_last(later),
             Self::Sparse(messages) => {
-                let at = messages.len().checked_sub(behind + 1)?;
+                let at = messages.len().checked_sub(later + 1)?;
                 messages.get(at).map(|(at, _)| usize::from(*at))
             }
         }
@@ -233,8 +233,8 @@ impl Dense {
         slots.map(|(at, slot)| (self.start + at, slot))
     }
 
-    fn nth_last(&self, behind: usize) -> Option<usize> {
-        self.newest_first().nth(behind).map(|(at, _)| at)
+    fn nth_last(&self, later: usize) -> Option<usize> {
+        self.newest_first().nth(later).map(|(at, _)| at)
     }
 
     fn bits(&self) -> Bits {

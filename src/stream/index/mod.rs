@@ -97,14 +97,14 @@ impl Ranges {
     /// Takes out what lies at or behind a sequence. The ranges must be in order.
     pub fn split_off(&mut self, first: Sequence) -> Self {
         let from = self.0.partition_point(|(_, last)| *last < first);
-        let mut behind = self.0.split_off(from);
-        if let Some((start, _)) = behind.first_mut()
+        let mut later = self.0.split_off(from);
+        if let Some((start, _)) = later.first_mut()
             && *start < first
         {
             self.0.push((*start, first.previous()));
             *start = first;
         }
-        Self(behind)
+        Self(later)
     }
 
     /// Whether a sequence is in one of them. The ranges must be in order.
@@ -243,9 +243,9 @@ impl StreamIndex {
     }
 
     /// The oldest message of this message's subject, if the subject has more than `most`.
-    pub fn oldest_beyond(&self, sequence: Sequence, most: u64) -> Option<Sequence> {
+    pub fn oldest_beyond(&self, sequence: Sequence, max: u64) -> Option<Sequence> {
         let subject = self.subjects.get(self.slot(sequence.get())?.subject)?;
-        (subject.messages > most).then_some(subject.first)
+        (subject.messages > max).then_some(subject.first)
     }
 
     /// How many messages lie between two sequences, these included. Costs time for the chunks between.
@@ -316,7 +316,7 @@ impl StreamIndex {
         self.skip_to(Sequence::new(sequence - 1));
         self.grow_to(sequence);
         let number = self.subjects.intern(subject);
-        let before = self.link_behind(number, sequence);
+        let before = self.link_after(number, sequence);
         let slot = Slot { timestamp: time, subject: number, size, before, after: 0 };
         if let Chunk::Dense(dense) = &mut self.tail {
             dense.push(slot);
@@ -405,16 +405,16 @@ impl StreamIndex {
         if keep == 0 {
             return Some(self.last().next());
         }
-        let mut behind = keep - 1;
+        let mut later = keep - 1;
         let tail = core::iter::once((&self.tail_number, &self.tail));
         for (number, chunk) in tail.chain(self.sealed.iter().rev()) {
             let live = chunk.live() as u64;
-            if behind < live {
+            if later < live {
                 // A chunk has at most 2,048 messages.
-                let found = chunk.nth_last(behind as usize)?;
+                let found = chunk.nth_last(later as usize)?;
                 return Some(Sequence::new(number * CHUNK + found as u64));
             }
-            behind -= live;
+            later -= live;
         }
         None
     }
@@ -450,11 +450,11 @@ impl StreamIndex {
 
     /// Takes out the oldest messages of each subject that has more than `most`. Cost grows with the
     /// subjects, and with what is taken out.
-    pub fn remove_beyond(&mut self, most: u64) -> Ranges {
+    pub fn remove_beyond(&mut self, max: u64) -> Ranges {
         let mut sequences = Vec::new();
         for (_, subject) in self.subjects.matching(b">") {
             let mut next = Some(subject.first.get());
-            for _ in most..subject.messages {
+            for _ in max..subject.messages {
                 let Some(sequence) = next else { break };
                 sequences.push(sequence);
                 next = self.after(sequence);
@@ -589,7 +589,7 @@ impl StreamIndex {
     }
 
     /// Puts a message behind the newest of its subject; the distance to that one.
-    fn link_behind(&mut self, number: u32, sequence: u64) -> u32 {
+    fn link_after(&mut self, number: u32, sequence: u64) -> u32 {
         let Some(subject) = self.subjects.get_mut(number) else { return 0 };
         let newest = Sequence::new(sequence);
         subject.messages += 1;

@@ -25,7 +25,7 @@ use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StreamMessageView};
 
 /// Bytes of a batch's id at most.
-const ID: usize = 64;
+const MAX_ID_BYTES: usize = 64;
 
 /// Who has a message stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +86,7 @@ impl OpenBatches {
 
 /// A batch that is not committed yet.
 #[derive(Debug)]
-struct Gathering {
+struct OpenBatch {
     /// Its share of [`OpenBatches`].
     _open: Arc<()>,
     messages: Vec<Published>,
@@ -97,7 +97,7 @@ struct Gathering {
 
 /// The batches of one leadership.
 #[derive(Debug, Default)]
-pub(in crate::stream) struct Batches(BTreeMap<Bytes, Gathering>);
+pub(in crate::stream) struct Batches(BTreeMap<Bytes, OpenBatch>);
 
 impl Batches {
     /// When the next one is given up.
@@ -116,7 +116,7 @@ impl Batches {
         context: &Context<'_>,
         id: &Bytes,
         number: u64,
-    ) -> Result<Gathering, ApiError> {
+    ) -> Result<OpenBatch, ApiError> {
         let limits = context.limits;
         if let Some(batch) = self.0.remove(id) {
             return Ok(batch);
@@ -128,7 +128,7 @@ impl Batches {
         if number != 1 || full {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
-        Ok(Gathering {
+        Ok(OpenBatch {
             _open: context.batches.0.clone(),
             messages: Vec::new(),
             bytes: 0,
@@ -187,15 +187,16 @@ impl Stream {
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
-        let decided =
-            self.check_message(context, &message).and_then(|()| self.gather(context, message));
+        let decided = self
+            .check_message(context, &message)
+            .and_then(|()| self.add_to_batch(context, message));
         let answer = match decided {
             Ok(Outcome::Kept) => Answer::Json(Bytes::new()).silent_if(self.config.no_ack),
             Ok(Outcome::Committed(messages)) => {
-                let whole = Waiting::Batch(request, messages);
+                let complete = Waiting::Batch(request, messages);
                 return self
-                    .await_sums(context, whole)
-                    .and_then(|whole| self.resume(context, whole));
+                    .await_sums(context, complete)
+                    .and_then(|complete| self.resume(context, complete));
             }
             Err(error) => self.refusal_of(&error.into()),
         };
@@ -203,7 +204,7 @@ impl Stream {
         None
     }
 
-    fn gather(
+    fn add_to_batch(
         &mut self,
         context: &mut Context<'_>,
         mut message: Published,
@@ -217,7 +218,7 @@ impl Stream {
         let limits = context.limits;
         let header = message.header.clone();
         let fields = Fields::of(&header);
-        let id = fields.batch_id.filter(|id| id.len() <= ID);
+        let id = fields.batch_id.filter(|id| id.len() <= MAX_ID_BYTES);
         let id = header.slice_ref(id.ok_or(ApiError::ATOMIC_PUBLISH_INVALID_BATCH_ID)?);
         let number = fields.batch_sequence.ok_or(ApiError::ATOMIC_PUBLISH_MISSING_SEQ)?;
         let number = header::number(number);
@@ -311,15 +312,15 @@ impl Stream {
     }
 
     /// A moment of [`batch_deadline`](Self::batch_deadline) has come.
-    pub(in crate::stream) fn give_up_batches(&mut self, context: &mut Context<'_>) {
+    pub(in crate::stream) fn expire_batches(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = &mut self.leadership {
             leadership.batches.expire(context, self.group);
         }
     }
 }
 
-fn too_large_batch(most: usize) -> ApiError {
-    ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", &most)])
+fn too_large_batch(max: usize) -> ApiError {
+    ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", &max)])
 }
 
 /// Upstream tells by an advisory.

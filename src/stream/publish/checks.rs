@@ -20,8 +20,8 @@ use crate::ids::Sequence;
 use crate::stream::Stream;
 use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
-use crate::stream::retention::limits::Bounds;
-use crate::stream::retention::ttl::Life;
+use crate::stream::retention::limits::RetentionLimits;
+use crate::stream::retention::ttl::Ttl;
 use crate::subject;
 use crate::wire::{ApiError, DiscardPolicy};
 
@@ -118,9 +118,9 @@ impl Stream {
         context: &Context<'_>,
         length: u64,
     ) -> Result<(), ApiError> {
-        let bound = u64::try_from(self.config.max_msg_size).ok().filter(|bound| *bound > 0);
-        let bound = bound.unwrap_or(u64::MAX).min(context.limits.message.get());
-        match length > bound {
+        let limit = u64::try_from(self.config.max_msg_size).ok().filter(|limit| *limit > 0);
+        let limit = limit.unwrap_or(u64::MAX).min(context.limits.message.get());
+        match length > limit {
             true => Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM),
             false => Ok(()),
         }
@@ -189,7 +189,7 @@ impl Stream {
             }
             id = fields.message_id.map_or(id, |id| header.slice_ref(id));
         }
-        let flight = self.check_room(staged, subject, (&new_header, &payload), expected)?;
+        let flight = self.check_capacity(staged, subject, (&new_header, &payload), expected)?;
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
 
@@ -226,7 +226,7 @@ impl Stream {
         if fields.expected_stream.is_some_and(|name| name != config.name.as_bytes()) {
             return Err(ApiError::STREAM_NOT_MATCH);
         }
-        match fields.ttl.filter(|_| !sourced).map(Life::parse) {
+        match fields.ttl.filter(|_| !sourced).map(Ttl::parse) {
             None | Some(Ok(None)) => {}
             Some(_) if !config.allow_msg_ttl => return Err(ApiError::MESSAGE_TTL_DISABLED),
             Some(Err(_)) => return Err(ApiError::MESSAGE_TTL_INVALID),
@@ -338,7 +338,7 @@ impl Stream {
 
     /// Whether a stream that discards new messages has room, with all that is in flight; how the
     /// message is counted.
-    fn check_room(
+    fn check_capacity(
         &self,
         staged: &Staged,
         subject: &[u8],
@@ -347,8 +347,8 @@ impl Stream {
     ) -> Result<Flight, ApiError> {
         let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         // As they are once it is applied.
-        let (index, bounds) = (&self.contents.index, Bounds::of(&self.config));
-        let size = message_size(bounds.storage, subject, header, payload).map(u64::from);
+        let (index, retention) = (&self.contents.index, RetentionLimits::of(&self.config));
+        let size = message_size(retention.storage, subject, header, payload).map(u64::from);
         let flight = Flight {
             sequence: leadership.sequence.plus(staged.messages),
             subject: leadership.hasher.hash(subject),
@@ -356,22 +356,22 @@ impl Stream {
             expected: expected.map(|(hash, _)| hash),
             adds: true,
         };
-        if bounds.discard != DiscardPolicy::New {
+        if retention.discard != DiscardPolicy::New {
             return Ok(flight);
         }
         let full = |why: &str| Err(ApiError::STREAM_STORE_FAILED.with(&[("err", &why)]));
         let messages = index.messages() + leadership.messages() + staged.messages + 1;
         let bytes = index.bytes() + leadership.bytes() + staged.bytes + flight.bytes;
-        if bounds.messages.is_some_and(|most| messages > most) {
+        if retention.messages.is_some_and(|max| messages > max) {
             return full("maximum messages exceeded");
         }
-        if bounds.bytes.is_some_and(|most| bytes > most) {
+        if retention.bytes.is_some_and(|max| bytes > max) {
             return full("maximum bytes exceeded");
         }
-        if let Some(most) = bounds.per_subject.filter(|_| self.config.discard_new_per_subject) {
+        if let Some(max) = retention.per_subject.filter(|_| self.config.discard_new_per_subject) {
             let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
             let in_flight = leadership.messages_of(flight.subject) + staged + 1;
-            if index.messages_of(subject) + in_flight > most {
+            if index.messages_of(subject) + in_flight > max {
                 return full("maximum messages per subject exceeded");
             }
         }

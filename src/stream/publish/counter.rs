@@ -24,11 +24,11 @@ use crate::event::StoredMessage;
 use crate::ids::{LoadId, RequestId, Sequence};
 use crate::stream::Stream;
 use crate::stream::index::StreamIndex;
-use crate::stream::transform::SubjectsStored;
+use crate::stream::transform::SubjectTransform;
 use crate::wire::{ApiError, StreamMessageView, go_json};
 
 /// Sums that are kept with nothing in flight.
-const KEPT: usize = 1024;
+const MAX_CACHED_SUMS: usize = 1024;
 
 /// What a counter's message says: `{"val":"7"}`.
 #[derive(Deserialize)]
@@ -62,7 +62,7 @@ fn read_sources(text: &[u8]) -> Result<Sources, ApiError> {
 
 /// Takes up the sum of a message that another stream has counted: what others have counted with it, and
 /// how much it adds to what that stream said before. None if it names no stream.
-fn take_up(
+fn merge_source(
     sources: &Bytes,
     subject: &[u8],
     (header, payload): (&[u8], &[u8]),
@@ -77,9 +77,9 @@ fn take_up(
         true => Sources::new(),
         false => read_sources(sources)?,
     };
-    let said = sources.entry(stream).or_default().entry(subject).or_default();
-    let more = &counted - sum(said)?;
-    *said = format!("{counted}");
+    let previous = sources.entry(stream).or_default().entry(subject).or_default();
+    let more = &counted - sum(previous)?;
+    *previous = format!("{counted}");
     Ok(Some((Bytes::from(go_json::to_string(&sources)), more)))
 }
 
@@ -175,7 +175,7 @@ impl Waiting {
     }
 
     /// The subjects that its messages are stored under.
-    fn subjects(&self, transform: Option<&SubjectsStored>) -> impl Iterator<Item = Bytes> {
+    fn subjects(&self, transform: Option<&SubjectTransform>) -> impl Iterator<Item = Bytes> {
         self.messages().iter().filter_map(move |message| match transform {
             None => Some(message.subject.clone()),
             // Nothing is random here, and a subject that is too long is refused.
@@ -215,13 +215,13 @@ impl Counters {
     fn was_read(
         &mut self,
         load: LoadId,
-        said: impl FnOnce(Sequence) -> Option<Result<Sum, ApiError>>,
+        parse: impl FnOnce(Sequence) -> Option<Result<Sum, ApiError>>,
     ) {
         let Some((subject, wanted)) = self.reads.remove(&load) else { return };
         let Some(read) = self.read.get_mut(&subject).filter(|read| **read == (wanted, None)) else {
             return;
         };
-        read.1 = said(wanted);
+        read.1 = parse(wanted);
         if read.1.is_none() {
             self.read.remove(&subject);
         }
@@ -240,7 +240,7 @@ impl Counters {
 
     /// A message of this leadership was stored.
     pub(in crate::stream) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
-        let full = self.running.len() > KEPT;
+        let full = self.running.len() > MAX_CACHED_SUMS;
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
         running.at = sequence;
@@ -251,7 +251,7 @@ impl Counters {
 
     /// A message of this leadership was not stored after all. Those in flight were made with its sum; whoever comes
     /// behind them adds to what is stored.
-    pub(in crate::stream) fn passed_over(&mut self, subject: &[u8]) {
+    pub(in crate::stream) fn rejected(&mut self, subject: &[u8]) {
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
         if running.in_flight == 0 {
@@ -264,15 +264,15 @@ impl Counters {
         &mut self,
         context: &mut Context<'_>,
         group: crate::ids::GroupId,
-        (index, transform): (&StreamIndex, Option<&SubjectsStored>),
+        (index, transform): (&StreamIndex, Option<&SubjectTransform>),
         waiting: &Waiting,
     ) -> bool {
-        let mut lacking = false;
+        let mut missing = false;
         for subject in waiting.subjects(transform) {
             if self.sum(index, &subject).is_some() {
                 continue;
             }
-            lacking = true;
+            missing = true;
             let Some(last) = index.last_of(&subject) else { continue };
             if self.read.get(&subject).is_none_or(|(at, _)| *at != last) {
                 let load = context.out.read(group, (last, last), 1, context.limits.load);
@@ -282,7 +282,7 @@ impl Counters {
                 self.reads.insert(load, (subject, last));
             }
         }
-        lacking
+        missing
     }
 }
 
@@ -300,15 +300,15 @@ impl Stream {
         };
         let counters = &mut leadership.counters;
         let bytes = waiting.bytes();
-        let room = context.limits.proposals_waiting.get().saturating_sub(counters.bytes);
-        if bytes > room && !counters.waiting.is_empty() {
+        let capacity = context.limits.proposals_waiting.get().saturating_sub(counters.bytes);
+        if bytes > capacity && !counters.waiting.is_empty() {
             let answer = self.refusal_of(&ApiError::INSUFFICIENT_RESOURCES.into());
             self.not_stored(context, (waiting.request(), waiting.trace()), answer);
             return None;
         }
         let place = (&self.contents.index, leadership.transform.as_ref());
-        let lacking = counters.fetch(context, self.group, place, &waiting);
-        if !lacking && counters.waiting.is_empty() {
+        let missing = counters.fetch(context, self.group, place, &waiting);
+        if !missing && counters.waiting.is_empty() {
             return Some(waiting);
         }
         counters.waiting.push_back(waiting);
@@ -423,8 +423,8 @@ impl Stream {
         };
         // Whoever needs a sum that is not known waits for it.
         let Sum { total, sources } = known.unwrap_or(Err(ApiError::MESSAGE_COUNTER_BROKEN))?;
-        let taken_up = take_up(&sources, subject, (header, payload))?;
-        let (sources, header, increment) = match taken_up {
+        let merged = merge_source(&sources, subject, (header, payload))?;
+        let (sources, header, increment) = match merged {
             Some((sources, counted)) => {
                 let text = format!("{counted}");
                 let header = header_edit::set(header, header::INCREMENT, text.as_bytes());
@@ -469,7 +469,7 @@ mod tests {
     fn sums_in_flight_are_kept_however_many_there_are() {
         let mut counters = Counters::default();
         let subject = |number: usize| Bytes::from(number.to_string());
-        for number in 0..=KEPT {
+        for number in 0..=MAX_CACHED_SUMS {
             counters.proposed(&subject(number), Sum::zero());
         }
         counters.proposed(&subject(0), Sum::zero());

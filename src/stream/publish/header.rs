@@ -175,7 +175,7 @@ pub(in crate::stream) enum Trace {
     /// No.
     None,
     /// Yes, when it is stored or refused.
-    Beside,
+    WithStore,
     /// That is all it wants: the message is checked, and not stored.
     Only,
 }
@@ -189,7 +189,7 @@ impl Trace {
         let only = field(header, TRACE_ONLY).unwrap_or_default().trim_ascii_end();
         match [&b"1"[..], b"true", b"on"].iter().any(|yes| only.eq_ignore_ascii_case(yes)) {
             true => Self::Only,
-            false => Self::Beside,
+            false => Self::WithStore,
         }
     }
 }

@@ -17,9 +17,9 @@ use crate::ids::{Index, RequestId, Sequence};
 use crate::outbox::Outbox;
 use crate::stream::contents::Contents;
 use crate::stream::retention::markers::Ended;
-use crate::stream::schedule::Sendings;
+use crate::stream::schedule::Firings;
 use crate::stream::staging::StagedBatch;
-use crate::stream::transform::SubjectsStored;
+use crate::stream::transform::SubjectTransform;
 use crate::time::Time;
 use crate::wire::{ApiError, PublishAckTemplate, ResponseType};
 
@@ -90,7 +90,7 @@ pub(in crate::stream) struct Leadership {
     /// The sums of counters.
     pub(in crate::stream) counters: Counters,
     /// Schedules that send.
-    pub(in crate::stream) sendings: Sendings,
+    pub(in crate::stream) firings: Firings,
     /// Messages in flight that are traced, by what they were proposed with.
     traces: BTreeMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
@@ -100,7 +100,7 @@ pub(in crate::stream) struct Leadership {
     /// Nothing that expired is proposed to be removed before.
     pub(in crate::stream) expire_after: Time,
     /// The subjects under which what is proposed now will be stored.
-    pub(in crate::stream) transform: Option<SubjectsStored>,
+    pub(in crate::stream) transform: Option<SubjectTransform>,
     /// The log lacks the stream's configuration, which is not proposed before this moment. Nothing else is
     /// taken as long as that is so.
     pub(in crate::stream) unconfigured: Option<Time>,
@@ -124,7 +124,7 @@ impl Leadership {
             last_message_id,
             batches: Batches::default(),
             counters: Counters::default(),
-            sendings: Sendings::default(),
+            firings: Firings::default(),
             traces: BTreeMap::new(),
             expiring: 0,
             ended: VecDeque::new(),
@@ -149,7 +149,7 @@ impl Leadership {
         let is_next = |pending: &mut Pending| matches!(&pending.kind, PendingKind::Message(flight) if flight.sequence == proposed);
         let Pending { request, kind } = self.pending.pop_front_if(is_next)?;
         if let PendingKind::Message(flight) = kind {
-            self.land(&flight);
+            self.remove_in_flight(&flight);
         }
         request
     }
@@ -214,7 +214,7 @@ impl Leadership {
     }
 
     /// A message was proposed.
-    pub(in crate::stream) fn take_off(&mut self, flight: &Flight) {
+    pub(in crate::stream) fn add_in_flight(&mut self, flight: &Flight) {
         if flight.adds {
             self.messages += 1;
             self.bytes += flight.bytes;
@@ -225,7 +225,7 @@ impl Leadership {
         }
     }
 
-    fn land(&mut self, flight: &Flight) {
+    fn remove_in_flight(&mut self, flight: &Flight) {
         if flight.adds {
             self.messages = self.messages.saturating_sub(1);
             self.bytes = self.bytes.saturating_sub(flight.bytes);

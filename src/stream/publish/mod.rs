@@ -264,7 +264,7 @@ impl Stream {
     /// What the stream itself proposes, as [`publish`](Self::publish) returns it, and what waited for
     /// its store; call until there is none.
     pub fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
-        if let Some(configuration) = self.lacking_configuration(context.now) {
+        if let Some(configuration) = self.configuration_proposal(context.now) {
             return Some(configuration);
         }
         if let Some(own) = self.proposals.pop_front() {
@@ -281,7 +281,7 @@ impl Stream {
                 return proposal;
             }
         }
-        while let Some((schedule, message)) = self.next_sending() {
+        while let Some((schedule, message)) = self.next_firing() {
             match self.decide(context, None, message) {
                 Ok(proposal) => return Some(Proposal { schedule: Some(schedule), ..proposal }),
                 Err(_) => self.schedule_refused(context, &schedule),
@@ -413,7 +413,7 @@ impl Stream {
                     self.contents.dedupe.propose(&id, time);
                 }
                 leadership.last_message_id = Some(id);
-                leadership.take_off(flight);
+                leadership.add_in_flight(flight);
                 leadership.sequence = flight.sequence.next();
             }
             PendingKind::Delete | PendingKind::Purge { .. } if pending.request.is_none() => {
@@ -440,7 +440,7 @@ impl Stream {
         error: ApiError,
     ) {
         if let (Some(schedule), Some(leadership)) = (&proposal.schedule, &mut self.leadership) {
-            leadership.sendings.not_proposed(schedule, context.now);
+            leadership.firings.not_proposed(schedule, context.now);
         }
         if matches!(proposal.pending.kind, PendingKind::Configuration) {
             return self.not_configured(context.now);

@@ -21,7 +21,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use crate::command::{Command, Destination, Mend, Place, StoreChange};
+use crate::command::{Command, Destination, Place, RepairRange, StoreChange};
 use crate::context::Context;
 use crate::event::{LostMessages, StoreMark, StoredMessage};
 use crate::ids::{Index, PeerId, Sequence};
@@ -41,7 +41,7 @@ const STATE_ROUNDS: usize = 8;
 
 /// A run of lost messages, and what of it came so far.
 #[derive(Debug)]
-pub(in crate::stream) struct Mending {
+pub(in crate::stream) struct Repair {
     lost: LostMessages,
     /// What of it is asked for: messages in front of the stream's first are gone anyway.
     range: (Sequence, Sequence),
@@ -52,7 +52,7 @@ pub(in crate::stream) struct Mending {
     turns: usize,
     /// How many sequences are asked for at once, and those that are being asked for now.
     piece: u64,
-    asked: (Sequence, Sequence),
+    requested: (Sequence, Sequence),
     /// What came of them.
     digest: RangeDigest,
     /// What came, and the sequence that is to come next.
@@ -72,12 +72,12 @@ enum Step {
     /// Has asked, and receives.
     Receiving { server: PeerId, inbox: Subject, until: Time },
     /// Waits before it asks another.
-    Resting { until: Time },
+    Backoff { until: Time },
 }
 
 /// Why what comes is of no use.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-enum MendError {
+enum RepairError {
     #[error("bad message: {0}")]
     Wire(#[from] WireError),
     #[error("bad message: op {0}")]
@@ -98,14 +98,14 @@ enum MendError {
     Differs,
 }
 
-impl Mending {
+impl Repair {
     fn new(lost: LostMessages, from: Sequence, mark: &StoreMark, now: Time) -> Self {
         let range = (lost.first.max(from), lost.last.min(mark.last));
         // A record of which a part is applied is applied by who has all of it.
         let min_applied = mark.applied.plus(u64::from(mark.entries > 0));
         Self {
             piece: u64::MAX,
-            asked: range,
+            requested: range,
             digest: RangeDigest::default(),
             next: range.0,
             bytes: 0,
@@ -113,7 +113,7 @@ impl Mending {
             range,
             lost,
             min_applied,
-            step: Step::Resting { until: now },
+            step: Step::Backoff { until: now },
             turns: 0,
             block: BytesMut::new(),
             places: Vec::new(),
@@ -124,7 +124,7 @@ impl Mending {
     /// When it wants to be woken.
     pub(in crate::stream) const fn deadline(&self) -> Time {
         match self.step {
-            Step::Receiving { until, .. } | Step::Resting { until } => until,
+            Step::Receiving { until, .. } | Step::Backoff { until } => until,
         }
     }
 
@@ -133,7 +133,7 @@ impl Mending {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
             Step::Receiving { server, .. } => format!("asks {server}, try {}", self.turns),
-            Step::Resting { .. } => "rests".to_string(),
+            Step::Backoff { .. } => "rests".to_string(),
         };
         format!("messages {first} to {last} are not good here: {doing}")
     }
@@ -144,14 +144,14 @@ impl Mending {
         context: &Context<'_>,
         storage: StorageType,
         payload: &Bytes,
-    ) -> Result<bool, MendError> {
+    ) -> Result<bool, RepairError> {
         if CatchupNote::is_done(payload) {
             return self.end();
         }
         if CatchupState::is_one(payload) {
             let until = CatchupState::decode(payload, context.limits)?;
             if until.served != self.digest {
-                return Err(MendError::Differs);
+                return Err(RepairError::Differs);
             }
             if self.until.as_ref().is_none_or(|known| known.applied <= until.applied) {
                 self.until = Some(until);
@@ -174,24 +174,24 @@ impl Mending {
             }
             Op::DeleteRange => {
                 let range = DeleteRange::decode(payload, context.limits)?;
-                let last = range.last().ok_or(MendError::Nothing)?;
+                let last = range.last().ok_or(RepairError::Nothing)?;
                 self.advance(range.first, last)?;
             }
-            op => return Err(MendError::Op(op.as_u8())),
+            op => return Err(RepairError::Op(op.as_u8())),
         }
         Ok(false)
     }
 
     /// The end of a piece, which members of our own kind tell by their state.
-    fn end(&self) -> Result<bool, MendError> {
-        let all = self.next > self.asked.1;
-        if all { Ok(true) } else { Err(MendError::TooEarly { expected: self.next }) }
+    fn end(&self) -> Result<bool, RepairError> {
+        let all = self.next > self.requested.1;
+        if all { Ok(true) } else { Err(RepairError::TooEarly { expected: self.next }) }
     }
 
-    fn advance(&mut self, first: Sequence, last: Sequence) -> Result<(), MendError> {
-        if first != self.next || last > self.asked.1 {
-            let (expected, last) = (self.next, self.asked.1);
-            return Err(MendError::Sequence { expected, last, found: first });
+    fn advance(&mut self, first: Sequence, last: Sequence) -> Result<(), RepairError> {
+        if first != self.next || last > self.requested.1 {
+            let (expected, last) = (self.next, self.requested.1);
+            return Err(RepairError::Sequence { expected, last, found: first });
         }
         self.next = last.next();
         Ok(())
@@ -202,12 +202,12 @@ impl Mending {
         context: &Context<'_>,
         sequence: Sequence,
         payload: &Bytes,
-    ) -> Result<(), MendError> {
+    ) -> Result<(), RepairError> {
         // A store loses what lies together: no more than one of its blocks.
         let limit = context.limits.snapshot.get().min(u64::from(u32::MAX));
         let (offset, length) = (self.block.len() as u64, payload.len() as u64);
         if offset.saturating_add(length) > limit {
-            return Err(MendError::TooMuch { limit });
+            return Err(RepairError::TooMuch { limit });
         }
         let (offset, length) = (offset as u32, length as u32);
         self.places.push(Place { sequence, offset, length });
@@ -222,20 +222,20 @@ impl Mending {
     }
 
     /// Whether as many came as the store had.
-    fn is_whole(&self) -> bool {
+    fn is_complete(&self) -> bool {
         self.lost.count == Some(self.places.len() as u64)
     }
 
     /// Whether some are gone elsewhere, and nobody said since when, as members of our own kind do:
     /// that was lost on the way. One that never says it is believed after a while.
-    fn lacks_state(&self, others: &[PeerId]) -> bool {
-        !self.is_whole()
+    fn is_missing_state(&self, others: &[PeerId]) -> bool {
+        !self.is_complete()
             && self.until.is_none()
             && self.turns <= others.len().saturating_mul(STATE_ROUNDS)
     }
 
     /// Begins with nothing: what came is of no use.
-    fn drop_what_came(&mut self) {
+    fn discard_received(&mut self) {
         self.next = self.range.0;
         self.bytes = 0;
         self.block.clear();
@@ -256,14 +256,14 @@ impl Mending {
     /// The next piece; how much a server sends unasked is as much as came of the last.
     fn next_piece(&mut self) -> (Sequence, Sequence) {
         let last = self.next.plus(self.piece.saturating_sub(1));
-        self.asked = (self.next, last.min(self.range.1));
+        self.requested = (self.next, last.min(self.range.1));
         self.digest = RangeDigest::default();
-        self.asked
+        self.requested
     }
 
     /// How many sequences of the piece came.
-    const fn came(&self) -> u64 {
-        self.next.since(self.asked.0)
+    const fn received(&self) -> u64 {
+        self.next.since(self.requested.0)
     }
 
     fn stop_listening(&self, context: &mut Context<'_>) {
@@ -276,7 +276,7 @@ impl Mending {
 impl Stream {
     /// The store says that messages are lost which it was asked for by `load`: while it is being
     /// read they are mended; later the read has failed.
-    pub(in crate::stream) fn begin_mending(
+    pub(in crate::stream) fn begin_repair(
         &mut self,
         context: &mut Context<'_>,
         lost: LostMessages,
@@ -296,47 +296,52 @@ impl Stream {
             let why = format!("{}; no other member has the messages", lost.damage);
             return self.stop(context, why);
         }
-        self.mend(context, lost);
+        self.repair_range(context, lost);
     }
 
     /// Asks for messages that take the place of these, which the store lost or which are not believed.
-    pub(in crate::stream) fn mend(&mut self, context: &mut Context<'_>, lost: LostMessages) {
+    pub(in crate::stream) fn repair_range(
+        &mut self,
+        context: &mut Context<'_>,
+        lost: LostMessages,
+    ) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
-        let mut mending = Mending::new(lost, restore.first(), &restore.mark(), context.now);
-        if let Some((position, _)) = self.snapshot_waiting.as_ref().filter(|_| self.contents.lacks)
+        let mut repair = Repair::new(lost, restore.first(), &restore.mark(), context.now);
+        if let Some((position, _)) =
+            self.snapshot_waiting.as_ref().filter(|_| self.contents.snapshot_incomplete)
         {
             // Some of them came by a catchup, from behind what is applied here.
-            mending.min_applied = mending.min_applied.max(position.index);
+            repair.min_applied = repair.min_applied.max(position.index);
         }
-        restore.mending = Some(mending);
-        self.ask_for_lost(context);
+        restore.repair = Some(repair);
+        self.request_lost(context);
     }
 
-    fn ask_for_lost(&mut self, context: &mut Context<'_>) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &mut self.phase else {
+    fn request_lost(&mut self, context: &mut Context<'_>) {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
         };
-        let Some(server) = mending.server(self.leader, &self.others) else {
-            mending.step = Step::Resting { until: context.now + context.timers.catchup_retry };
+        let Some(server) = repair.server(self.leader, &self.others) else {
+            repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
             return;
         };
-        mending.turns = mending.turns.saturating_add(1);
-        self.ask_for_piece(context, server);
+        repair.turns = repair.turns.saturating_add(1);
+        self.request_piece(context, server);
     }
 
     /// Asks a member for the next of the lost messages.
-    fn ask_for_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &mut self.phase else {
+    fn request_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
         };
-        mending.stop_listening(context);
-        let (first, last) = mending.next_piece();
+        repair.stop_listening(context);
+        let (first, last) = repair.next_piece();
         let request = SyncRequest {
             peer: Some(self.me),
             first,
             last,
             delete_ranges: true,
-            min_applied: mending.min_applied,
+            min_applied: repair.min_applied,
             state: true,
             of: Some(server),
             ..SyncRequest::default()
@@ -350,66 +355,67 @@ impl Stream {
             payload: request.to_bytes(),
         });
         let until = context.now + context.timers.catchup_start;
-        mending.step = Step::Receiving { server, inbox, until };
-        let what = mending.describe();
+        repair.step = Step::Receiving { server, inbox, until };
+        let what = repair.describe();
         self.report(context, what);
     }
 
     /// A message reached an inbox of this stream's while its store is being read.
-    pub(in crate::stream) fn handle_mending_message(
+    pub(in crate::stream) fn handle_repair_message(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
         at: &Subject,
         payload: &Bytes,
     ) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &mut self.phase else {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
         };
-        let Step::Receiving { server, inbox, until } = &mut mending.step else { return };
+        let Step::Receiving { server, inbox, until } = &mut repair.step else { return };
         if inbox != at || from.is_some_and(|from| from != *server) {
             return;
         }
         *until = context.now + context.timers.catchup_silence;
         let server = *server;
-        match mending.receive(context, self.contents.bounds.storage, payload) {
-            Ok(true) if mending.next > mending.range.1 => match mending.lacks_state(&self.others) {
+        match repair.receive(context, self.contents.retention.storage, payload) {
+            Ok(true) if repair.next > repair.range.1 => match repair.is_missing_state(&self.others)
+            {
                 true => {
-                    mending.drop_what_came();
-                    self.mending_failed(context, &MendError::NoState);
+                    repair.discard_received();
+                    self.repair_failed(context, &RepairError::NoState);
                 }
-                false => self.mended(context),
+                false => self.repaired(context),
             },
-            Ok(true) => self.ask_for_piece(context, server),
+            Ok(true) => self.request_piece(context, server),
             Ok(false) => {}
             Err(error) => {
-                mending.drop_what_came();
-                if matches!(error, MendError::TooMuch { .. }) {
-                    mending.halve();
+                repair.discard_received();
+                if matches!(error, RepairError::TooMuch { .. }) {
+                    repair.halve();
                 }
-                self.mending_failed(context, &error);
+                self.repair_failed(context, &error);
             }
         }
     }
 
-    fn mending_failed(&mut self, context: &mut Context<'_>, error: &MendError) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &mut self.phase else {
+    fn repair_failed(&mut self, context: &mut Context<'_>, error: &RepairError) {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
         };
-        mending.stop_listening(context);
-        mending.step = Step::Resting { until: context.now + context.timers.catchup_retry };
-        let what = format!("{}: {error}", mending.describe());
+        repair.stop_listening(context);
+        repair.step = Step::Backoff { until: context.now + context.timers.catchup_retry };
+        let what = format!("{}: {error}", repair.describe());
         self.report(context, what);
     }
 
     /// A moment of its deadline has come.
-    pub(in crate::stream) fn mending_deadline(&mut self, context: &mut Context<'_>) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &self.phase else { return };
-        match mending.step {
+    pub(in crate::stream) fn repair_deadline(&mut self, context: &mut Context<'_>) {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &self.phase else { return };
+        match repair.step {
             Step::Receiving { server, until, .. } if context.now >= until => {
-                self.mending_fell_silent(context, server);
+                self.repair_timed_out(context, server);
             }
-            Step::Resting { until } if context.now >= until => self.ask_for_lost(context),
+            Step::Backoff { until } if context.now >= until => self.request_lost(context),
             _ => {}
         }
     }
@@ -417,50 +423,50 @@ impl Stream {
     /// A server that sent a part waits for acknowledgements: it is asked for as much at once from now
     /// on. One that sent nothing is given up; so is one that sent all but the end, which tells
     /// whether some are gone since.
-    fn mending_fell_silent(&mut self, context: &mut Context<'_>, server: PeerId) {
-        let Phase::Restoring(Restore { mending: Some(mending), .. }) = &mut self.phase else {
+    fn repair_timed_out(&mut self, context: &mut Context<'_>, server: PeerId) {
+        let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
         };
-        let all = mending.next > mending.range.1;
-        match mending.came() {
-            came if came > 0 && !all => {
-                mending.piece = came;
-                self.ask_for_piece(context, server);
+        let all = repair.next > repair.range.1;
+        match repair.received() {
+            received if received > 0 && !all => {
+                repair.piece = received;
+                self.request_piece(context, server);
             }
             _ => {
                 // Another server may not have removed yet what this one had.
-                mending.drop_what_came();
-                self.mending_failed(context, &MendError::Silent);
+                repair.discard_received();
+                self.repair_failed(context, &RepairError::Silent);
             }
         }
     }
 
     /// All that a member has of the lost messages is here.
-    fn mended(&mut self, context: &mut Context<'_>) {
+    fn repaired(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
-        let Some(mut mending) = restore.mending.take() else { return };
-        mending.stop_listening(context);
-        let replaced = restore.replaced_bytes(mending.lost.first).unwrap_or(mending.bytes);
-        if mending.bytes > replaced
-            && let Err(why) = NoSpace::check(context, mending.bytes - replaced)
+        let Some(mut repair) = restore.repair.take() else { return };
+        repair.stop_listening(context);
+        let replaced = restore.replaced_bytes(repair.lost.first).unwrap_or(repair.bytes);
+        if repair.bytes > replaced
+            && let Err(why) = NoSpace::check(context, repair.bytes - replaced)
         {
-            mending.drop_what_came();
-            mending.step = Step::Resting { until: context.now + why.rest(context) };
-            (mending.no_space, mending.turns) = (Some(why), 0);
-            let what = format!("{}: {why}", mending.describe());
-            restore.mending = Some(mending);
+            repair.discard_received();
+            repair.step = Step::Backoff { until: context.now + why.retry_delay(context) };
+            (repair.no_space, repair.turns) = (Some(why), 0);
+            let what = format!("{}: {why}", repair.describe());
+            restore.repair = Some(repair);
             return self.report(context, what);
         }
-        restore.held = restore.held.map(|held| (held + mending.bytes).saturating_sub(replaced));
-        let Mending { lost, block, places, until, .. } = mending;
+        restore.held = restore.held.map(|held| (held + repair.bytes).saturating_sub(replaced));
+        let Repair { lost, block, places, until, .. } = repair;
         let block = block.freeze();
         let applied = restore.mark().applied;
         // Who has yet to catch up is told at the end of that what is gone since.
-        let lacks = self.contents.lacks;
-        let told = !lacks || self.snapshot_waiting.is_none();
-        let ahead = until.filter(|until| told && until.applied > applied);
+        let snapshot_incomplete = self.contents.snapshot_incomplete;
+        let no_catchup_follows = !snapshot_incomplete || self.snapshot_waiting.is_none();
+        let ahead = until.filter(|until| no_catchup_follows && until.applied > applied);
         // The snapshot is what the store remembers until all of its messages are here.
-        let remember = restore.takes_from(ahead).filter(|_| !lacks);
+        let persist = restore.takes_from(ahead).filter(|_| !snapshot_incomplete);
         let LostMessages { first, last, .. } = lost;
         let what = format!("messages {first} to {last} are mended: {} came", places.len());
         let record = |place: &Place| {
@@ -468,21 +474,22 @@ impl Stream {
             StoredMessage { sequence: place.sequence, record: block.slice(start..start + length) }
         };
         let messages: Vec<_> = places.iter().map(record).collect();
-        if let Err(why) = self.take_in(context, &messages) {
+        if let Err(why) = self.index_messages(context, &messages) {
             return self.stop(context, why);
         }
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let store = &mut self.contents.store;
-        if let Some(change) = remember {
+        if let Some(change) = persist {
             store.change(context.out, change, restore.marking(), 0);
         }
-        if block.is_empty() && restore.begins_behind(&self.contents.index, first, last) {
+        if block.is_empty() && restore.defer_deleted_front(&self.contents.index, first, last) {
             self.report(context, what);
             return self.restore_on(context, Some(last.next()));
         }
-        restore.mended(&self.contents.index, first);
+        restore.repaired(&self.contents.index, first);
         let bytes = block.len() as u64;
-        let change = StoreChange::Mend(alloc::boxed::Box::new(Mend { first, last, block, places }));
+        let change =
+            StoreChange::Mend(alloc::boxed::Box::new(RepairRange { first, last, block, places }));
         store.change(context.out, change, restore.marking(), bytes);
         // Were it lost with a crash, the wrong ones would be back, and by then perhaps the majority.
         store.sync(context.out);

@@ -48,14 +48,14 @@ const SNAPSHOT: u8 = 0;
 
 /// What a store remembers while its messages are not what its stream has.
 #[derive(Debug)]
-pub(in crate::stream) enum Remembered {
+pub(in crate::stream) enum PersistedCatchup {
     /// It lacks messages of this snapshot.
     Snapshot(Applied, Snapshot),
     /// Nothing is taken out before this.
     OnlyAdds(CatchupState),
 }
 
-impl Remembered {
+impl PersistedCatchup {
     fn decode(bytes: &Bytes, limits: &Limits) -> Option<Self> {
         let Some(([SNAPSHOT, term @ ..], _)) = bytes.split_first_chunk::<9>() else {
             return CatchupState::decode(bytes, limits).ok().map(Self::OnlyAdds);
@@ -74,12 +74,12 @@ pub(in crate::stream) fn opened(
     mark: Option<StoreMark>,
     only_adds: Option<&Bytes>,
     limits: &Limits,
-) -> Option<(StoreMark, Option<Remembered>)> {
+) -> Option<(StoreMark, Option<PersistedCatchup>)> {
     let mark = mark?;
     if !mark.only_added {
         return Some((mark, None));
     }
-    Some((mark, Some(Remembered::decode(only_adds?, limits)?)))
+    Some((mark, Some(PersistedCatchup::decode(only_adds?, limits)?)))
 }
 
 impl Contents {
@@ -107,7 +107,7 @@ impl Contents {
 
     /// Takes out what is gone, if the record that was applied is the one that this waited for; whether
     /// it was.
-    pub(in crate::stream) fn catch_up_with_removals(
+    pub(in crate::stream) fn leave_add_only_mode(
         &mut self,
         index: Index,
         removed: &mut Ranges,
@@ -125,7 +125,7 @@ impl Contents {
 
     /// Messages of a snapshot are asked for from now on. What a server said of an earlier catchup is not
     /// remembered beside it: the end of this one tells it anew.
-    pub(in crate::stream) fn lack(
+    pub(in crate::stream) fn persist_snapshot(
         &mut self,
         out: &mut Outbox,
         term: Term,
@@ -139,7 +139,7 @@ impl Contents {
             configured.encode_before_state(ended_schedules.iter().copied(), u64::MAX, &mut bytes);
         }
         snapshot.encode(&mut bytes);
-        self.lacks = true;
+        self.snapshot_incomplete = true;
         self.put(out, StoreChange::OnlyAdds(bytes.freeze()), 0);
     }
 
@@ -147,15 +147,15 @@ impl Contents {
     /// snapshot lack, that is what it remembers.
     pub(in crate::stream) fn marking(&self) -> StoreChange {
         match &self.until {
-            Some(until) if !self.lacks => StoreChange::OnlyAdds(until.to_bytes()),
+            Some(until) if !self.snapshot_incomplete => StoreChange::OnlyAdds(until.to_bytes()),
             _ => StoreChange::Mark,
         }
     }
 
     /// The messages of the snapshot are here, or cannot be had: the store forgets it, if it did not yet.
-    pub(in crate::stream) fn lacks_nothing(&mut self, out: &mut Outbox, now: Time) {
-        if core::mem::take(&mut self.lacks) {
-            self.note_schedules_at_once(out, now);
+    pub(in crate::stream) fn complete_snapshot(&mut self, out: &mut Outbox, now: Time) {
+        if core::mem::take(&mut self.snapshot_incomplete) {
+            self.persist_schedules_now(out, now);
             let change = self.marking();
             self.put(out, change, 0);
             self.settle(out);
@@ -181,37 +181,37 @@ impl Contents {
 }
 
 /// Where a replica has fewer messages up to `last` than another one, in runs of some neighbours.
-pub(in crate::stream) fn lacking(
+pub(in crate::stream) fn missing_ranges(
     index: &StreamIndex,
     other: &StreamState,
     last: Sequence,
 ) -> Vec<(Sequence, Sequence)> {
     let last = last.min(other.last);
     let next = other.first.max(Sequence::new(1));
-    let mut lacking = Lacking { index, last, next, runs: Vec::new() };
+    let mut missing_ranges = MissingScan { index, last, next, runs: Vec::new() };
     for block in &other.deleted {
-        if lacking.runs.len() >= Lacking::RUNS {
+        if missing_ranges.runs.len() >= MissingScan::RUNS {
             break;
         }
         match block {
             DeleteBlock::Run { first, count } => {
-                lacking.look_before(first);
-                lacking.next = lacking.next.max(first.plus(count));
+                missing_ranges.look_before(first);
+                missing_ranges.next = missing_ranges.next.max(first.plus(count));
             }
             DeleteBlock::Set(set) => {
                 for (base, bits) in set.bits() {
-                    lacking.look_before(base);
-                    lacking.look(base, bits);
+                    missing_ranges.look_before(base);
+                    missing_ranges.look(base, bits);
                 }
             }
         }
     }
-    lacking.look_before(last.next());
-    lacking.runs
+    missing_ranges.look_before(last.next());
+    missing_ranges.runs
 }
 
 /// Goes through what another replica has, and compares how many messages there are.
-struct Lacking<'a> {
+struct MissingScan<'a> {
     index: &'a StreamIndex,
     last: Sequence,
     /// The first sequence that was not looked at.
@@ -219,7 +219,7 @@ struct Lacking<'a> {
     runs: Vec<(Sequence, Sequence)>,
 }
 
-impl Lacking<'_> {
+impl MissingScan<'_> {
     /// As many neighbours as a set of deletes has in one piece.
     const PIECE: u64 = 2048;
     /// How many runs are fetched anew: a peer may say anything. What is more is found by a comparison.

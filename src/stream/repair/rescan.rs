@@ -20,41 +20,41 @@ use crate::stream::{Notice, Phase, Stream};
 
 /// A run of messages that is not believed.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::stream) struct Renewal {
+pub(in crate::stream) struct SuspectRange {
     pub(in crate::stream) first: Sequence,
     pub(in crate::stream) last: Sequence,
     /// The first message that the store has behind it; one behind its last if there is none.
-    behind: Sequence,
+    next_stored: Sequence,
     /// Bytes of the messages that the store has in it.
     pub(in crate::stream) bytes: u64,
 }
 
 /// What is left to be fetched anew, in order and apart.
 #[derive(Debug, Default)]
-pub(in crate::stream) struct Renewals(VecDeque<Renewal>);
+pub(in crate::stream) struct SuspectRanges(VecDeque<SuspectRange>);
 
-impl Renewals {
+impl SuspectRanges {
     /// Of these runs, each cut into what is mended in one piece, and what a server reads at once: behind that it may
     /// wait for an acknowledgement that does not come before all of the piece is here.
     fn new(index: &StreamIndex, runs: &[(Sequence, Sequence)], limits: &Limits) -> Self {
         let (messages, bytes) = (limits.read_messages.max(1), limits.load.get());
-        let mut renewals = VecDeque::new();
+        let mut suspect = VecDeque::new();
         for (first, last) in runs {
             let mut first = *first;
             let end = (*last).min(index.last());
             while first <= end {
                 let last = index.reach(first, messages, bytes).min(end);
-                let behind = index.at_or_after(last.next()).unwrap_or(index.last().next());
+                let next_stored = index.at_or_after(last.next()).unwrap_or(index.last().next());
                 let bytes = bytes_between(index, first, last);
-                renewals.push_back(Renewal { first, last, behind, bytes });
+                suspect.push_back(SuspectRange { first, last, next_stored, bytes });
                 first = last.next();
             }
         }
-        Self(renewals)
+        Self(suspect)
     }
 
     /// The next run, if there is one.
-    pub(in crate::stream) fn next(&self) -> Option<Renewal> {
+    pub(in crate::stream) fn next(&self) -> Option<SuspectRange> {
         self.0.front().copied()
     }
 
@@ -74,11 +74,11 @@ fn bytes_between(index: &StreamIndex, first: Sequence, last: Sequence) -> u64 {
     messages.map(|message| u64::from(message.size)).sum()
 }
 
-impl Renewal {
+impl SuspectRange {
     /// The stream's first sequence once the run is mended: the index has all that is in front of its
     /// end.
     pub(in crate::stream) fn first_with(&self, index: &StreamIndex) -> Sequence {
-        if index.messages() > 0 { index.first() } else { self.behind }
+        if index.messages() > 0 { index.first() } else { self.next_stored }
     }
 
     /// The same in the words of a store that lost it.
@@ -92,37 +92,42 @@ impl Stream {
     /// Fetches runs of messages from other members, in order and apart, in the place of those that are
     /// here; whether it was begun: not before it has all that it ever had, in the middle of a record or of a
     /// batch, or without others.
-    pub(in crate::stream) fn renew(
+    pub(in crate::stream) fn rescan(
         &mut self,
         context: &mut Context<'_>,
         runs: &[(Sequence, Sequence)],
         why: &str,
     ) -> bool {
-        let renewals = Renewals::new(&self.contents.index, runs, context.limits);
+        let suspect = SuspectRanges::new(&self.contents.index, runs, context.limits);
         let runs: Vec<_> = runs.iter().map(|(first, last)| format!("{first} to {last}")).collect();
         let why = format!("fetches messages {} anew: {why}", runs.join(", "));
-        renewals.next().is_some() && self.read_again(context, renewals, why)
+        suspect.next().is_some() && self.read_again(context, suspect, why)
     }
 
     /// The store lost messages: it is read again, and they are mended as at a start; whether it was
     /// begun.
-    pub(in crate::stream) fn renew_lost(&mut self, context: &mut Context<'_>) -> bool {
+    pub(in crate::stream) fn rescan_lost(&mut self, context: &mut Context<'_>) -> bool {
         let why = "reads its store again, as it lost messages".into();
-        self.read_again(context, Renewals::default(), why)
+        self.read_again(context, SuspectRanges::default(), why)
     }
 
-    fn read_again(&mut self, context: &mut Context<'_>, renewals: Renewals, why: String) -> bool {
+    fn read_again(
+        &mut self,
+        context: &mut Context<'_>,
+        suspect: SuspectRanges,
+        why: String,
+    ) -> bool {
         // What a store is asked for, or a catchup brings, is not in the index yet: the mark would lack it.
         let current = self.is_current();
         let contents = &mut self.contents;
-        let whole = contents.staged.is_none() && contents.applied.entries == 0;
+        let at_boundary = contents.staged.is_none() && contents.applied.entries == 0;
         // Members of before may be gone for ever.
-        if !current || !whole || self.members.is_empty() {
+        if !current || !at_boundary || self.members.is_empty() {
             return false;
         }
         let mark = contents.mark();
-        let first = renewals.next().map_or(mark.first, |run| run.first.min(mark.first));
-        let mut restore = Restore::new(mark, contents.until.take(), renewals);
+        let first = suspect.next().map_or(mark.first, |run| run.first.min(mark.first));
+        let mut restore = Restore::new(mark, contents.until.take(), suspect);
         restore.held = Some(contents.index.bytes());
         contents.forget_messages(self.key);
         contents.skip_to(first.previous());

@@ -13,15 +13,15 @@ use crate::time::{Duration, Time};
 use crate::wire::{MessageDelete, PurgeRequest, StreamPurge};
 
 /// Messages that are looked at in one step.
-const MOST: usize = 4096;
+const MAX_EXPIRED_PER_STEP: usize = 4096;
 /// Rest between two steps, in which messages that come make them needless.
-const REST: Duration = Duration::from_millis(250);
+const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Stream {
     /// Adopts the node's new wall-clock offset.
     pub(crate) fn wall_clock_changed(&mut self, context: &Context<'_>) {
         self.wall = context.pace.wall;
-        self.contents.schedules.end_rests();
+        self.contents.schedules.reset_retries();
     }
 
     /// When the leader has something to remove; not while what it found before waits for room in the log.
@@ -36,14 +36,14 @@ impl Stream {
     pub(in crate::stream) fn remove_ended(&mut self, context: &Context<'_>) {
         let due = self.expiry_deadline().is_some_and(|at| at <= context.now);
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
-        leadership.expire_after = context.now + REST;
-        let marked = self.contents.lifetimes.markers.are_left();
+        leadership.expire_after = context.now + STEP_INTERVAL;
+        let marked = self.contents.lifetimes.markers.enabled();
         if leadership.messages() > 0 && !marked {
             // What is in flight takes with it what has ended by then.
             return;
         }
         let now = context.wall_time().as_timestamp();
-        let ended = self.contents.lifetimes.ended(&self.contents.index, now, MOST);
+        let ended = self.contents.lifetimes.ended(&self.contents.index, now, MAX_EXPIRED_PER_STEP);
         if let Some(below) = ended.below {
             self.propose_purge_below(below);
         }

@@ -10,7 +10,7 @@ use crate::wire::{DiscardPolicy, StorageType, StreamConfig};
 
 /// The bounds of one stream; each is none where the stream has no such bound.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::stream) struct Bounds {
+pub(in crate::stream) struct RetentionLimits {
     /// Messages.
     pub(in crate::stream) messages: Option<u64>,
     /// Bytes of all messages.
@@ -23,13 +23,13 @@ pub(in crate::stream) struct Bounds {
     pub(in crate::stream) storage: StorageType,
 }
 
-impl Bounds {
+impl RetentionLimits {
     pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
-        let bound = |value: i64| u64::try_from(value).ok().filter(|value| *value > 0);
+        let limit = |value: i64| u64::try_from(value).ok().filter(|value| *value > 0);
         Self {
-            messages: bound(config.max_msgs),
-            bytes: bound(config.max_bytes),
-            per_subject: bound(config.max_msgs_per_subject),
+            messages: limit(config.max_msgs),
+            bytes: limit(config.max_bytes),
+            per_subject: limit(config.max_msgs_per_subject),
             discard: config.discard,
             storage: config.storage,
         }
@@ -42,8 +42,8 @@ impl Bounds {
         added: Sequence,
         removed: &mut Ranges,
     ) {
-        if let Some(most) = self.per_subject {
-            while let Some(oldest) = index.oldest_beyond(added, most) {
+        if let Some(max) = self.per_subject {
+            while let Some(oldest) = index.oldest_beyond(added, max) {
                 if !take(index, oldest, removed) {
                     break;
                 }
@@ -57,11 +57,11 @@ impl Bounds {
     ///
     /// Upstream does the same but where messages of a subject had no bound before: there it waits for
     /// the subject's next message.
-    pub(in crate::stream) fn enforce_anew(&self, index: &mut StreamIndex) -> Ranges {
+    pub(in crate::stream) fn enforce_all(&self, index: &mut StreamIndex) -> Ranges {
         let mut removed = Ranges::default();
         self.enforce_totals(index, &mut removed);
-        if let Some(most) = self.per_subject {
-            removed.append(index.remove_beyond(most));
+        if let Some(max) = self.per_subject {
+            removed.append(index.remove_beyond(max));
         }
         removed.sort();
         removed
@@ -73,8 +73,8 @@ impl Bounds {
             return;
         }
         let full = |index: &StreamIndex| {
-            self.messages.is_some_and(|most| index.messages() > most)
-                || self.bytes.is_some_and(|most| index.bytes() > most)
+            self.messages.is_some_and(|max| index.messages() > max)
+                || self.bytes.is_some_and(|max| index.bytes() > max)
         };
         while index.messages() > 0 && full(index) {
             let first = index.first();

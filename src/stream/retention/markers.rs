@@ -13,7 +13,7 @@ use alloc::string::ToString;
 
 use bytes::Bytes;
 
-use super::ttl::Life;
+use super::ttl::Ttl;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::stream::Stream;
@@ -32,9 +32,9 @@ const SECOND: i64 = 1_000_000_000;
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::stream) struct Markers {
     /// Seconds that one lives; none where the stream leaves none.
-    life: Option<i64>,
+    ttl: Option<i64>,
     /// Seconds that a message with a life of its own lives at least.
-    least: i64,
+    min_ttl: i64,
 }
 
 /// The subject whose last message has ended, and its newest message when that was found.
@@ -42,15 +42,15 @@ pub(in crate::stream) type Ended = (Bytes, Sequence);
 
 impl Markers {
     pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
-        let life = Some(config.subject_delete_marker_ttl / SECOND).filter(|life| *life > 0);
+        let ttl = Some(config.subject_delete_marker_ttl / SECOND).filter(|ttl| *ttl > 0);
         // With one message a subject, a marker is never among others that it could outlive.
-        let least = life.filter(|_| config.max_msgs_per_subject != 1).unwrap_or(0);
-        Self { life, least }
+        let min_ttl = ttl.filter(|_| config.max_msgs_per_subject != 1).unwrap_or(0);
+        Self { ttl, min_ttl }
     }
 
     /// Whether the stream leaves any.
-    pub(in crate::stream) const fn are_left(&self) -> bool {
-        self.life.is_some()
+    pub(in crate::stream) const fn enabled(&self) -> bool {
+        self.ttl.is_some()
     }
 
     /// A header whose message would end before a marker that is there already does: with the life of that, if
@@ -60,11 +60,11 @@ impl Markers {
         header: &[u8],
         fields: &Fields<'_>,
     ) -> Option<Bytes> {
-        match fields.ttl.map(Life::parse)? {
-            Ok(Some(Life::Seconds(seconds))) if seconds < self.least => {
-                let least = self.least.to_string();
+        match fields.ttl.map(Ttl::parse)? {
+            Ok(Some(Ttl::Seconds(seconds))) if seconds < self.min_ttl => {
+                let min_ttl = self.min_ttl.to_string();
                 let header = Bytes::copy_from_slice(header);
-                let longer = header_edit::set(&header, header::TTL, least.as_bytes());
+                let longer = header_edit::set(&header, header::TTL, min_ttl.as_bytes());
                 Some(longer).filter(|header| header.len() <= usize::from(u16::MAX))
             }
             _ => None,
@@ -114,7 +114,7 @@ impl Stream {
         self.check_leading(context).ok()?;
         loop {
             let leadership = self.leadership.as_mut()?;
-            let Some(life) = self.contents.lifetimes.markers.life else {
+            let Some(ttl) = self.contents.lifetimes.markers.ttl else {
                 // It leaves none any more: what has ended is found again.
                 leadership.ended.clear();
                 return None;
@@ -130,7 +130,7 @@ impl Stream {
                 "NATS/1.0\r\n{}: MaxAge\r\n{}: {}\r\n{}: sub\r\n\r\n",
                 header::MARKER_REASON,
                 header::TTL,
-                duration::of_seconds(life),
+                duration::of_seconds(ttl),
                 header::ROLLUP,
             ));
             let flight = Flight {

@@ -18,32 +18,32 @@ use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
 /// Entries of messages that are gone are kept up to here, whatever the stream holds.
-const SPARE: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 
 /// What a header says of a message's life.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::stream) enum Life {
+pub(in crate::stream) enum Ttl {
     /// The stream's age does not end it.
-    Forever,
+    Never,
     /// It ends so many seconds after the message's time.
     Seconds(i64),
 }
 
 /// A time to live that is none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::stream) struct BadLife;
+pub(in crate::stream) struct InvalidTtl;
 
-impl Life {
+impl Ttl {
     /// Reads a header's value: `never`, a duration of a second or more, or seconds; none for zero
     /// seconds. Upstream: `parseMessageTTL`.
-    pub(in crate::stream) fn parse(text: &[u8]) -> Result<Option<Self>, BadLife> {
+    pub(in crate::stream) fn parse(text: &[u8]) -> Result<Option<Self>, InvalidTtl> {
         if text.eq_ignore_ascii_case(b"never") {
-            return Ok(Some(Self::Forever));
+            return Ok(Some(Self::Never));
         }
         let seconds = match duration::parse(text) {
-            Some(nanos) if nanos < SECOND => return Err(BadLife),
+            Some(nanos) if nanos < SECOND => return Err(InvalidTtl),
             Some(nanos) => nanos / SECOND,
-            None => i64::try_from(header::number(text)).map_err(|_| BadLife)?,
+            None => i64::try_from(header::number(text)).map_err(|_| InvalidTtl)?,
         };
         Ok((seconds > 0).then_some(Self::Seconds(seconds)))
     }
@@ -56,7 +56,7 @@ pub(in crate::stream) struct Lifetimes {
     /// Nanoseconds that the stream keeps a message.
     age: Option<i64>,
     /// Whether headers are heard.
-    own: bool,
+    allow_ttl: bool,
     /// Ends of messages with one of their own; some may be gone already.
     ends: BTreeSet<(i64, Sequence)>,
     /// Messages that no age ends; some may be gone already.
@@ -73,10 +73,10 @@ pub(in crate::stream) struct Lifetimes {
 impl Lifetimes {
     /// Of a stream that keeps messages for `age` nanoseconds (for ever if that is not above zero), and
     /// hears their headers if `own`.
-    pub(in crate::stream) fn new(age: i64, own: bool) -> Self {
+    pub(in crate::stream) fn new(age: i64, allow_ttl: bool) -> Self {
         Self {
             age: if age > 0 { Some(age) } else { None },
-            own,
+            allow_ttl,
             ends: BTreeSet::new(),
             forever: BTreeSet::new(),
             marking: BTreeSet::new(),
@@ -103,7 +103,7 @@ impl Lifetimes {
     /// Does what this configuration says from now on, for all that there are.
     pub(in crate::stream) fn change(&mut self, config: &StreamConfig, index: &StreamIndex) {
         self.age = Some(config.max_age).filter(|age| *age > 0);
-        (self.own, self.markers) = (config.allow_msg_ttl, Markers::of(config));
+        (self.allow_ttl, self.markers) = (config.allow_msg_ttl, Markers::of(config));
         self.cursor = Sequence::ZERO;
         self.look_ahead(index);
     }
@@ -115,7 +115,7 @@ impl Lifetimes {
 
     /// Whether a message ends by then without an entry of the log that says so.
     pub(in crate::stream) fn any_by(&mut self, index: &StreamIndex, now: i64) -> bool {
-        if self.next == i64::MAX || self.markers.are_left() {
+        if self.next == i64::MAX || self.markers.enabled() {
             return false;
         }
         self.look_ahead(index);
@@ -129,17 +129,17 @@ impl Lifetimes {
         timestamp: i64,
         ttl: Option<&[u8]>,
     ) {
-        match ttl.and_then(|text| Life::parse(text).ok().flatten()) {
-            Some(Life::Forever) => {
+        match ttl.and_then(|text| Ttl::parse(text).ok().flatten()) {
+            Some(Ttl::Never) => {
                 self.forever.insert(sequence);
-                if self.own {
+                if self.allow_ttl {
                     return;
                 }
             }
-            Some(Life::Seconds(seconds)) => {
+            Some(Ttl::Seconds(seconds)) => {
                 let end = timestamp.saturating_add(seconds.saturating_mul(SECOND));
                 self.ends.insert((end, sequence));
-                if self.own {
+                if self.allow_ttl {
                     self.next = self.next.min(end);
                 }
             }
@@ -172,7 +172,7 @@ impl Lifetimes {
             self.ends.pop_first();
             return Some(sequence);
         }
-        let aged = self.oldest_mortal(index).filter(|(end, _)| *end <= now);
+        let aged = self.oldest_aging(index).filter(|(end, _)| *end <= now);
         if aged.is_none() {
             self.look_ahead(index);
         }
@@ -180,7 +180,7 @@ impl Lifetimes {
     }
 
     /// What a leader has to remove by proposals, `most` messages of each kind at most.
-    pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, most: usize) -> Ended {
+    pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, max: usize) -> Ended {
         // Else what each step removes would be looked at by all that follow.
         while self.ends.first().is_some_and(|(_, sequence)| index.get(*sequence).is_none()) {
             self.ends.pop_first();
@@ -190,21 +190,20 @@ impl Lifetimes {
             let aged = |sequence| {
                 index.get(sequence).is_some_and(|found| found.timestamp.saturating_add(age) <= now)
             };
-            let spared =
-                self.oldest_mortal(index).is_some_and(|(_, oldest)| oldest > index.first());
+            let spared = self.oldest_aging(index).is_some_and(|(_, oldest)| oldest > index.first());
             let mut next = self.cursor;
-            for _ in 0..most {
+            for _ in 0..max {
                 let Some(found) = index.at_or_after(next) else { break };
                 next = found.next();
-                if self.is_spared(found) {
+                if self.is_exempt(found) {
                     continue;
                 }
                 if !aged(found) {
                     break;
                 }
                 if spared
-                    || self.markers.are_left()
-                    || self.own && self.forever.range(..found).next_back().is_some()
+                    || self.markers.enabled()
+                    || self.allow_ttl && self.forever.range(..found).next_back().is_some()
                 {
                     ended.single.push(found);
                 } else {
@@ -212,11 +211,11 @@ impl Lifetimes {
                 }
             }
         }
-        let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.own);
+        let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.allow_ttl);
         let due = due.map(|(_, sequence)| *sequence);
         let below = ended.below.unwrap_or(Sequence::ZERO);
         let due = due.filter(|sequence| *sequence >= below && index.get(*sequence).is_some());
-        ended.single.extend(due.take(most));
+        ended.single.extend(due.take(max));
         ended.single.sort_unstable();
         ended.single.dedup();
         if ended.is_empty() {
@@ -226,22 +225,22 @@ impl Lifetimes {
     }
 
     /// Whether a message's own header keeps the age from ending it.
-    fn is_spared(&self, sequence: Sequence) -> bool {
-        self.own && self.forever.contains(&sequence)
+    fn is_exempt(&self, sequence: Sequence) -> bool {
+        self.allow_ttl && self.forever.contains(&sequence)
     }
 
     /// The first end that a message's own header sets.
     fn first_end(&self) -> Option<(i64, Sequence)> {
-        self.ends.first().copied().filter(|_| self.own)
+        self.ends.first().copied().filter(|_| self.allow_ttl)
     }
 
     /// The end of the first message that the stream's age can end.
-    fn oldest_mortal(&mut self, index: &StreamIndex) -> Option<(i64, Sequence)> {
+    fn oldest_aging(&mut self, index: &StreamIndex) -> Option<(i64, Sequence)> {
         let age = self.age?;
         loop {
             let found = index.at_or_after(self.cursor)?;
             self.cursor = found;
-            if !self.is_spared(found) {
+            if !self.is_exempt(found) {
                 return Some((index.get(found)?.timestamp.saturating_add(age), found));
             }
             self.cursor = found.next();
@@ -249,9 +248,9 @@ impl Lifetimes {
     }
 
     fn look_ahead(&mut self, index: &StreamIndex) {
-        let aged = self.oldest_mortal(index).map(|(end, _)| end);
-        let own = self.first_end().map(|(end, _)| end);
-        self.next = aged.into_iter().chain(own).min().unwrap_or(i64::MAX);
+        let aged = self.oldest_aging(index).map(|(end, _)| end);
+        let by_ttl = self.first_end().map(|(end, _)| end);
+        self.next = aged.into_iter().chain(by_ttl).min().unwrap_or(i64::MAX);
     }
 
     fn forget_gone(&mut self, index: &StreamIndex) {
@@ -262,10 +261,10 @@ impl Lifetimes {
     }
 
     /// Keeps no more entries than twice the messages that there are.
-    pub(in crate::stream) fn stay_small(&mut self, index: &StreamIndex) {
+    pub(in crate::stream) fn prune(&mut self, index: &StreamIndex) {
         // A marker has a life as well, and is no second message.
         let entries = (self.ends.len() + self.forever.len()).max(self.marking.len());
-        if entries > SPARE && entries as u64 / 2 > index.messages() {
+        if entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages() {
             self.forget_gone(index);
         }
     }
@@ -292,23 +291,23 @@ mod tests {
 
     #[test]
     fn a_life_is_read_as_upstream_reads_it() {
-        let seconds = |seconds| Ok(Some(Life::Seconds(seconds)));
+        let seconds = |seconds| Ok(Some(Ttl::Seconds(seconds)));
         for (text, life) in [
-            ("never", Ok(Some(Life::Forever))),
-            ("Never", Ok(Some(Life::Forever))),
+            ("never", Ok(Some(Ttl::Never))),
+            ("Never", Ok(Some(Ttl::Never))),
             ("1s", seconds(1)),
             ("1h2m", seconds(3720)),
             ("2500ms", seconds(2)),
             ("120", seconds(120)),
             ("00", Ok(None)),
-            ("0", Err(BadLife)),
-            ("999ms", Err(BadLife)),
-            ("-1s", Err(BadLife)),
-            ("-1", Err(BadLife)),
-            ("1.5", Err(BadLife)),
-            ("soon", Err(BadLife)),
+            ("0", Err(InvalidTtl)),
+            ("999ms", Err(InvalidTtl)),
+            ("-1s", Err(InvalidTtl)),
+            ("-1", Err(InvalidTtl)),
+            ("1.5", Err(InvalidTtl)),
+            ("soon", Err(InvalidTtl)),
         ] {
-            assert_eq!(Life::parse(text.as_bytes()), life, "{text}");
+            assert_eq!(Ttl::parse(text.as_bytes()), life, "{text}");
         }
     }
 
@@ -395,23 +394,23 @@ mod tests {
             assert!(index.append(sequence, b"s", 10, 0));
             lifetimes.added(sequence, 0, Some(b"1h"));
             index.remove(sequence);
-            lifetimes.stay_small(&index);
+            lifetimes.prune(&index);
         }
-        assert!(lifetimes.ends.len() <= SPARE + 1, "{}", lifetimes.ends.len());
+        assert!(lifetimes.ends.len() <= PRUNE_THRESHOLD + 1, "{}", lifetimes.ends.len());
     }
 
     /// A marker is in two lists, and still one message.
     /// Red when a stream of markers alone is looked through for each that comes.
     #[test]
     fn as_many_markers_as_messages_are_not_looked_through() {
-        let mut index = index(&[0; SPARE]);
+        let mut index = index(&[0; PRUNE_THRESHOLD]);
         let mut lifetimes = Lifetimes::new(0, true);
-        for number in 1..=SPARE as u64 {
+        for number in 1..=PRUNE_THRESHOLD as u64 {
             lifetimes.added(Sequence::new(number), 0, Some(b"1h"));
             lifetimes.added_marker(Sequence::new(number));
         }
         index.remove(Sequence::new(1));
-        lifetimes.stay_small(&index);
+        lifetimes.prune(&index);
         assert!(lifetimes.is_marker(Sequence::new(1)), "nobody looked for it");
     }
 }

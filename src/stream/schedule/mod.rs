@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use self::persist::{Notes, Remembered};
+use self::persist::{PersistTimer, PersistedSchedules};
 use super::Stream;
 use super::duration;
 use super::index::StreamIndex;
@@ -21,7 +21,7 @@ use super::publish::batch::{Origin, Published};
 use super::publish::checks::Staged;
 use super::publish::header::{self, Fields};
 use super::publish::header_edit;
-use super::retention::ttl::Life;
+use super::retention::ttl::Ttl;
 use crate::context::Context;
 use crate::event::StoredMessage;
 use crate::ids::{LoadId, Sequence};
@@ -31,16 +31,16 @@ use crate::wire::{ApiError, GoTime, StreamMessage, StreamMessageView};
 
 const SECOND: i64 = 1_000_000_000;
 /// Schedules that send in one step.
-const MOST: usize = 256;
+const MAX_FIRINGS_PER_STEP: usize = 256;
 /// Rest between two steps.
-const REST: Duration = Duration::from_millis(250);
+const STEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Rest of a schedule whose message was refused.
 const RETRY: Duration = Duration::from_secs(5);
 /// What servers newer than those of our table of errors say.
 const SCHEDULER_INVALID: ApiError =
     ApiError::new(400, 10_212, "message schedules invalid scheduler");
 /// Entries of messages that are gone are kept up to here, whatever the stream holds.
-const SPARE: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 
 /// When a schedule sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ struct Schedule {
     sequence: Sequence,
     next: i64,
     /// How long it waits each time, if nothing says that it has sent.
-    silent: Option<i64>,
+    interval: Option<i64>,
     /// The subject whose last message it sends, if it is not its own.
     source: Option<Bytes>,
     /// When it is tried here: then, or later if what it sends was refused.
@@ -101,8 +101,8 @@ pub(super) struct Schedules {
     /// Messages of schedules that send nothing any more, and may still be there: what ended them may be gone.
     ended: BTreeSet<Sequence>,
     /// What the store says of them, until its messages are read.
-    remembered: Option<Remembered>,
-    pub(super) notes: Notes,
+    persisted: Option<PersistedSchedules>,
+    pub(super) persist_timer: PersistTimer,
 }
 
 impl Schedules {
@@ -112,8 +112,8 @@ impl Schedules {
     }
 
     /// What the store says of them, which holds for the messages up to where it was told.
-    pub(super) fn remember(&mut self, remembered: Option<Remembered>) {
-        self.remembered = remembered;
+    pub(super) fn restore(&mut self, persisted: Option<PersistedSchedules>) {
+        self.persisted = persisted;
     }
 
     /// When each sends next, by its message.
@@ -133,11 +133,11 @@ impl Schedules {
         let over = self.by_subject.iter().filter(|(_, schedule)| over(schedule));
         let over: Vec<_> = over.map(|(subject, _)| subject.clone()).collect();
         over.iter().for_each(|subject| self.remove(subject));
-        self.notes.due |= !ended.is_empty();
+        self.persist_timer.due |= !ended.is_empty();
     }
 
     /// Hears schedules from now on, or not. None was taken while they were not heard.
-    pub(super) const fn hear(&mut self, on: bool) {
+    pub(super) const fn set_enabled(&mut self, on: bool) {
         self.on = on;
     }
 
@@ -148,12 +148,12 @@ impl Schedules {
         message: &StreamMessageView<'_>,
         fields: &Fields<'_>,
     ) {
-        let remembered = self.remembered.as_ref().filter(|then| sequence <= then.last);
-        let remembered = remembered.map(|then| then.next.get(&sequence).copied());
-        if remembered == Some(None) && fields.schedule.is_some() {
+        let persisted = self.persisted.as_ref().filter(|then| sequence <= then.last);
+        let persisted = persisted.map(|then| then.next.get(&sequence).copied());
+        if persisted == Some(None) && fields.schedule.is_some() {
             self.ended.insert(sequence);
         }
-        if !self.on || remembered == Some(None) {
+        if !self.on || persisted == Some(None) {
             return;
         }
         let subject = Bytes::copy_from_slice(message.subject);
@@ -162,8 +162,8 @@ impl Schedules {
         match when {
             Some(Ok(When { next, every })) => {
                 let source = fields.schedule_source.map(Bytes::copy_from_slice);
-                let next = remembered.flatten().unwrap_or(next);
-                let schedule = Schedule { sequence, next, silent: every, source, due: next };
+                let next = persisted.flatten().unwrap_or(next);
+                let schedule = Schedule { sequence, next, interval: every, source, due: next };
                 self.set(&subject, schedule);
             }
             _ => self.remove(message.subject),
@@ -174,7 +174,7 @@ impl Schedules {
             && let Some(next) = next.unix_nanos()
             && let Some(schedule) = self.by_subject.get(scheduler).cloned()
         {
-            let schedule = Schedule { next, due: next, silent: None, ..schedule };
+            let schedule = Schedule { next, due: next, interval: None, ..schedule };
             self.set(&Bytes::copy_from_slice(scheduler), schedule);
         }
     }
@@ -182,7 +182,7 @@ impl Schedules {
     fn set(&mut self, subject: &Bytes, schedule: Schedule) {
         self.remove(subject);
         self.ended.remove(&schedule.sequence);
-        self.notes.due = true;
+        self.persist_timer.due = true;
         self.by_time.insert((schedule.due, subject.clone()));
         if schedule.source.is_some() {
             self.sourced.insert((schedule.next, subject.clone()));
@@ -194,12 +194,12 @@ impl Schedules {
     /// sent by then may be gone, and with it when it sends next: it goes on in its rhythm, and does not send at once.
     /// Upstream skips ahead too where its file of them does not say more.
     pub(super) fn keep_time(&mut self, last: i64) {
-        self.remembered = None;
+        self.persisted = None;
         let past = self.by_time.iter().take_while(|(due, _)| *due <= last);
         let past: Vec<_> = past.map(|(_, subject)| subject.clone()).collect();
         for subject in past {
             let Some(schedule) = self.by_subject.get(&subject).cloned() else { continue };
-            let Some(every) = schedule.silent else { continue };
+            let Some(every) = schedule.interval else { continue };
             let missed = last.saturating_sub(schedule.next) / every + 1;
             let next = schedule.next.saturating_add(missed.saturating_mul(every));
             self.set(&subject, Schedule { next, due: next, ..schedule });
@@ -221,7 +221,7 @@ impl Schedules {
     /// Forgets the schedule of a subject.
     fn remove(&mut self, subject: &[u8]) {
         if let Some((subject, schedule)) = self.by_subject.remove_entry(subject) {
-            self.notes.due = true;
+            self.persist_timer.due = true;
             self.ended.insert(schedule.sequence);
             self.sourced.remove(&(schedule.next, subject.clone()));
             self.by_time.remove(&(schedule.due, subject));
@@ -236,7 +236,7 @@ impl Schedules {
     }
 
     /// A schedule is tried again after a rest of its own.
-    fn rest(&mut self, subject: &Bytes, now: Time) {
+    fn retry_later(&mut self, subject: &Bytes, now: Time) {
         if let Some(schedule) = self.by_subject.get_mut(subject) {
             self.by_time.remove(&(schedule.due, subject.clone()));
             schedule.due = schedule.due.max((now + RETRY).as_timestamp());
@@ -245,7 +245,7 @@ impl Schedules {
     }
 
     /// Makes refused schedules due again: their retry times came from a wall clock that has since been set.
-    pub(super) fn end_rests(&mut self) {
+    pub(super) fn reset_retries(&mut self) {
         for (subject, schedule) in &mut self.by_subject {
             if schedule.due != schedule.next {
                 self.by_time.remove(&(schedule.due, subject.clone()));
@@ -263,8 +263,8 @@ impl Schedules {
     }
 
     /// Keeps no more entries than twice the messages that there are.
-    pub(super) fn stay_small(&mut self, index: &StreamIndex) {
-        let too_many = |entries| entries > SPARE && entries as u64 / 2 > index.messages();
+    pub(super) fn prune(&mut self, index: &StreamIndex) {
+        let too_many = |entries| entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages();
         if too_many(self.ended.len()) {
             self.ended.retain(|sequence| index.get(*sequence).is_some());
         }
@@ -280,16 +280,16 @@ impl Schedules {
 
 /// A schedule that sends now.
 #[derive(Debug)]
-struct Sending {
+struct Firing {
     subject: Bytes,
     schedule: Schedule,
     /// What the schedule sends, once that is known: then its source is read.
-    found: Option<Found>,
+    found: Option<Settings>,
 }
 
 /// What a schedule says of what it sends.
 #[derive(Debug)]
-struct Found {
+struct Settings {
     target: Bytes,
     ttl: Option<Bytes>,
     when: When,
@@ -297,8 +297,8 @@ struct Found {
 
 /// The schedules that one leadership lets send.
 #[derive(Debug, Default)]
-pub(super) struct Sendings {
-    reads: BTreeMap<LoadId, Sending>,
+pub(super) struct Firings {
+    reads: BTreeMap<LoadId, Firing>,
     /// Subjects of schedules whose message is read or in flight.
     busy: BTreeSet<Bytes>,
     after: Time,
@@ -306,7 +306,7 @@ pub(super) struct Sendings {
     ready: VecDeque<(Bytes, Schedule, Published)>,
 }
 
-impl Sendings {
+impl Firings {
     /// The group had no room for what a schedule sends: all are tried again after a rest.
     pub(super) fn not_proposed(&mut self, subject: &[u8], now: Time) {
         self.busy.remove(subject);
@@ -324,24 +324,25 @@ impl Sendings {
 impl Stream {
     /// When the next schedule sends.
     pub(super) fn schedule_deadline(&self) -> Option<Time> {
-        let sendings = &self.leadership.as_ref()?.sendings;
+        let firings = &self.leadership.as_ref()?.firings;
         let schedules = &self.contents.schedules;
-        let idle = |(_, subject): &&(i64, Bytes)| !sendings.busy.contains(subject);
-        let (next, _) = schedules.by_time.iter().take(sendings.busy.len() + 1).find(idle)?;
-        Some(self.wall.reaches(*next).max(sendings.after))
+        let idle = |(_, subject): &&(i64, Bytes)| !firings.busy.contains(subject);
+        let (next, _) = schedules.by_time.iter().take(firings.busy.len() + 1).find(idle)?;
+        Some(self.wall.reaches(*next).max(firings.after))
     }
 
     /// A moment of [`schedule_deadline`](Self::schedule_deadline) has come.
     pub(super) fn send_scheduled(&mut self, context: &mut Context<'_>) {
         let due = self.schedule_deadline().is_some_and(|at| at <= context.now);
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
-        let sendings = &mut leadership.sendings;
-        sendings.after = context.now + REST;
+        let firings = &mut leadership.firings;
+        firings.after = context.now + STEP_INTERVAL;
         let now = context.wall_time().as_timestamp();
         let contents = &mut self.contents;
         let all = contents.schedules.by_time.iter().take_while(|(next, _)| *next <= now);
-        let idle = all.filter(|(_, subject)| !sendings.busy.contains(subject));
-        let due: Vec<_> = idle.take(MOST).map(|(_, subject)| subject.clone()).collect();
+        let idle = all.filter(|(_, subject)| !firings.busy.contains(subject));
+        let due: Vec<_> =
+            idle.take(MAX_FIRINGS_PER_STEP).map(|(_, subject)| subject.clone()).collect();
         for subject in due {
             let Some(schedule) = contents.schedules.by_subject.get(&subject).cloned() else {
                 continue;
@@ -350,10 +351,10 @@ impl Stream {
                 contents.schedules.remove(&subject);
                 continue;
             }
-            sendings.busy.insert(subject.clone());
+            firings.busy.insert(subject.clone());
             let range = (schedule.sequence, schedule.sequence);
             let load = context.out.read(self.group, range, 1, context.limits.load);
-            sendings.reads.insert(load, Sending { subject, schedule, found: None });
+            firings.reads.insert(load, Firing { subject, schedule, found: None });
         }
     }
 
@@ -365,15 +366,15 @@ impl Stream {
         messages: &[StoredMessage],
     ) {
         let Some(leadership) = &mut self.leadership else { return };
-        let (in_flight, sendings) = (leadership.messages() > 0, &mut leadership.sendings);
-        let Some(sending) = sendings.reads.remove(&load) else { return };
-        let Sending { subject, schedule, found } = sending;
+        let (in_flight, firings) = (leadership.messages() > 0, &mut leadership.firings);
+        let Some(firing) = firings.reads.remove(&load) else { return };
+        let Firing { subject, schedule, found } = firing;
         let message = messages.first();
         let message =
             message.and_then(|found| StreamMessage::decode(&found.record, context.limits).ok());
         let Some(message) = message else {
             // It is gone, or its source is; upstream forgets the schedule then.
-            sendings.busy.remove(&subject);
+            firings.busy.remove(&subject);
             return self.contents.schedules.end(&subject, &schedule);
         };
         let found = match found {
@@ -381,7 +382,7 @@ impl Stream {
             None => {
                 match read_schedule(&message, schedule.next, context.wall_time().as_timestamp()) {
                     None => {
-                        sendings.busy.remove(&subject);
+                        firings.busy.remove(&subject);
                         return self.contents.schedules.end(&subject, &schedule);
                     }
                     Some((found, None)) => found,
@@ -391,26 +392,26 @@ impl Stream {
                                 // It may be about to come, and then no other replica forgets the schedule.
                                 return self.schedule_refused(context, &subject);
                             }
-                            sendings.busy.remove(&subject);
+                            firings.busy.remove(&subject);
                             return self.contents.schedules.end(&subject, &schedule);
                         };
                         let load =
                             context.out.read(self.group, (last, last), 1, context.limits.load);
                         let found = Some(found);
-                        sendings.reads.insert(load, Sending { subject, schedule, found });
+                        firings.reads.insert(load, Firing { subject, schedule, found });
                         return;
                     }
                 }
             }
         };
         let sent = sent(&subject, &found, &message);
-        sendings.ready.push_back((subject, schedule, sent));
+        firings.ready.push_back((subject, schedule, sent));
     }
 
     /// A read failed, perhaps a schedule's.
     pub(super) fn schedule_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
-        let Some(sendings) = self.leadership.as_mut().map(|own| &mut own.sendings) else { return };
-        if let Some(Sending { subject, .. }) = sendings.reads.remove(&load) {
+        let Some(firings) = self.leadership.as_mut().map(|own| &mut own.firings) else { return };
+        if let Some(Firing { subject, .. }) = firings.reads.remove(&load) {
             self.schedule_refused(context, &subject);
         }
     }
@@ -419,21 +420,21 @@ impl Stream {
     /// others go on.
     pub(super) fn schedule_refused(&mut self, context: &Context<'_>, subject: &Bytes) {
         if let Some(leadership) = &mut self.leadership {
-            leadership.sendings.busy.remove(subject);
+            leadership.firings.busy.remove(subject);
         }
-        self.contents.schedules.rest(subject, context.wall_time());
+        self.contents.schedules.retry_later(subject, context.wall_time());
     }
 
     /// What the next schedule sends, and its subject. It sends nothing once another message has taken its
     /// place, or is about to: what it says of itself would stand behind that one in the log, and mean it.
-    pub(super) fn next_sending(&mut self) -> Option<(Bytes, Published)> {
+    pub(super) fn next_firing(&mut self) -> Option<(Bytes, Published)> {
         let leadership = self.leadership.as_mut()?;
-        while let Some((subject, schedule, message)) = leadership.sendings.ready.pop_front() {
+        while let Some((subject, schedule, message)) = leadership.firings.ready.pop_front() {
             let followed = leadership.messages_of(leadership.hasher.hash(&subject)) > 0;
             if !followed && self.contents.schedules.by_subject.get(&subject) == Some(&schedule) {
                 return Some((subject, message));
             }
-            leadership.sendings.busy.remove(&subject);
+            leadership.firings.busy.remove(&subject);
         }
         None
     }
@@ -454,7 +455,7 @@ impl Stream {
         }
         parse(pattern, now, now).map_err(|_| ApiError::MESSAGE_SCHEDULES_PATTERN_INVALID)?;
         if let Some(ttl) = fields.schedule_ttl {
-            Life::parse(ttl).map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
+            Ttl::parse(ttl).map_err(|_| ApiError::MESSAGE_SCHEDULES_TTL_INVALID)?;
             if !self.config.allow_msg_ttl {
                 return Err(ApiError::MESSAGE_TTL_DISABLED);
             }
@@ -519,20 +520,20 @@ impl Stream {
 }
 
 /// What a stored schedule sends, and the subject whose last message that is.
-fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<(Found, Option<Bytes>)> {
+fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<(Settings, Option<Bytes>)> {
     let fields = Fields::of(message.header());
     let share = |field: &[u8]| message.share(field);
     let when = parse(fields.schedule?, due, now).ok()?;
     let target = share(fields.schedule_target?);
     let ttl = match fields.schedule_ttl {
-        Some(ttl) => Some(share(ttl).clone()).filter(|_| Life::parse(ttl).is_ok()).map(Some)?,
+        Some(ttl) => Some(share(ttl).clone()).filter(|_| Ttl::parse(ttl).is_ok()).map(Some)?,
         None => None,
     };
-    Some((Found { target, ttl, when }, fields.schedule_source.map(share)))
+    Some((Settings { target, ttl, when }, fields.schedule_source.map(share)))
 }
 
 /// What a schedule sends: the message's body and header, without what made it a schedule.
-fn sent(schedule: &Bytes, found: &Found, message: &StreamMessage) -> Published {
+fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Published {
     let gone = |name: &[u8]| {
         // Also who sent the message that it sends on.
         name.starts_with(header::SCHEDULE.as_bytes())
@@ -579,15 +580,15 @@ mod tests {
         for number in 1..=5000_u64 {
             let (sequence, subject) = (Sequence::new(number), number.to_string());
             assert!(index.append(sequence, subject.as_bytes(), 10, 0));
-            let (next, silent, source) = (SECOND, None, Some(Bytes::from_static(b"a")));
-            let schedule = Schedule { sequence, next, silent, source, due: next };
+            let (next, interval, source) = (SECOND, None, Some(Bytes::from_static(b"a")));
+            let schedule = Schedule { sequence, next, interval, source, due: next };
             schedules.set(&Bytes::from(subject), schedule);
         }
-        schedules.stay_small(&index);
+        schedules.prune(&index);
         assert_eq!(schedules.by_subject.len(), 5000);
         index.compact(Sequence::new(5000));
         schedules.ended.extend((1..=5000).map(Sequence::new));
-        schedules.stay_small(&index);
+        schedules.prune(&index);
         assert!(schedules.by_subject.contains_key(&b"5000"[..]), "its message is there");
         let Schedules { by_subject, by_time, sourced, ended, .. } = schedules;
         assert_eq!([by_subject.len(), by_time.len(), sourced.len(), ended.len()], [1; 4]);

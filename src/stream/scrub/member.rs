@@ -16,7 +16,7 @@ use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
 /// What a leader wants to know.
 #[derive(Debug)]
-pub(super) struct Asked {
+pub(super) struct DigestRequest {
     by: PeerId,
     inbox: Subject,
     range: (Sequence, Sequence),
@@ -49,29 +49,30 @@ impl Stream {
             (ComparisonMessage::Asks { applied: min_applied }, Some(inbox)) => {
                 // It is waited for, should this member come to lead.
                 if self.members.contains(&sender) {
-                    self.comparisons.ours.insert(sender);
+                    self.scrub.jetwake_peers.insert(sender);
                 }
                 // One at a time: who asks again has given the question before up.
                 let (by, range) = (sender, (first, last));
-                let asked = Asked { by, inbox, range, min_applied, reading: None };
-                self.comparisons.asked = Some(asked);
-                self.answer_comparison(context);
+                let request = DigestRequest { by, inbox, range, min_applied, reading: None };
+                self.scrub.request = Some(request);
+                self.serve_digest_request(context);
             }
             (ComparisonMessage::Differs { of, more }, _)
                 if of == self.me && self.leader == Some(sender) =>
             {
-                self.hear_difference(context, (first, last), more);
+                self.handle_difference(context, (first, last), more);
             }
             _ => {}
         }
     }
 
     /// Begins to answer, once this replica has applied as much as the leader had.
-    pub(in crate::stream) fn answer_comparison(&mut self, context: &mut Context<'_>) {
+    pub(in crate::stream) fn serve_digest_request(&mut self, context: &mut Context<'_>) {
         let exact = self.is_comparable();
-        let Some(asked) = &mut self.comparisons.asked else { return };
-        if asked.reading.is_none() && exact && asked.min_applied <= self.contents.applied.index {
-            asked.reading = Some(Reading::new(context, &self.contents, asked.range));
+        let Some(request) = &mut self.scrub.request else { return };
+        if request.reading.is_none() && exact && request.min_applied <= self.contents.applied.index
+        {
+            request.reading = Some(Reading::new(context, &self.contents, request.range));
         }
     }
 
@@ -81,38 +82,37 @@ impl Stream {
     }
 
     /// Messages for the answer, if `load` is its read.
-    pub(in crate::stream) fn comparison_read(
+    pub(in crate::stream) fn scrub_read(
         &mut self,
         context: &mut Context<'_>,
         load: LoadId,
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) {
-        self.comparing_read(context, load, messages, next);
-        let asked = self.comparisons.asked.as_mut().and_then(|asked| asked.reading.as_mut());
-        let Some(reading) = asked.filter(|reading| reading.reads(load)) else { return };
+        self.leader_scrub_read(context, load, messages, next);
+        let request = self.scrub.request.as_mut().and_then(|request| request.reading.as_mut());
+        let Some(reading) = request.filter(|reading| reading.reads(load)) else { return };
         match reading.take(context, &self.contents, messages, next) {
             Read::Part => {}
             // Some went since the leader asked: there, too, and it will see that.
-            Read::Moved => self.tell_what_is_here(context, RangeDigest::default()),
-            Read::All(digest) => self.tell_what_is_here(context, digest),
+            Read::Moved => self.send_digest(context, RangeDigest::default()),
+            Read::All(digest) => self.send_digest(context, digest),
         }
     }
 
     /// A read failed, perhaps one for a comparison.
-    pub(in crate::stream) fn comparison_read_failed(
-        &mut self,
-        context: &Context<'_>,
-        load: LoadId,
-    ) {
-        self.comparing_read_failed(context, load);
-        let reads =
-            |asked: &mut Asked| asked.reading.as_ref().is_some_and(|reading| reading.reads(load));
-        self.comparisons.asked.take_if(reads);
+    pub(in crate::stream) fn scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
+        self.leader_scrub_read_failed(context, load);
+        let reads = |request: &mut DigestRequest| {
+            request.reading.as_ref().is_some_and(|reading| reading.reads(load))
+        };
+        self.scrub.request.take_if(reads);
     }
 
-    fn tell_what_is_here(&mut self, context: &mut Context<'_>, digest: RangeDigest) {
-        let Some(Asked { by, inbox, range, .. }) = self.comparisons.asked.take() else { return };
+    fn send_digest(&mut self, context: &mut Context<'_>, digest: RangeDigest) {
+        let Some(DigestRequest { by, inbox, range, .. }) = self.scrub.request.take() else {
+            return;
+        };
         if !self.is_comparable() {
             return;
         }
@@ -128,13 +128,13 @@ impl Stream {
     }
 
     /// The leader says that most members have the same in a range, and this one has not.
-    fn hear_difference(
+    fn handle_difference(
         &mut self,
         context: &mut Context<'_>,
         range: (Sequence, Sequence),
         more: bool,
     ) {
-        let wrong = &mut self.comparisons.wrong;
+        let wrong = &mut self.scrub.wrong;
         let behind = wrong.last().is_none_or(|(_, last)| *last < range.0);
         if !behind {
             // The end of an earlier comparison was lost.
@@ -148,7 +148,7 @@ impl Stream {
             let (first, last) = range;
             let difference = Difference { first, last, wrong: [self.me].into() };
             self.note_compared(context, last, Some(difference));
-            self.renew(context, &runs, "most members have others");
+            self.rescan(context, &runs, "most members have others");
         }
     }
 
@@ -159,8 +159,8 @@ impl Stream {
         through: Sequence,
         difference: Option<Difference>,
     ) {
-        let before = self.comparisons.last.take().and_then(|last| last.difference);
+        let before = self.scrub.last.take().and_then(|last| last.difference);
         let difference = difference.or(before);
-        self.comparisons.last = Some(Compared { at: context.now, through, difference });
+        self.scrub.last = Some(Compared { at: context.now, through, difference });
     }
 }

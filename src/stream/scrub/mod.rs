@@ -23,8 +23,8 @@ use alloc::vec::Vec;
 use crate::ids::{PeerId, Sequence};
 use crate::time::Time;
 
-use leader::Comparing;
-use member::Asked;
+use leader::LeaderScrub;
+use member::DigestRequest;
 
 /// Runs of messages that differ, of which a member keeps note at the same time. What is more is found by
 /// the next comparison.
@@ -32,13 +32,13 @@ const RUNS: usize = 1024;
 
 /// How a replica compares with the others.
 #[derive(Debug, Default)]
-pub(super) struct Comparisons {
+pub(super) struct ScrubState {
     /// What a leader does.
-    comparing: Option<Comparing>,
+    leading: Option<LeaderScrub>,
     /// What the leader wants to know.
-    asked: Option<Asked>,
+    request: Option<DigestRequest>,
     /// Members of our own kind, as they have asked or answered since this process started.
-    ours: BTreeSet<PeerId>,
+    jetwake_peers: BTreeSet<PeerId>,
     /// Where this replica is wrong, as far as the leader has said.
     wrong: Vec<(Sequence, Sequence)>,
     /// How the last comparison went.

@@ -59,7 +59,9 @@ impl Stream {
     ) {
         let applied = self.contents.applied.index;
         // Who stopped while it fetched the rest has applied as much as the snapshot.
-        if position.index < applied || position.index == applied && !self.contents.lacks {
+        if position.index < applied
+            || position.index == applied && !self.contents.snapshot_incomplete
+        {
             return;
         }
         if let Phase::CatchingUp(follower) = &mut self.phase {
@@ -77,16 +79,16 @@ impl Stream {
         let snapshot = CatchupState { applied: position.index, served, state };
         if !context.limits.planted(Canary::SnapshotForgotten) {
             let configured = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));
-            self.contents.lack(context.out, position.term, configured, &snapshot);
+            self.contents.persist_snapshot(context.out, position.term, configured, &snapshot);
         }
         self.contents.schedules.end_all(&ended_schedules);
         if let Some(configured) = configured {
-            self.contents.take_up(context.out, *configured);
+            self.contents.persist_configuration(context.out, *configured);
         }
         let state = snapshot.state;
         self.move_first_up(context, state.first);
         let mut follower = Follower::new(position, state, context.now);
-        follower.ask(context, &mut self.contents, self.me, self.leader);
+        follower.send_request(context, &mut self.contents, self.me, self.leader);
         self.report(context, follower.describe(&self.contents));
         self.phase = Phase::CatchingUp(follower);
         if self.leadership.is_some() {
@@ -139,15 +141,15 @@ impl Stream {
         let follower = match &mut self.phase {
             Phase::CatchingUp(follower) => follower,
             Phase::Restoring(_) => {
-                return self.handle_mending_message(context, from, inbox, payload);
+                return self.handle_repair_message(context, from, inbox, payload);
             }
             Phase::Stopped(stopped) => {
                 return stopped.handle_message(context, from, inbox, reply, payload);
             }
             Phase::Current => {
                 // Each knows its own inbox.
-                self.hear_of_all(context, from, inbox, payload);
-                return self.hear_answer(context, from, inbox, payload);
+                self.handle_completeness_response(context, from, inbox, payload);
+                return self.handle_digest_response(context, from, inbox, payload);
             }
             Phase::Opening => return,
         };
@@ -191,7 +193,7 @@ impl Stream {
             self.contents.schedules.keep_time(self.contents.last_time);
             self.report(context, what);
             if !differing.is_empty()
-                && self.renew(
+                && self.rescan(
                     context,
                     &differing,
                     "what is here is not what was sent, or not all of it",
@@ -200,7 +202,7 @@ impl Stream {
                 return;
             }
             // What lacks still, nobody can be asked for.
-            self.contents.lacks_nothing(context.out, context.now);
+            self.contents.complete_snapshot(context.out, context.now);
             self.notices.push_back(Notice::CaughtUp);
             self.serve_waiting(context);
         }
@@ -209,14 +211,14 @@ impl Stream {
     fn catchup_failed(&mut self, context: &mut Context<'_>, error: &CatchupError) {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         let why = error.to_string();
-        let asked = match &follower.step {
-            Step::Receiving { asked, .. } => *asked,
+        let requested_at = match &follower.step {
+            Step::Receiving { requested_at, .. } => *requested_at,
             _ => context.now,
         };
         follower.abort(context, &mut self.contents, &why);
         follower.retried = Some(why.clone());
         let until = match follower.tries {
-            tries if tries < TRIES => asked + context.timers.catchup_retry,
+            tries if tries < TRIES => requested_at + context.timers.catchup_retry,
             _ => {
                 follower.tries = 0;
                 #[cfg(feature = "canaries")]
@@ -227,9 +229,9 @@ impl Stream {
             }
         };
         // A deadline that has passed already is handled when it is asked for.
-        follower.step = Step::Resting { until };
-        let rest = until.since(context.now).as_millis();
-        self.report(context, format!("{why}: asks again in {rest} ms"));
+        follower.step = Step::Backoff { until };
+        let delay = until.since(context.now).as_millis();
+        self.report(context, format!("{why}: asks again in {delay} ms"));
     }
 
     /// A moment of [`deadline`](Stream::deadline) has come.
@@ -243,18 +245,18 @@ impl Stream {
             Step::Receiving { until, .. } if context.now >= until => {
                 return self.catchup_failed(context, &CatchupError::Stalled);
             }
-            Step::Resting { until } if context.now >= until => {
+            Step::Backoff { until } if context.now >= until => {
                 // Who leads may be unable to read what another one has.
                 let last_try = follower.tries == TRIES - 1;
                 let other =
                     last_try.then(|| follower.next_in_turn(&self.others, self.leader)).flatten();
-                follower.ask(context, &mut self.contents, self.me, other.or(self.leader));
+                follower.send_request(context, &mut self.contents, self.me, other.or(self.leader));
                 let what = follower.describe(&self.contents);
                 self.report(context, what);
             }
             Step::AwaitingLeader { until } if context.now >= until => {
                 let server = self.leader.or_else(|| follower.next_in_turn(&self.others, None));
-                follower.ask(context, &mut self.contents, self.me, server);
+                follower.send_request(context, &mut self.contents, self.me, server);
                 let what = follower.describe(&self.contents);
                 self.report(context, what);
             }
@@ -283,7 +285,7 @@ impl Stream {
             _ => return,
         }
         follower.tries = 0;
-        follower.ask(context, &mut self.contents, self.me, self.leader);
+        follower.send_request(context, &mut self.contents, self.me, self.leader);
         // A nats-server hears requests once it has applied what it took over: the first may be lost.
         if let Step::Receiving { until, .. } = &mut follower.step {
             *until = context.now + context.timers.catchup_retry.min(context.timers.catchup_start);

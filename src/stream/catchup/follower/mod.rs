@@ -23,7 +23,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
-use super::cancel::Untold;
+use super::cancel::PendingCancel;
 use crate::canary::Canary;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
@@ -31,7 +31,7 @@ use crate::ids::{Index, PeerId, Sequence, StoreId};
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::message_size;
 use crate::stream::publish::header::Fields;
-use crate::stream::repair::incomplete::lacking;
+use crate::stream::repair::incomplete::missing_ranges;
 use crate::stream::space::NoSpace;
 use crate::stream::state::remove_deleted;
 use crate::subject::{self, Subject};
@@ -63,7 +63,7 @@ pub(in crate::stream) struct Follower {
     step: Step,
     /// What came since it last asked, and the first sequence that it asked for.
     digest: RangeDigest,
-    asked_from: Sequence,
+    requested_from: Sequence,
     /// Messages that are not what the server sent, or that it has and this replica lacks.
     differing: Vec<(Sequence, Sequence)>,
     tries: u32,
@@ -104,9 +104,9 @@ enum Step {
     /// may be the only ones that could be elected, and then nobody leads before they have them.
     AwaitingLeader { until: Time },
     /// Has asked, and receives.
-    Receiving { server: PeerId, inbox: Subject, wanted: Wanted, asked: Time, until: Time },
+    Receiving { server: PeerId, inbox: Subject, wanted: Wanted, requested_at: Time, until: Time },
     /// Waits before it asks again.
-    Resting { until: Time },
+    Backoff { until: Time },
     /// Has everything, and waits for the disk.
     Finishing { through: StoreId },
 }
@@ -131,13 +131,13 @@ struct Received {
     /// Bytes since the last sync.
     bytes: u64,
     /// Acks that wait for the next sync, and since when the first of them does.
-    gathered: Vec<Ack>,
+    queued_acks: Vec<Ack>,
     since: Option<Time>,
     /// Whether more came behind the first of them.
     more: bool,
     /// Whether the last sync waited in vain: a server that sends nothing more before it has its ack is not
     /// kept waiting again.
-    in_vain: bool,
+    wait_was_useless: bool,
     /// Acks that leave when the change beside them is on disk, oldest first.
     syncing: VecDeque<(StoreId, Ack)>,
     /// Where the server can be told to stop.
@@ -203,7 +203,7 @@ impl Follower {
             state,
             step: Step::AwaitingLeader { until: now },
             digest: RangeDigest::default(),
-            asked_from: Sequence::ZERO,
+            requested_from: Sequence::ZERO,
             differing: Vec::new(),
             tries: 0,
             turns: 0,
@@ -220,7 +220,7 @@ impl Follower {
     pub(in crate::stream) fn deadline(&self, contents: &Contents) -> Option<Time> {
         let step = match self.step {
             Step::Receiving { until, .. }
-            | Step::Resting { until }
+            | Step::Backoff { until }
             | Step::AwaitingLeader { until } => Some(until),
             Step::Finishing { .. } => None,
         };
@@ -240,7 +240,7 @@ impl Follower {
         match &self.step {
             Step::AwaitingLeader { .. } => "waits for a leader".to_string(),
             Step::Receiving { server, .. } => format!("asks {server}, try {}", self.tries),
-            Step::Resting { .. } => "rests".to_string(),
+            Step::Backoff { .. } => "rests".to_string(),
             Step::Finishing { .. } => "waits for the disk".to_string(),
         }
     }
@@ -301,7 +301,7 @@ impl Follower {
     }
 
     /// Asks the server for what is lacking; with nothing lacking it is done but for the disk.
-    fn ask(
+    fn send_request(
         &mut self,
         context: &mut Context<'_>,
         contents: &mut Contents,
@@ -318,7 +318,7 @@ impl Follower {
             return;
         };
         self.tries += 1;
-        (self.digest, self.asked_from) = (RangeDigest::default(), request.first);
+        (self.digest, self.requested_from) = (RangeDigest::default(), request.first);
         let term = self.position.term;
         let request = SyncRequest { state: true, of: Some(server), term, ..request };
         let inbox = subject::sync_reply_subject(context.random);
@@ -330,7 +330,7 @@ impl Follower {
             payload: request.to_bytes(),
         });
         let until = context.now + context.timers.catchup_start;
-        self.step = Step::Receiving { server, inbox, wanted, asked: context.now, until };
+        self.step = Step::Receiving { server, inbox, wanted, requested_at: context.now, until };
     }
 
     /// Whether this is the inbox that it listens at, and the sender the one it asked.
@@ -368,24 +368,24 @@ impl Follower {
             self.received.last_ack.clone_from(&ack);
         }
         if CatchupState::is_one(payload) {
-            let told = CatchupState::decode(payload, context.limits)?;
+            let final_state = CatchupState::decode(payload, context.limits)?;
             // An end that was lost on the way is asked for again, and says nothing of the rest.
             let all = contents.index.last() >= self.state.last;
-            let differs = wanted == Wanted::Messages && told.served != self.digest;
+            let differs = wanted == Wanted::Messages && final_state.served != self.digest;
             if all && (differs || contents.index.messages() != self.state.messages) {
-                let last = if differs { self.asked_from.previous() } else { self.state.last };
-                self.differing = lacking(&contents.index, &told.state, last);
+                let last = if differs { self.requested_from.previous() } else { self.state.last };
+                self.differing = missing_ranges(&contents.index, &final_state.state, last);
             }
             if all && differs {
-                self.differing.push((self.asked_from, self.state.last));
+                self.differing.push((self.requested_from, self.state.last));
             }
-            return self.end(context, contents, Some(told));
+            return self.end(context, contents, Some(final_state));
         }
         // What is here already is not taken twice.
         if wanted == Wanted::Messages {
             self.process(context, contents, payload)?;
         }
-        self.received.gather(context, ack)?;
+        self.received.queue_ack(context, ack)?;
         // A server sends one read at least, however little it may have in flight.
         let limits = context.limits;
         let limit = limits.stream_catchups_in_flight.max(limits.load).get().saturating_mul(2);
@@ -446,7 +446,7 @@ impl Follower {
             return Ok(());
         }
         let StreamMessageView { subject, header, payload, sequence, .. } = *message;
-        let size = message_size(contents.bounds.storage, subject, header, payload);
+        let size = message_size(contents.retention.storage, subject, header, payload);
         let size = size.ok_or(CatchupError::TooLarge)?;
         // A leader accepts a message while it is below the limit. Without the same rule for the last message, a
         // follower could never catch up with a full leader that has the same limit.
@@ -485,13 +485,13 @@ impl Follower {
         &mut self,
         context: &mut Context<'_>,
         contents: &mut Contents,
-        told: Option<CatchupState>,
+        final_state: Option<CatchupState>,
     ) -> Result<(), CatchupError> {
         let found = contents.index.last();
         if found < self.state.last && !context.limits.planted(Canary::EarlyEndAccepted) {
             return Err(CatchupError::TooEarly { last: self.state.last, found });
         }
-        self.finish(context, contents, told);
+        self.finish(context, contents, final_state);
         Ok(())
     }
 
@@ -501,16 +501,16 @@ impl Follower {
         &mut self,
         context: &mut Context<'_>,
         contents: &mut Contents,
-        told: Option<CatchupState>,
+        final_state: Option<CatchupState>,
     ) {
         self.stop_listening(context);
         self.received.flush(context, contents);
         contents.applied = self.position;
-        contents.caught_up(self.position.index, self.state.messages, told);
+        contents.caught_up(self.position.index, self.state.messages, final_state);
         // What the end showed to be lacking is fetched next.
-        contents.lacks &= !self.differing.is_empty();
-        if !contents.lacks {
-            contents.note_schedules_at_once(context.out, context.now);
+        contents.snapshot_incomplete &= !self.differing.is_empty();
+        if !contents.snapshot_incomplete {
+            contents.persist_schedules_now(context.out, context.now);
         }
         let change = contents.marking();
         contents.put(context.out, change, 0);
@@ -557,11 +557,11 @@ impl Follower {
 
     /// Tells the server to stop: nothing of what it sends can be kept. It is left if it cannot be
     /// told yet.
-    pub(super) fn give_up(&mut self, context: &mut Context<'_>, why: &str) -> Option<Untold> {
+    pub(super) fn cancel(&mut self, context: &mut Context<'_>, why: &str) -> Option<PendingCancel> {
         let received = core::mem::take(&mut self.received);
         let Step::Receiving { server, inbox, until, .. } = &self.step else { return None };
         let Some(ack) = received.last_ack else {
-            return Some(Untold { server: *server, inbox: inbox.clone(), until: *until });
+            return Some(PendingCancel { server: *server, inbox: inbox.clone(), until: *until });
         };
         ack.abort(context, why);
         self.stop_listening(context);
@@ -591,21 +591,21 @@ impl Received {
     }
 
     /// Keeps an ack until what it acknowledges is on disk.
-    fn gather(&mut self, context: &Context<'_>, ack: Option<Ack>) -> Result<(), CatchupError> {
-        self.more |= !self.gathered.is_empty();
+    fn queue_ack(&mut self, context: &Context<'_>, ack: Option<Ack>) -> Result<(), CatchupError> {
+        self.more |= !self.queued_acks.is_empty();
         let Some(ack) = ack else { return Ok(()) };
         let limit = context.limits.stream_catchup_acks;
-        if self.gathered.len() + self.syncing.len() >= limit {
+        if self.queued_acks.len() + self.syncing.len() >= limit {
             return Err(CatchupError::TooManyAcks { limit });
         }
-        self.gathered.push(ack);
+        self.queued_acks.push(ack);
         self.since.get_or_insert(context.now);
         Ok(())
     }
 
     /// When the acks that wait have waited long enough.
     fn sync_at(&self) -> Option<Time> {
-        let wait = if self.in_vain { Duration::ZERO } else { SYNC_WAIT };
+        let wait = if self.wait_was_useless { Duration::ZERO } else { SYNC_WAIT };
         self.since.map(|since| since + wait)
     }
 
@@ -625,8 +625,8 @@ impl Received {
     fn sync_all(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         self.flush(context, contents);
         let through = contents.store.sync(context.out);
-        self.in_vain = !core::mem::take(&mut self.more) && !self.gathered.is_empty();
-        self.syncing.extend(self.gathered.drain(..).map(|ack| (through, ack)));
+        self.wait_was_useless = !core::mem::take(&mut self.more) && !self.queued_acks.is_empty();
+        self.syncing.extend(self.queued_acks.drain(..).map(|ack| (through, ack)));
         self.bytes = 0;
         self.since = None;
     }

@@ -35,7 +35,7 @@ impl Follower {
         let Step::Receiving { server, .. } = self.step else { return };
         self.abort(context, contents, &why.to_string());
         (self.no_space, self.tries) = (Some(why), 0);
-        self.ask(context, contents, me, Some(server));
+        self.send_request(context, contents, me, Some(server));
         context.out.report(contents.group, Report::Catchup(self.describe(contents)));
     }
 
@@ -67,8 +67,8 @@ impl Follower {
         self.stop_listening(context);
         self.received.flush(context, contents);
         let waits = self.no_space.filter(|_| !freed);
-        let rest = waits.map_or(context.timers.catchup_retry, |why| why.rest(context));
-        (self.step, self.tries) = (Step::Resting { until: context.now + rest }, 0);
+        let delay = waits.map_or(context.timers.catchup_retry, |why| why.retry_delay(context));
+        (self.step, self.tries) = (Step::Backoff { until: context.now + delay }, 0);
         Ok(())
     }
 }
