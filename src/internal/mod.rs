@@ -3,7 +3,6 @@
 
 pub mod budget;
 pub mod context;
-#[allow(dead_code, unreachable_pub, reason = "replaces the type in `stream`")]
 pub(crate) mod open_batches;
 pub mod outbox;
 pub mod pace;

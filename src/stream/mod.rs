@@ -75,8 +75,8 @@ use read::Reads;
 use restore::Restore;
 use scrub::ScrubState;
 
+pub use crate::internal::open_batches::OpenBatches;
 pub use publish::Proposal;
-pub use publish::batch::OpenBatches;
 pub(crate) use reconfigure::check_described;
 pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};

@@ -72,18 +72,6 @@ impl Published {
     }
 }
 
-/// Counts the batches that the streams of a node gather. Each has a share of it, and gives that back when it
-/// ends, however it does.
-#[derive(Debug, Default)]
-pub struct OpenBatches(Arc<()>);
-
-impl OpenBatches {
-    /// How many there are.
-    pub fn count(&self) -> usize {
-        Arc::strong_count(&self.0) - 1
-    }
-}
-
 /// A batch that is not committed yet.
 #[derive(Debug)]
 struct OpenBatch {
@@ -129,7 +117,7 @@ impl Batches {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
         Ok(OpenBatch {
-            _open: context.batches.0.clone(),
+            _open: context.batches.share(),
             messages: Vec::new(),
             bytes: 0,
             until: context.now + limits.batch_time,
