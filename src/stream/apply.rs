@@ -1,17 +1,17 @@
 //! Applies the committed records of a stream's log, in order.
 //!
-//! Upstream: `applyStreamEntries` and `applyStreamMsgOp` in `server/jetstream_cluster.go`. What a
-//! record does depends on the stream and the record alone, so that every replica does the same; who
-//! is answered is the one thing that a leader does besides. The messages of a record go to the
-//! store as one block, the record's own bytes. A message's sequence is the one it was proposed with,
-//! plus one, less the messages that failed.
+//! Upstream: `applyStreamEntries` and `applyStreamMsgOp` in `server/jetstream_cluster.go`. A
+//! record's effect depends only on the stream and the record, so it is the same on every replica.
+//! The leader additionally responds to clients. A record's messages go to the store as one block,
+//! which shares the record's bytes. A message's sequence is
+//! `proposed sequence + 1 - failed messages`.
 //!
-//! Where subjects are transformed, each replica does so here, as upstream's do: the log has messages as
-//! they were published, and the block is a copy with the subjects that they are stored under. So it is
-//! where a header says who published the message from another account, which is not stored.
+//! As in nats-server, each replica applies the subject transform here: the log holds messages as
+//! published, and the block is a copy with the stored subjects. A message is also copied to remove
+//! its `Nats-Request-Info` header, which identifies a publisher from another account.
 //!
-//! An entry that cannot be read or belongs to another machine stops the stream before anything of it
-//! is applied: a replica that went on would differ from those that understand it.
+//! An entry that cannot be decoded, or is meant for another state machine, stops the stream before
+//! any of it is applied. A replica that continued would diverge from those that understand it.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -41,10 +41,10 @@ use crate::wire::{
     MessageDelete, Op, ResponseType, StorageType, StreamMessageView, StreamPurge, WireError,
 };
 
-/// Room for the answers of one record.
+/// Bytes allocated at a time for publish acks.
 const ANSWERS: usize = 16 * 1024;
 
-/// Why a record cannot be applied.
+/// The reason why a record cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 enum ApplyError {
     #[error(transparent)]
@@ -63,21 +63,20 @@ enum ApplyError {
     Config(#[from] ConfigError),
 }
 
-/// Changes of one record that were not handed to the store yet.
+/// A record's changes that have not been passed to the store yet.
 #[derive(Debug, Default)]
 struct Changes {
     places: Vec<Place>,
     removed: Ranges,
-    /// What the places are in, if it is not the record.
+    /// The block that `places` refers to, if that is not the record itself.
     copied: BytesMut,
 }
 
 impl Stream {
-    /// Applies a committed record: the next of the log. `record` is the bytes that the entries of
-    /// `entry` are slices of.
+    /// Applies the next committed record. The entries of `entry` must be slices of `record`.
     ///
-    /// Ignored before [`Notice::Ready`], while [`paused`](Self::paused) for a catchup, and for a
-    /// record that was applied before.
+    /// The call is ignored before [`Notice::Ready`], while [`paused`](Self::paused) for a catchup,
+    /// and for a record that is already applied.
     pub fn apply(
         &mut self,
         context: &mut Context<'_>,
@@ -94,8 +93,8 @@ impl Stream {
         let mut handed_over = false;
         for (kind, data) in entry.entries.views() {
             if kind != EntryKind::Normal {
-                // These upstream hands to its streams, where they end a batch that is not whole; the
-                // others it keeps from them, and the batch may go on behind them.
+                // nats-server passes these kinds to its streams, where they abandon an incomplete
+                // batch. It filters out the others, so a batch may continue after them.
                 let ends = matches!(
                     kind,
                     EntryKind::AddPeer
@@ -118,10 +117,11 @@ impl Stream {
                 let number = number - 1;
                 return self.stop(context, format!("log record {index}, entry {number}: {error}"));
             }
-            // Not a move of its own: the mark of the next change carries it.
+            // This needs no write of its own: the next change's mark carries it.
             self.contents.applied.entries = number;
         }
-        // A record of which nothing is left, as a new leader's first, ends it too.
+        // A record with no entry for the stream, such as a new leader's first, also abandons the
+        // batch.
         if !handed_over
             && !context.limits.planted(Canary::LeftBatchGoesOn)
             && let Err(error) = self.abandon_batch(context, &mut changes, record)
@@ -137,7 +137,7 @@ impl Stream {
         self.serve_waiting(context);
     }
 
-    /// Hands over what a record changes that is applied to its end.
+    /// Passes a fully applied record's changes to the store.
     fn finish_record(
         &mut self,
         context: &mut Context<'_>,
@@ -216,7 +216,7 @@ impl Stream {
         record: &Bytes,
         data: &[u8],
     ) -> Result<(), ApplyError> {
-        // Its bytes are the record's own.
+        // Shares the record's bytes.
         let data = record.slice_ref(data);
         let part = BatchMessage::decode(&data, context.limits)?;
         let inner = data.slice(BatchMessage::inner_offset(&data)?..);
@@ -227,7 +227,7 @@ impl Stream {
         self.apply_batch(context, changes, record)
     }
 
-    /// Stores the messages of the batch that is staged.
+    /// Stores the messages of the staged batch.
     fn apply_batch(
         &mut self,
         context: &mut Context<'_>,
@@ -244,7 +244,7 @@ impl Stream {
             self.apply_message(context, changes, &block, (&data, message.view()))?;
         }
         if own {
-            // The entry itself is applied with it.
+            // The mark of this change must count the current entry as applied.
             self.contents.applied.entries += 1;
             self.flush(context, changes, &block);
             self.contents.applied.entries -= 1;
@@ -252,7 +252,7 @@ impl Stream {
         Ok(())
     }
 
-    /// An entry that is none of its own ends the batch that is staged.
+    /// Abandons the staged batch, because an entry that does not belong to it follows.
     fn abandon_batch(
         &mut self,
         context: &mut Context<'_>,
@@ -278,7 +278,7 @@ impl Stream {
         let expected = self.contents.index.last().plus(self.contents.failed);
         self.report_trace(context, &message, proposed == expected);
         if proposed < expected {
-            // It is there already, or a purge went past it.
+            // It is already stored, or a purge moved past it.
             self.reject_applied(context, own, &message, &ApiError::STREAM_SEQUENCE_NOT_MATCH);
             return Ok(());
         }
@@ -288,7 +288,7 @@ impl Stream {
         }
         let sequence = self.contents.index.last().next();
         if message.is_skip() && message.header.is_empty() && message.payload.is_empty() {
-            // The id of the last message stays known, as at nats-servers.
+            // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
             return Ok(());
         }
@@ -333,7 +333,7 @@ impl Stream {
         Ok(())
     }
 
-    /// Whoever published the message only to have it traced is told whether it is stored, and where.
+    /// Reports whether a traced message is stored, and at which sequence.
     fn report_trace(
         &mut self,
         context: &mut Context<'_>,
@@ -348,7 +348,7 @@ impl Stream {
         context.out.report(self.group, Report::Traced { request, sequence });
     }
 
-    /// The subject and the header of a message, each where it is not stored as it was proposed.
+    /// The subject and header to store, each `None` if it is stored as proposed.
     fn rewritten_parts(
         &self,
         message: &StreamMessageView<'_>,
@@ -367,7 +367,8 @@ impl Stream {
         Ok((subject, longer.or(header)))
     }
 
-    /// A message is not stored. If this leader proposed it, nothing waits for it any longer, and its publisher is told.
+    /// Handles a message that is not stored. If this leader proposed it, releases its in-flight
+    /// state and responds to the publisher.
     fn reject_applied(
         &mut self,
         context: &mut Context<'_>,
@@ -400,7 +401,7 @@ impl Stream {
         sequence: Sequence,
         (fields, payload): (&Fields<'_>, &[u8]),
     ) {
-        // One allocation for many answers, each of which is a slice of it.
+        // Many acks share one allocation.
         if self.answers.capacity() - self.answers.len() < self.acks.success_len(sequence) {
             self.answers = BytesMut::with_capacity(ANSWERS);
         }
@@ -419,8 +420,8 @@ impl Stream {
         context.out.answer(request, answer.silent_if(self.config.no_ack));
     }
 
-    /// What a mirror's origin has no more, in one piece: the end moves past it. What lies before the end was
-    /// applied before.
+    /// Moves the last sequence past a range that a mirror's origin has deleted. Any part of the
+    /// range up to the last sequence is already applied.
     fn apply_delete_range(&mut self, range: &DeleteRange) -> Result<(), ApplyError> {
         let Some(last) = range.last() else { return Ok(()) };
         let end = self.contents.index.last();
@@ -452,8 +453,8 @@ impl Stream {
         context.out.answer(request, answer);
     }
 
-    /// Why there is no message to delete. Upstream's file store tells what lies outside its ends from
-    /// what is gone between them, its memory store does not.
+    /// The error for deleting a missing message. nats-server's file store distinguishes sequences
+    /// outside the stream's range from interior deletes. Its memory store does not.
     fn not_deleted(&self, sequence: Sequence) -> ApiError {
         let index = &self.contents.index;
         let failed = |why: &str| ApiError::STREAM_MSG_DELETE_FAILED.with(&[("err", &why)]);
@@ -468,7 +469,7 @@ impl Stream {
 
     fn apply_purge(&mut self, context: &mut Context<'_>, purge: &StreamPurge) {
         let request = purge.request.clone().unwrap_or_default();
-        // Without a bound of its own a purge ends at what its leader knew.
+        // A purge without a limit ends at the last sequence that the proposing leader knew.
         let before = match (request.before, request.keep) {
             (Sequence::ZERO, 0) => purge.last.next(),
             (before, _) => before,
@@ -476,12 +477,14 @@ impl Stream {
         let first = self.contents.index.first();
         let held = self.contents.index.messages();
         let all = matches!(request.filter.as_str(), "" | ">");
-        // A purge beyond the end moves it, and leaves nothing that could be too much.
+        // A purge beyond the end moves the last sequence and leaves no messages, so it is safe in
+        // add-only mode.
         let beyond = all && before > self.contents.index.last().next();
         let change = if self.contents.only_adds() && !beyond {
             None
         } else if all && before > Sequence::new(1) {
-            // Nats-servers refuse what expects another id than that of the message that was the last.
+            // The last message id is kept, because nats-server still checks expected ids against
+            // it.
             self.contents.index.compact(before);
             self.front_removed(first)
         } else if let Some(cut) = self.cut_to_keep(request.keep).filter(|_| all) {
@@ -497,7 +500,7 @@ impl Stream {
             Some(removed).filter(|removed| !removed.is_empty()).map(ranges)
         };
         if let Some(change) = change {
-            // The entry itself is applied with it.
+            // The mark of this change must count the current entry as applied.
             self.contents.applied.entries += 1;
             self.contents.put(context.out, change, 0);
             self.contents.applied.entries -= 1;
@@ -509,8 +512,8 @@ impl Stream {
         }
     }
 
-    /// Where a purge for all subjects cuts that spares the last `keep`; none if it takes nothing. Upstream's file store
-    /// counts messages, its memory store sequences.
+    /// The new first sequence after an unfiltered purge that keeps the last `keep`, or `None` if it
+    /// removes nothing. nats-server's file store counts messages, and its memory store sequences.
     fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
         let index = &self.contents.index;
         match self.contents.retention.storage {
@@ -520,7 +523,8 @@ impl Stream {
         }
     }
 
-    /// What the store has to do after everything between an old and the new first is gone.
+    /// The store change that removes everything from the old `first` sequence up to the current
+    /// one.
     pub(super) fn front_removed(&self, first: Sequence) -> Option<StoreChange> {
         let index = &self.contents.index;
         if index.messages() == 0 {
@@ -530,14 +534,14 @@ impl Stream {
         gone.then(|| StoreChange::Remove(alloc::vec![(first, index.first().previous())]))
     }
 
-    /// Hands what the record has changed so far to the store.
+    /// Passes the record's changes so far to the store.
     fn flush(&mut self, context: &mut Context<'_>, changes: &mut Changes, record: &Bytes) {
         if let Some((change, bytes)) = changes.take(record) {
             self.contents.put(context.out, change, bytes);
         }
     }
 
-    /// The stream cannot go on: it applies, serves and leads no more.
+    /// Stops the stream after a fatal error. It no longer applies, serves or leads.
     pub(super) fn stop(&mut self, context: &mut Context<'_>, why: String) {
         self.leadership_lost(context);
         self.server.stop(context);
@@ -548,7 +552,7 @@ impl Stream {
 }
 
 impl Changes {
-    /// The place of a message that is stored as it is.
+    /// The offset and length of a message that is stored unchanged.
     fn place(&mut self, record: &[u8], data: &[u8]) -> Result<(u32, u32), ApplyError> {
         if self.copied.is_empty() {
             return part_of(record, data).ok_or(ApplyError::Apart);
@@ -558,8 +562,8 @@ impl Changes {
         self.copied_from(offset)
     }
 
-    /// Copies a message that is stored otherwise than it was proposed; its place among the copies. The others
-    /// are copied with it, as the store gets them in one piece.
+    /// Copies a modified message and returns its offset and length in the copy. The record's other
+    /// messages are copied too, because the store receives one block.
     fn copy(
         &mut self,
         record: &[u8],
@@ -569,7 +573,7 @@ impl Changes {
             for place in &mut self.places {
                 let (start, length) = (place.offset as usize, place.length as usize);
                 let data = record.get(start..start + length).ok_or(ApplyError::Apart)?;
-                // No further than in the record.
+                // Fits, because it is at most the offset in the record.
                 place.offset = self.copied.len() as u32;
                 self.copied.extend_from_slice(data);
             }
@@ -585,12 +589,12 @@ impl Changes {
         place.ok_or(ApplyError::TooLarge)
     }
 
-    /// What the store has to do, in one piece, and the bytes of it; none if it is nothing.
+    /// Takes the accumulated changes as one atomic store change, with its size in bytes.
     fn take(&mut self, record: &Bytes) -> Option<(StoreChange, u64)> {
         let mut places = core::mem::take(&mut self.places);
         let mut removed = core::mem::take(&mut self.removed);
         removed.sort();
-        // What was added and taken out again never reaches the store.
+        // Messages that were added and removed again never reach the store.
         if let Some(first) = places.first().map(|place| place.sequence) {
             let new = removed.split_off(first);
             if !new.is_empty() {
@@ -620,7 +624,7 @@ fn ranges(removed: Ranges) -> StoreChange {
     StoreChange::Remove(removed.into_vec())
 }
 
-/// Where `part` lies in `whole`, if it is a slice of it.
+/// The offset and length of `part` in `outer`, if it is a slice of it.
 fn part_of(outer: &[u8], part: &[u8]) -> Option<(u32, u32)> {
     let offset = (part.as_ptr() as usize).checked_sub(outer.as_ptr() as usize)?;
     let inside = offset.checked_add(part.len()).is_some_and(|end| end <= outer.len());

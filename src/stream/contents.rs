@@ -1,5 +1,5 @@
-//! What a stream holds, as its log says: the part of a stream that is the same on every replica, and
-//! the queue by which it reaches the disk.
+//! The replicated state of a stream, which follows from its log and is the same on every replica,
+//! and the queue that writes it to the store.
 
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -22,22 +22,22 @@ use crate::outbox::Outbox;
 use crate::subject::Subject;
 use crate::wire::{ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView};
 
-/// How far a stream has applied its log: whole records up to one, and entries of the next.
+/// How far a stream has applied its log: complete records, plus some entries of the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Applied {
-    /// The last record that is applied.
+    /// The last fully applied record.
     pub(super) index: Index,
     /// Its term.
     pub(super) term: Term,
-    /// Normal entries of the next record that are applied as well.
+    /// The number of normal entries of the next record that are applied too.
     pub(super) entries: u32,
 }
 
-/// Messages and counts.
+/// A stream's message index and counters.
 #[derive(Debug)]
 pub(super) struct Contents {
     pub(super) group: GroupId,
-    /// Where the stream's catchups are asked for.
+    /// The subject for the stream's catchup requests.
     pub(super) sync: Subject,
     pub(super) index: StreamIndex,
     pub(super) dedupe: Dedupe,
@@ -45,30 +45,31 @@ pub(super) struct Contents {
     pub(super) lifetimes: Lifetimes,
     pub(super) schedules: Schedules,
     pub(super) transform: Option<SubjectTransform>,
-    /// The configuration that the log said last, if it ever did.
+    /// The last configuration in the log, if there was one.
     pub(super) configured: Option<Box<ConfigureStream>>,
     /// How often `configured` was set or cleared since the node started.
     pub(super) configuration_changes: u64,
-    /// The id of the last message, or nothing if it has none; none if the last message was gone
-    /// before this replica saw it.
+    /// The last message's id, or empty if it has none. `None` if that message was deleted before
+    /// this replica saw it.
     pub(super) last_message_id: Option<Vec<u8>>,
-    /// When the last message was taken, in nanoseconds since the epoch; if it was gone before this replica saw it, when
-    /// it heard of that.
+    /// The last message's timestamp, in nanoseconds since the epoch. If that message was deleted
+    /// before this replica saw it, the time at which the replica learned of it.
     pub(super) last_time: i64,
-    /// Proposed messages that failed when they were applied (upstream's `clfs`).
+    /// The number of proposed messages that failed when applied. Upstream: `clfs`.
     pub(super) failed: u64,
     pub(super) applied: Applied,
-    /// A batch that is not decided yet.
+    /// An atomic batch that is neither committed nor abandoned yet.
     pub(super) staged: Option<StagedBatch>,
-    /// Whether messages of a snapshot lack, which the store remembers.
+    /// Whether a snapshot's messages are missing. The store persists this.
     pub(super) snapshot_incomplete: bool,
-    /// Until when nothing is taken out, and what the stream has then.
+    /// Set in add-only mode: the index until which nothing is removed, and the stream's state
+    /// there.
     pub(super) until: Option<CatchupState>,
-    /// The change of the store by which it is exact again, until that is on disk: who loses it only
-    /// adds once more.
+    /// The store change that made the replica exact again, until it is synced. If a crash loses
+    /// that change, the replica restarts in add-only mode.
     pub(super) settling: Option<StoreId>,
     pub(super) store: StoreQueue,
-    /// Whether the store's mark is what it should be.
+    /// Whether the store's mark is up to date.
     marked: bool,
 }
 
@@ -104,7 +105,7 @@ impl Contents {
         }
     }
 
-    /// Forgets the messages, which are read again: all that is known of each comes with it.
+    /// Clears everything derived from the messages, before they are read again.
     pub(super) fn forget_messages(&mut self, key: u64) {
         self.index = StreamIndex::new(key);
         self.dedupe.clear();
@@ -113,13 +114,13 @@ impl Contents {
         (self.last_message_id, self.last_time) = (Some(Vec::new()), 0);
     }
 
-    /// Takes on what the store's mark says of it.
+    /// Restores the counters from the store's mark.
     pub(super) fn restore(&mut self, mark: StoreMark) {
         (self.failed, self.last_time) = (mark.failed, mark.last_time);
         self.applied = Applied { index: mark.applied, term: mark.term, entries: mark.entries };
     }
 
-    /// How far the store is with all that was handed to it.
+    /// The mark that describes the store after all queued changes.
     pub(super) fn mark(&self) -> StoreMark {
         let applied = self.staged.as_ref().map_or(self.applied, |staged| staged.start);
         StoreMark {
@@ -134,8 +135,8 @@ impl Contents {
         }
     }
 
-    /// Adds a message to the index, its id to those that are known, and its life to those that end;
-    /// whether it fits: it has to be behind the last, and below 4 GiB.
+    /// Adds a message to the index, the duplicate window, the TTLs and the schedules. Returns false
+    /// unless it comes after the last message and is smaller than 4 GiB.
     pub(super) fn add(
         &mut self,
         sequence: Sequence,
@@ -164,7 +165,7 @@ impl Contents {
         true
     }
 
-    /// Moves the last sequence up past messages that are no more, and that this replica may never have seen.
+    /// Moves the last sequence past deleted messages that this replica may never have seen.
     pub(super) fn skip_to(&mut self, last: Sequence) {
         if last > self.index.last() {
             self.index.skip_to(last);
@@ -172,8 +173,8 @@ impl Contents {
         }
     }
 
-    /// Takes out what is before `first`. If that is behind the last message, the last sequence moves up, as
-    /// [`skip_to`](Self::skip_to) does it.
+    /// Removes the messages before `first`. If `first` is beyond the end, the last sequence moves
+    /// up as in [`skip_to`](Self::skip_to).
     pub(super) fn compact(&mut self, first: Sequence) {
         let last = self.index.last();
         self.index.compact(first);
@@ -182,9 +183,9 @@ impl Contents {
         }
     }
 
-    /// Takes out what has ended by the time of a message that is applied.
+    /// Removes the messages that have expired by `now`, the timestamp of the message being applied.
     pub(super) fn expire(&mut self, now: i64, removed: &mut Ranges) {
-        // When the next one ends must follow from the messages that are here, on every replica.
+        // The next expiry must follow from the current messages alone, on every replica.
         if self.only_adds() || !self.lifetimes.any_by(&self.index, now) {
             return;
         }
@@ -195,8 +196,8 @@ impl Contents {
         }
     }
 
-    /// Takes out what the stream has no room for, now that a message was added, and what the message
-    /// itself takes the place of.
+    /// Removes the messages that exceed the stream's limits after one was added, and those that the
+    /// new message replaces.
     pub(super) fn enforce_retention(
         &mut self,
         added: Sequence,
@@ -226,8 +227,8 @@ impl Contents {
         self.lifetimes.prune(&self.index);
     }
 
-    /// Why a message that expects an id before it cannot be stored, if it cannot. A replica that
-    /// never saw the last message takes the leader's word.
+    /// The error for a message whose expected last message id does not match. A replica that never
+    /// saw the last message trusts the leader's check.
     pub(super) fn wrong_last_message_id(&self, fields: &Fields<'_>) -> Option<ApiError> {
         let (expected, last) = (fields.expected_last_message_id?, self.last_message_id.as_ref()?);
         if *expected == last[..] {
@@ -237,20 +238,20 @@ impl Contents {
         Some(ApiError::STREAM_WRONG_LAST_MSG_ID.with(&[("id", &last)]))
     }
 
-    /// Hands a change to the store.
+    /// Queues a change for the store.
     pub(super) fn put(&mut self, out: &mut Outbox, change: StoreChange, bytes: u64) {
         let mark = self.mark();
         self.store.change(out, change, mark, bytes);
         self.marked = true;
     }
 
-    /// The log went on without a change of the store.
+    /// Advances the applied position without a store change.
     pub(super) fn moved(&mut self, applied: Applied) {
         self.marked = self.marked && self.applied == applied;
         self.applied = applied;
     }
 
-    /// Makes the store's mark say how far the log is applied.
+    /// Brings the store's mark up to the applied position.
     pub(super) fn write_mark(&mut self, out: &mut Outbox) {
         if !self.marked {
             self.put(out, StoreChange::Mark, 0);

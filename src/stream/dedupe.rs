@@ -1,10 +1,10 @@
-//! The message ids of a stream's last minutes, so that a message that is published twice is stored
+//! The message ids within a stream's duplicate window, so that a message published twice is stored
 //! once.
 //!
-//! An id is kept as its keyed 128-bit hash: 32 bytes and a place in the table, whatever its length.
-//! Only the leader decides by it, so it is no part of the stream's state; every replica keeps it, so
-//! that each can lead. Ids that were proposed and not yet applied are in it on the leader alone, and
-//! leave it with the leadership (upstream pull request 6486).
+//! An id is kept as its keyed 128-bit hash, and takes 32 bytes plus a table slot whatever its
+//! length. Only the leader consults the ids, so they are not part of the stream's state. Every
+//! replica keeps them so that it can take over. Ids in flight exist only on the leader, and are
+//! dropped when its leadership ends (nats-server pull request 6486).
 
 use alloc::collections::VecDeque;
 
@@ -13,7 +13,7 @@ use siphasher::sip128::SipHasher13;
 
 use crate::ids::Sequence;
 
-/// Upstream's window where a stream names none: two minutes, in nanoseconds.
+/// nats-server's default duplicate window: two minutes, in nanoseconds.
 const DEFAULT_WINDOW: i64 = 120_000_000_000;
 
 /// The ids of one stream.
@@ -24,9 +24,9 @@ pub struct Dedupe {
     max: usize,
     /// In the order in which they were seen.
     ids: VecDeque<Id>,
-    /// How many ids left at the front: what a place in the table counts from.
+    /// The number of ids popped from the front. Positions in `places` include this offset.
     gone: u64,
-    /// Places by hash; only ever asked, never walked.
+    /// Positions by hash. Only looked up, never iterated, which keeps the core deterministic.
     places: HashTable<u64>,
     in_flight: usize,
 }
@@ -39,7 +39,7 @@ struct Id {
     timestamp: i64,
 }
 
-/// What is known of an id.
+/// The status of a known id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// It was stored at this sequence.
@@ -49,8 +49,8 @@ pub enum Seen {
 }
 
 impl Dedupe {
-    /// Keeps ids for `window` nanoseconds (zero for upstream's two minutes, less for not at all),
-    /// and `most` at most.
+    /// Keeps up to `max` ids for `window` nanoseconds. A window of zero means nats-server's default
+    /// of two minutes, and a negative one disables deduplication.
     pub fn new(key: u64, window: i64, max: usize) -> Self {
         Self {
             hasher: SipHasher13::new_with_keys(key, 1),
@@ -63,12 +63,12 @@ impl Dedupe {
         }
     }
 
-    /// Keeps ids for `window` nanoseconds from now on. What it has forgotten it does not learn again.
+    /// Changes the window, in nanoseconds. Ids that have already expired are not restored.
     pub const fn set_window(&mut self, window: i64) {
         self.window = or_default(window);
     }
 
-    /// How many ids are known.
+    /// The number of known ids.
     pub fn len(&self) -> usize {
         self.places.len()
     }
@@ -78,7 +78,7 @@ impl Dedupe {
         self.places.is_empty()
     }
 
-    /// What is known of an id.
+    /// Looks up an id.
     pub fn find(&mut self, id: &[u8], now: i64) -> Option<Seen> {
         self.expire(now);
         let hash = self.hash(id);
@@ -91,12 +91,12 @@ impl Dedupe {
         }
     }
 
-    /// An id was proposed.
+    /// Records an id as in flight.
     pub fn propose(&mut self, id: &[u8], now: i64) {
         self.insert(Id { hash: self.hash(id), sequence: Sequence::ZERO, timestamp: now });
     }
 
-    /// A message with this id was stored.
+    /// Records that a message with this id was stored.
     pub fn store(&mut self, id: &[u8], sequence: Sequence, timestamp: i64) {
         let hash = self.hash(id);
         let stored = Id { hash, sequence, timestamp };
@@ -115,7 +115,7 @@ impl Dedupe {
         let hash = self.hash(id);
         let Some(position) = self.position(hash) else { return };
         if let Some(known) = self.ids.get_mut(position).filter(|id| id.sequence == Sequence::ZERO) {
-            // It keeps its position, to which nothing points any more.
+            // The entry stays in the queue, but the table no longer points to it.
             known.sequence = Sequence::MAX;
             self.in_flight -= 1;
             self.unplace(hash, self.gone + position as u64);
@@ -137,7 +137,7 @@ impl Dedupe {
             }
             let Some(id) = self.ids.get_mut(position) else { break };
             if id.sequence == Sequence::ZERO {
-                // It keeps its position, to which nothing points any more.
+                // The entry stays in the queue, but the table no longer points to it.
                 id.sequence = Sequence::MAX;
                 let hash = id.hash;
                 self.in_flight -= 1;
@@ -159,7 +159,7 @@ impl Dedupe {
         self.hasher.hash(id).as_u128()
     }
 
-    /// Where an id stands among those that are kept.
+    /// An id's position in `ids`.
     fn position(&self, hash: u128) -> Option<usize> {
         let is = |place: &u64| self.at(*place).is_some_and(|id| id.hash == hash);
         let place = self.places.find(table_hash(hash), is)?;
@@ -178,7 +178,7 @@ impl Dedupe {
             self.forget_oldest();
         }
         if let Some(position) = self.position(id.hash) {
-            // The newer one counts; the older one stays as a place that nothing points to.
+            // The newer entry counts. The older one stays in the queue, unreferenced.
             self.unplace(id.hash, self.gone + position as u64);
         }
         let place = self.gone + self.ids.len() as u64;
@@ -186,7 +186,7 @@ impl Dedupe {
         self.in_flight += usize::from(id.sequence == Sequence::ZERO);
         let (gone, ids) = (self.gone, &self.ids);
         self.places.insert_unique(table_hash(id.hash), place, |place| {
-            // A place counts from those that are gone, and points to one that is kept.
+            // Every position in the table is at least `gone`, and refers to a queued id.
             ids.get((*place - gone) as usize).map_or(0, |id| table_hash(id.hash))
         });
     }
@@ -202,7 +202,7 @@ impl Dedupe {
         }
     }
 
-    /// Gives memory back when most of it is not used any more.
+    /// Releases unused memory.
     fn shrink(&mut self) {
         self.ids.shrink_to(self.ids.len() * 2);
         let (gone, ids) = (self.gone, &self.ids);
@@ -222,7 +222,7 @@ const fn or_default(window: i64) -> i64 {
     if window == 0 { DEFAULT_WINDOW } else { window }
 }
 
-/// The half of an id's hash that the table sorts by.
+/// The half of an id's hash that the table uses.
 const fn table_hash(hash: u128) -> u64 {
     hash as u64
 }

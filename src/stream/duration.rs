@@ -1,11 +1,11 @@
-//! Durations as Go writes them, such as `1h30m` or `1.5s`.
+//! Durations in Go's format, such as `1h30m` or `1.5s`.
 //!
-//! Upstream: `time.ParseDuration` of Go's library, which reads what headers say of times.
+//! Upstream: Go's `time.ParseDuration`, which nats-server uses for durations in headers.
 
 use alloc::format;
 use alloc::string::String;
 
-/// Nanoseconds of each unit; longer names before those that they begin with.
+/// Nanoseconds per unit. A name comes before any name that is its prefix.
 const UNITS: [(&[u8], u64); 8] = [
     (b"ns", 1),
     (b"us", 1_000),
@@ -17,7 +17,7 @@ const UNITS: [(&[u8], u64); 8] = [
     (b"h", 3600 * 1_000_000_000),
 ];
 
-/// The nanoseconds that a text says; none if it is no duration, or does not fit 63 bits.
+/// Parses a duration into nanoseconds. Returns `None` if it is invalid or does not fit in 63 bits.
 pub(super) fn parse(text: &[u8]) -> Option<i64> {
     let (negative, mut rest) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -48,7 +48,7 @@ pub(super) fn parse(text: &[u8]) -> Option<i64> {
     Some(if negative { -sum } else { sum })
 }
 
-/// As many seconds in Go's words.
+/// Formats a number of seconds as Go does.
 pub(super) fn of_seconds(seconds: i64) -> String {
     let (hours, minutes, seconds) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
     match (hours, minutes) {
@@ -58,7 +58,7 @@ pub(super) fn of_seconds(seconds: i64) -> String {
     }
 }
 
-/// A number, what follows it, and whether there was a digit at all.
+/// Parses leading digits. Returns the number, the remaining text, and whether there was a digit.
 fn digits(text: &[u8]) -> Option<(u64, &[u8], bool)> {
     let count = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     let (digits, rest) = text.split_at_checked(count)?;
@@ -69,7 +69,7 @@ fn digits(text: &[u8]) -> Option<(u64, &[u8], bool)> {
     Some((number, rest, count > 0))
 }
 
-/// What stands behind a point, over which power of ten, and what follows.
+/// Parses a decimal fraction. Returns its numerator, its denominator and the remaining text.
 fn fraction(text: &[u8]) -> (u64, u64, &[u8]) {
     let [b'.', after @ ..] = text else { return (0, 1, text) };
     let mut rest = after;
@@ -85,7 +85,7 @@ fn fraction(text: &[u8]) -> (u64, u64, &[u8]) {
     (number, scale, rest)
 }
 
-/// The nanoseconds of a unit, and what follows it.
+/// Parses a unit. Returns its nanoseconds and the remaining text.
 fn unit(text: &[u8]) -> Option<(u64, &[u8])> {
     UNITS.iter().find_map(|(name, nanos)| Some((*nanos, text.strip_prefix(*name)?)))
 }

@@ -1,4 +1,4 @@
-//! Whether a stream is sound: what its parts say of the same messages.
+//! Consistency checks between a stream's counters.
 
 use alloc::string::String;
 
@@ -6,7 +6,7 @@ use super::Stream;
 use crate::raft::invariants::holds;
 
 impl Stream {
-    /// Looks for a relation that does not hold, in constant time, and says which.
+    /// Checks the invariants in constant time, and describes the first violation.
     pub(crate) fn check_invariants(&self) -> Result<(), String> {
         let index = &self.contents.index;
         let (first, last, messages) = (index.first(), index.last(), index.messages());

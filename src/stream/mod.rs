@@ -1,26 +1,29 @@
-//! One replicated stream on top of a group.
+//! A replicated stream: the state machine on top of one Raft group.
 //!
-//! A [`Stream`] is a pure machine. The node hands it what concerns it, in this order:
+//! A [`Stream`] does no I/O. The node drives it in this order:
 //!
-//! 1. [`open`](Stream::open) once, with the store's mark; reads go to
+//! 1. [`open`](Stream::open) once, with the store's mark. Read results go to
 //!    [`handle_read`](Stream::handle_read) until [`Notice::Ready`].
-//! 2. [`install`](Stream::install) whenever the group has a snapshot that the machine has to take on,
-//!    and [`apply`](Stream::apply) for each committed record while it is not
-//!    [`paused`](Stream::paused).
-//! 3. [`leadership_gained`](Stream::leadership_gained) when this node leads and has handed over every
-//!    record of earlier leaders, [`leadership_lost`](Stream::leadership_lost) when that ends;
-//!    [`set_leader`](Stream::set_leader) whenever another leads.
-//! 4. Requests of clients, messages of peers, finished stores and syncs, and deadlines as they come.
+//! 2. [`install`](Stream::install) whenever the group has a snapshot for the state machine, and
+//!    [`apply`](Stream::apply) for each committed record unless [`paused`](Stream::paused).
+//! 3. [`leadership_gained`](Stream::leadership_gained) once this node leads and every record of
+//!    earlier leaders is applied, [`leadership_lost`](Stream::leadership_lost) when it steps down,
+//!    and [`set_leader`](Stream::set_leader) whenever the leader changes.
+//! 4. Client requests, peer messages, completed writes and syncs, and deadlines as they occur.
 //!
-//! After each of them [`poll`](Stream::poll) has what the node must know.
+//! After each call, the node drains [`poll`](Stream::poll).
 //!
-//! The rooms. Alike on every replica: `apply` takes records in, and `contents` has what comes of it, with `index`,
-//! `dedupe` and what is on its way to the `store`; `staging` keeps a batch until it is whole; `configuration`,
-//! `bounds`, `lifetimes`, `markers`, `schedule` with `schedule_memory`, and `transform` are what a stream can be told
-//! to do. The leader alone: `leadership`, `publish` with `checks`, `batch` and `counter`, `expiry`, and `others` for
-//! what the other members have. Getting what lacks: `restore` reads the store, `mend` fetches what it lost and `renew`
-//! what is not believed; `catchup` asks for what a snapshot has, `exact` says from when on the replica has just that,
-//! `compare` finds replicas that differ. Tools: `header`, `header_edit`, `duration`, `read`, `state`, `invariants`.
+//! # Modules
+//!
+//! * Replicated state: `apply` applies records to `contents`, which holds the `index`, the `dedupe`
+//!   window and the `store` queue. `staging` holds an atomic batch until it commits.
+//! * Stream features: `reconfigure`, `retention`, `schedule` and `transform`.
+//! * Leader only: `publish` validates and proposes messages, and `peer_completeness` tracks which
+//!   peers have every message.
+//! * Recovery: `restore` rebuilds the index from the store, `catchup` fetches a snapshot's
+//!   messages, `repair` fetches lost or wrong ones, `scrub` finds replicas that differ, and `space`
+//!   applies the storage limit to fetched messages.
+//! * Helpers: `duration`, `read`, `state` and `invariants`.
 
 pub mod catchup;
 pub mod dedupe;
@@ -86,66 +89,67 @@ pub use state::{Snapshot, decode_snapshot};
 pub struct Stream {
     group: GroupId,
     me: PeerId,
-    /// Where this stream's catchups are asked for.
+    /// The subject for this stream's catchup requests.
     sync: Subject,
-    /// How the stream is meant to be: new messages are checked by it.
+    /// The desired configuration, against which new messages are validated.
     config: StreamConfig,
-    /// Whether its log says so too, and decides what applied messages do.
+    /// Whether the configuration is replicated through the log, which then determines the effect of
+    /// applied messages.
     configured_by_log: bool,
     /// Whether `first_seq` comes from the first configuration in the log, and not from `config`.
     first_sequence_from_log: bool,
-    /// How often the meta group has changed the configuration.
+    /// The number of times the meta group has changed the configuration.
     updates: u64,
     domain: String,
     acks: PublishAckTemplate,
-    /// Keeps hashes from being foreseen.
+    /// The key that makes hashes unpredictable.
     key: u64,
-    /// A copy of the node's, for [`deadline`](Self::deadline).
+    /// A copy of the node's wall clock, for [`deadline`](Self::deadline).
     wall: WallClock,
     contents: Contents,
     phase: Phase,
     leader: Option<PeerId>,
-    /// The other members of the group, and those before them that the log names.
+    /// The group's other members, including former members that the log still names.
     others: Arc<[PeerId]>,
-    /// The other members that count now.
+    /// The group's other current members.
     members: Arc<[PeerId]>,
-    /// Servers that said that they read no binary snapshots.
+    /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
     leadership: Option<Leadership>,
     reads: Reads,
     server: Server,
     scrub: ScrubState,
-    /// What this leader knows of the messages of others.
+    /// Which peers have every message, as far as this leader knows.
     completeness: PeerCompleteness,
     snapshot: Option<PendingSnapshot>,
-    /// A snapshot that came before the store was read.
+    /// A snapshot that arrived before the store was read.
     snapshot_waiting: Option<(Applied, Snapshot)>,
-    /// How the last catchup went.
+    /// The result of the last catchup.
     last_catchup: Option<CatchupProgress>,
-    /// What the stream itself proposes.
+    /// Proposals that the stream itself originates.
     proposals: VecDeque<Proposal>,
-    /// Room for answers.
+    /// A shared buffer for publish acks.
     answers: BytesMut,
     notices: VecDeque<Notice>,
 }
 
-/// What a stream is doing.
+/// A stream's lifecycle phase.
 #[derive(Debug)]
 #[allow(clippy::large_enum_variant, reason = "a stream has one")]
 enum Phase {
-    /// Waits for its store to be opened.
+    /// Waiting for the store to be opened.
     Opening,
-    /// Reads its store.
+    /// Reading the store.
     Restoring(Restore),
-    /// Applies.
+    /// Applying records.
     Current,
-    /// Lacks messages of a snapshot.
+    /// Fetching the messages of a snapshot.
     CatchingUp(Follower),
-    /// Cannot go on.
+    /// Stopped after a fatal error.
     Stopped(Stopped),
 }
 
-/// A snapshot whose store is not on disk yet.
+/// A snapshot that waits for the store to be synced.
 #[derive(Debug)]
 struct PendingSnapshot {
     index: Index,
@@ -154,47 +158,50 @@ struct PendingSnapshot {
     through: StoreId,
 }
 
-/// What the node must know.
+/// A notification from the stream to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// The store is read; records may be applied.
+    /// The store has been read, so records may be applied.
     Ready,
-    /// All that the installed snapshot says is there and on disk; applies go on.
+    /// Every message of the installed snapshot is on disk, so applying resumes.
     CaughtUp,
-    /// A snapshot that [`Stream::snapshot`] began, whose store is on disk: the log may be compacted.
+    /// The store is synced for a snapshot that [`Stream::snapshot`] began, so the log may be
+    /// compacted.
     Snapshot {
         /// The last record that it covers.
         index: Index,
         /// The term of that record.
         term: Term,
-        /// The state.
+        /// The encoded stream state.
         data: Bytes,
     },
-    /// Another member has a snapshot through this record, so it is committed: who has it may apply it.
+    /// Another member has a snapshot through this record, so it is committed. This node may apply
+    /// it if its log contains it.
     Committed(Position),
-    /// What [`Canary::GivesLogUp`] does: the log is deleted.
+    /// Deletes the log. Only the canary `GivesLogUp` emits this.
     #[cfg(feature = "canaries")]
     LogGivenUp,
-    /// Messages that are here are fetched anew: this node must not lead before [`Ready`](Self::Ready).
+    /// The store is being rescanned and repaired. This node must not lead before
+    /// [`Ready`](Self::Ready).
     Renewing,
-    /// The store lost messages, and what was found; they are mended while it is being read.
+    /// The store lost messages because of this damage. They are repaired while the store is read.
     StoreDamaged(Damage),
-    /// This node must not lead now, and why.
+    /// This node must not lead now, for the given reason.
     StepDown(String),
-    /// The stream cannot go on, and why: the group has to stand aside.
+    /// The stream stopped for the given reason, and this member of the group must halt.
     Stopped(String),
 }
 
-/// The subject on which a stream's catchups are asked for: `$JSC.SYNC.` and eight digits that every
-/// member makes from the group's name alike.
+/// The subject for a stream's catchup requests: `$JSC.SYNC.` and eight characters that every member
+/// derives from the group's name.
 pub fn sync_subject(group: &GroupName) -> Subject {
     Subject::from(format!("$JSC.SYNC.{}", PeerId::from_name(group.as_str())))
 }
 
-/// Whether a stream of this configuration can be kept.
+/// Checks that a stream configuration is valid and that jetwake supports it.
 ///
 /// # Errors
-/// [`ConfigError`] names the field of the configuration that is not supported.
+/// [`ConfigError`] names the field that is invalid or unsupported.
 pub fn check_config(config: &StreamConfig) -> Result<(), ConfigError> {
     let unsupported = [
         ("retention", config.retention != RetentionPolicy::Limits),
@@ -238,7 +245,7 @@ fn check_transform(config: &StreamConfig) -> Result<(), ConfigError> {
     let Some(given) = &config.subject_transform else { return Ok(()) };
     let why = match Transform::new(&given.src, &given.dest) {
         Err(error) => error.to_string(),
-        // Its leader adds to the last message of a subject before the next one is there.
+        // The leader must know a message's stored subject in advance, to add to that subject's sum.
         Ok(Some(transform)) if transform.is_random() && config.allow_msg_counter => {
             "a counter needs subjects that are not random".into()
         }
@@ -247,7 +254,7 @@ fn check_transform(config: &StreamConfig) -> Result<(), ConfigError> {
     Err(ConfigError { field: "subject_transform".into(), why })
 }
 
-/// Fills in what a configuration means without saying so.
+/// Fills in the defaults and settings that a configuration implies.
 fn complete(config: &mut StreamConfig) {
     if config.subjects.is_empty() && config.mirror.is_none() {
         config.subjects.push(config.name.clone());
@@ -256,14 +263,14 @@ fn complete(config: &mut StreamConfig) {
         (config.allow_msg_ttl, config.allow_rollup_hdrs, config.deny_purge) = (true, true, false);
     }
     if config.allow_msg_schedules {
-        // A schedule takes the place of the one before.
+        // A schedule replaces the previous one by a rollup.
         (config.allow_rollup_hdrs, config.deny_purge) = (true, false);
     }
 }
 
 impl Stream {
-    /// A stream that waits for [`open`](Self::open). Without subjects it takes its own name, as
-    /// upstream's.
+    /// Creates a stream that waits for [`open`](Self::open). As in nats-server, a stream without
+    /// subjects uses its name as its subject.
     pub fn new(
         group: GroupId,
         name: &GroupName,
@@ -307,21 +314,20 @@ impl Stream {
         }
     }
 
-    /// Where catchups are asked for, if not at the [`sync_subject`] of the group; before
+    /// Overrides the group's [`sync_subject`] for catchup requests. Call it before
     /// [`open`](Self::open).
     pub fn set_sync(&mut self, sync: Subject) {
         self.contents.sync.clone_from(&sync);
         self.sync = sync;
     }
 
-    /// The JetStream domain that acknowledgements and infos name; none if it is empty.
+    /// Sets the JetStream domain named in publish acks and stream info. Empty means no domain.
     pub fn set_domain(&mut self, domain: &str) {
         self.domain = domain.into();
         self.acks = PublishAckTemplate::new(&self.config.name, Some(domain));
     }
 
-    /// The stream ends here: whoever waits is told that nothing is known, and who is served that it
-    /// is served no longer.
+    /// Closes the replica: fails pending requests with an unknown outcome, and ends all catchups.
     pub fn close(&mut self, context: &mut Context<'_>) {
         self.leadership_lost(context);
         self.close_reads(context);
@@ -335,44 +341,44 @@ impl Stream {
         }
     }
 
-    /// What the node must know; call until there is none.
+    /// Returns the next notice. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Notice> {
         self.notices.pop_front()
     }
 
-    /// The JetStream domain that it is in; empty if it is in none.
+    /// The stream's JetStream domain, or empty if it has none.
     pub fn domain(&self) -> &str {
         &self.domain
     }
 
-    /// Its configuration.
+    /// The stream's configuration.
     pub const fn config(&self) -> &StreamConfig {
         &self.config
     }
 
-    /// Whether records must wait: the store is being read, a snapshot is being caught up with, or
-    /// the store has too much to take.
+    /// Whether records must wait: the store is being read, a catchup is in progress, or too many
+    /// bytes are queued for the store.
     pub fn paused(&self, context: &Context<'_>) -> bool {
         let full = self.contents.store.bytes() >= context.limits.store_in_flight.get();
         full || !matches!(self.phase, Phase::Current)
     }
 
-    /// The last record that is applied.
+    /// The index of the last applied record.
     pub const fn applied(&self) -> Index {
         self.contents.applied.index
     }
 
-    /// Whether it has all that its group has applied: it is neither restoring nor catching up.
+    /// Whether the stream is applying records, rather than restoring, catching up or stopped.
     pub const fn is_current(&self) -> bool {
         matches!(self.phase, Phase::Current)
     }
 
-    /// Whether the store has been read, so that the state is that of the disk or newer.
+    /// Whether the store has been read, so that the state is at least as new as the disk's.
     pub const fn is_open(&self) -> bool {
         !matches!(self.phase, Phase::Opening | Phase::Restoring(_))
     }
 
-    /// Why the stream cannot go on, if it cannot.
+    /// The reason why the stream stopped, if it did.
     pub fn stopped(&self) -> Option<&str> {
         match &self.phase {
             Phase::Stopped(stopped) => Some(stopped.why()),
@@ -380,12 +386,12 @@ impl Stream {
         }
     }
 
-    /// The followers that this replica serves.
+    /// The followers that are catching up from this replica.
     pub const fn catchup_peers(&self) -> &CatchupPeers {
         self.server.peers()
     }
 
-    /// Another leads the group, or nobody that is known.
+    /// Records the group's leader, or `None` if it is unknown.
     pub fn set_leader(&mut self, context: &mut Context<'_>, leader: Option<PeerId>) {
         if self.leader != leader {
             self.leader = leader;
@@ -393,15 +399,15 @@ impl Stream {
         }
     }
 
-    /// The other members of the group, and those before them that the log names, of whom a catchup
-    /// may ask while nobody leads.
+    /// Sets the peers that a catchup may use while there is no leader: the other members, including
+    /// former members that the log still names.
     pub fn set_others(&mut self, others: &Arc<[PeerId]>) {
         if !Arc::ptr_eq(&self.others, others) {
             self.others = others.clone();
         }
     }
 
-    /// The other members that count now, with whom this replica is compared.
+    /// Sets the other current members, with which a scrub compares this replica.
     pub fn set_members(&mut self, context: &mut Context<'_>, members: &Arc<[PeerId]>) {
         if Arc::ptr_eq(&self.members, members) {
             return;
@@ -413,12 +419,12 @@ impl Stream {
         }
     }
 
-    /// How this replica compared with the others; none if it did not yet.
+    /// The result of the last scrub, or `None` before the first.
     pub const fn compared(&self) -> Option<&Compared> {
         self.scrub.last.as_ref()
     }
 
-    /// A server says whether it reads binary snapshots.
+    /// Records whether a server can read binary snapshots.
     pub fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
         if binary {
             self.legacy.remove(&peer);
@@ -427,7 +433,7 @@ impl Stream {
         }
     }
 
-    /// This node leads, and every record of earlier leaders was applied here.
+    /// Starts a leadership. Every record of earlier leaders must have been applied.
     pub fn leadership_gained(&mut self, context: &mut Context<'_>) {
         self.leadership_lost(context);
         if !self.is_current() && !context.limits.planted(Canary::HalfCaughtUpLeads) {
@@ -442,7 +448,8 @@ impl Stream {
         self.begin_scrub(context);
     }
 
-    /// This node leads no longer: clients whose proposals are in flight are told to ask another.
+    /// Ends the leadership. Clients with proposals in flight get an error, so that they retry with
+    /// the next leader.
     pub fn leadership_lost(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = self.leadership.take() {
             leadership.lost(&self.acks, self.config.no_ack, context.out);
@@ -455,9 +462,11 @@ impl Stream {
         self.stop_scrub(context);
     }
 
-    /// Begins a snapshot of what is applied: [`Notice::Snapshot`] follows when the store is on disk.
-    /// Whether it was begun: not while one is under way, while records are not applied, or in the
-    /// middle of a record or of a batch.
+    /// Begins a snapshot of the applied state. [`Notice::Snapshot`] follows once the store is
+    /// synced.
+    ///
+    /// Returns false if another snapshot is pending, if the stream is not current or is in add-only
+    /// mode, or in the middle of a record or batch.
     pub fn snapshot(&mut self, context: &mut Context<'_>) -> bool {
         let Applied { index, term, entries } = self.contents.applied;
         let contents = &self.contents;
@@ -473,8 +482,8 @@ impl Stream {
         true
     }
 
-    /// Whether the store has all of the log up to this record on disk; it is synced if need be. A replica
-    /// that cannot go on has all that it can have.
+    /// Whether the effects of the log through this record are on disk in the store. Starts a sync
+    /// if needed. Always true for a stopped replica, which can store nothing more.
     pub fn keeps(&mut self, context: &mut Context<'_>, through: Index) -> bool {
         match &self.phase {
             Phase::Opening | Phase::Restoring(_) | Phase::CatchingUp(_) => false,
@@ -487,7 +496,7 @@ impl Stream {
         }
     }
 
-    /// Whether a snapshot waits for its store to be on disk.
+    /// Whether a snapshot is waiting for the store to be synced.
     pub const fn snapshotting(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -499,12 +508,12 @@ impl Stream {
         }
     }
 
-    /// The store has taken every change up to this one.
+    /// Handles the store's completion of every change up to this one.
     pub fn handle_stored(&mut self, through: StoreId) {
         self.contents.store.stored(through);
     }
 
-    /// The store is on disk up to this change.
+    /// Handles the completed sync of every change up to this one.
     pub fn handle_synced(&mut self, context: &mut Context<'_>, through: StoreId) {
         self.contents.store.synced(through);
         self.contents.settled();
@@ -512,7 +521,7 @@ impl Stream {
         self.catchup_went_on(context);
     }
 
-    /// Messages that this stream asked its store for.
+    /// Handles the result of a read from the store.
     pub fn handle_read(
         &mut self,
         context: &mut Context<'_>,
@@ -531,8 +540,7 @@ impl Stream {
         self.scrub_read(context, load, messages, next);
     }
 
-    /// The store says that it lost messages which this stream asked for: they are mended. Who wanted
-    /// them is refused.
+    /// Handles a read that found messages lost. Fails the read and starts a repair.
     pub fn handle_messages_lost(
         &mut self,
         context: &mut Context<'_>,
@@ -550,7 +558,7 @@ impl Stream {
         }
     }
 
-    /// A read of this stream's failed.
+    /// Handles a failed read from the store.
     pub fn handle_read_failed(&mut self, context: &mut Context<'_>, load: LoadId, why: &str) {
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
             return self.stop(context, format!("the store cannot be read: {why}"));
@@ -562,7 +570,7 @@ impl Stream {
         self.scrub_read_failed(context, load);
     }
 
-    /// A peer asks for messages. `log` is the last record of this node's log.
+    /// Handles a peer's catchup request. `log` is the last index of this node's log.
     pub fn handle_sync_request(
         &mut self,
         context: &mut Context<'_>,
@@ -580,12 +588,12 @@ impl Stream {
                 return context.out.report(self.group, report);
             }
         };
-        // A nats-server names nobody: its subject is the leader's alone.
+        // A request from nats-server names no recipient, because only the leader subscribes there.
         let meant = match request.of {
             Some(of) => of == self.me,
             None => from.is_some() || self.leadership.is_some(),
         };
-        // What is not current cannot serve; the asker will ask again.
+        // Only a current replica can serve. The requester will retry.
         if meant && self.is_current() {
             if request.term > Term::ZERO && request.min_applied > self.contents.applied.index {
                 let position = Position { index: request.min_applied, term: request.term };
@@ -601,12 +609,12 @@ impl Stream {
         }
     }
 
-    /// Whether a peer gets messages from this replica.
+    /// Whether this replica is serving a catchup to the peer.
     pub fn serves(&self, peer: PeerId) -> bool {
         self.server.serves(peer)
     }
 
-    /// A peer acknowledges what this replica serves, or aborts it.
+    /// Handles a peer's ack or abort of a catchup that this replica serves.
     pub fn handle_catchup_ack(
         &mut self,
         context: &mut Context<'_>,
@@ -618,14 +626,14 @@ impl Stream {
         self.end_served(context);
     }
 
-    /// It is the turn of one that this stream serves to take room of the node's budget.
+    /// Resumes a catchup that was waiting for the node's budget.
     pub fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
         self.server.budget_available(context, token);
         self.end_served(context);
     }
 
-    /// When the stream wants to be woken, and why: a catchup, on either side, must make progress, a
-    /// message expires, a batch is given up, or a schedule sends.
+    /// The next deadline and its cause: a catchup on either side, a message's expiry, a batch
+    /// timeout, a schedule or a scrub.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         let follower = match &self.phase {
             Phase::CatchingUp(follower) => follower.deadline(&self.contents),
@@ -645,7 +653,7 @@ impl Stream {
         catchup.into_iter().chain(others).min()
     }
 
-    /// A moment of [`deadline`](Self::deadline) has come.
+    /// Handles an expired [`deadline`](Self::deadline).
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         self.server.handle_deadline(context);
         self.catchup_deadline(context);
@@ -656,7 +664,7 @@ impl Stream {
         self.advance_scrub(context);
     }
 
-    /// Lets go on who waited for this replica to apply more.
+    /// Resumes the catchups and the scrub request that waited for this replica to apply more.
     fn serve_waiting(&mut self, context: &mut Context<'_>) {
         let verdict = self.server.applied(context, self.reach());
         self.judge(verdict);

@@ -1,11 +1,11 @@
-//! Which other members have every message, before a replica is let go.
+//! Tracks which peers have every message, which the leader must know before it removes a replica.
 //!
-//! A member acknowledges records of the log although it may still lack the messages that a snapshot stands
-//! for. So the leader asks it for its state, as at the end of a catchup: who tells it lacks nothing up to the
-//! record that it names, and what comes behind that it gets by the log. Who needed a snapshot since is asked
-//! again.
+//! A member acknowledges log records even while it is missing a snapshot's messages. So the leader
+//! requests its state, as at the end of a catchup. A member that responds has every message up to
+//! the requested record, and gets later ones through the log. The leader queries a member again if
+//! it has needed a snapshot since.
 //!
-//! Upstream lets replicas go when the log of the others is current (its pull request 8460).
+//! Upstream: removes replicas once the other members' logs are current (pull request 8460).
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -22,21 +22,21 @@ use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{CatchupState, SyncRequest};
 
-/// What other members said of their messages, as long as this one leads.
+/// The peers' responses during this leadership.
 #[derive(Debug, Default)]
 pub(super) struct PeerCompleteness {
-    /// The last record with which each had every message.
+    /// The last record through which each peer had every message.
     complete_through: BTreeMap<PeerId, Index>,
-    /// What is asked of whom.
+    /// The outstanding query to each peer.
     queries: BTreeMap<PeerId, Query>,
     /// Peers whose catchup requests showed that they are jetwake nodes.
     jetwake_peers: BTreeSet<PeerId>,
 }
 
-/// A question for every message up to a record.
+/// A query whether a peer has every message through a record.
 #[derive(Debug)]
 struct Query {
-    /// Where the answer is awaited.
+    /// The inbox for the response.
     inbox: Subject,
     at: Time,
     through: Index,
@@ -50,7 +50,7 @@ impl PeerCompleteness {
         self.jetwake_peers.insert(peer);
     }
 
-    /// Another leads.
+    /// Clears all state when the leadership ends.
     pub(super) fn forget(&mut self, out: &mut Outbox) {
         self.queries.values().for_each(|query| out.unsubscribe(&query.inbox));
         *self = Self::default();
@@ -58,8 +58,9 @@ impl PeerCompleteness {
 }
 
 impl Stream {
-    /// Whether a member is known to have every message that its log does not bring. The last snapshot that this
-    /// leader has sent it is `snapshot`; an earlier one may have sent others, however far back the log here goes.
+    /// Whether a member is known to have every message that its log will not supply. `snapshot` is
+    /// the index of the last snapshot that this leader sent it. An earlier leader may have sent
+    /// others, however far back this node's log goes.
     pub fn has_all(&self, peer: PeerId, snapshot: Index) -> bool {
         if peer == self.me {
             return self.is_current() && !self.contents.only_adds();
@@ -76,35 +77,35 @@ impl Stream {
         assigned_by_nats && !self.completeness.jetwake_peers.contains(&peer)
     }
 
-    /// What members said may be old: they are asked again.
+    /// Discards all responses as possibly stale, so that the members are queried again.
     pub fn forget_who_has_all(&mut self) {
         self.completeness.complete_through.clear();
     }
 
-    /// What a member said is not true any more.
+    /// Discards a member's response, and cancels any query to it.
     pub fn forget_of(&mut self, context: &mut Context<'_>, peer: PeerId) {
         self.completeness.complete_through.remove(&peer);
         self.stop_asking(context, peer);
     }
 
-    /// An answer of a member is not awaited any more.
+    /// Cancels the query to a member.
     pub fn stop_asking(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if let Some(query) = self.completeness.queries.remove(&peer) {
             context.out.unsubscribe(&query.inbox);
         }
     }
 
-    /// Whether a member was asked a moment ago, and did not answer yet.
+    /// Whether a query to a member is outstanding and less than a heartbeat old.
     pub fn asked_lately(&self, context: &Context<'_>, peer: PeerId) -> bool {
         let query = self.completeness.queries.get(&peer);
         query.is_some_and(|query| context.now.since(query.at) < context.timers.heartbeat)
     }
 
-    /// Asks members whether they have every message up to a record each: that before the log's first, or that of
-    /// the snapshot which they were sent.
+    /// Queries whether each member has every message through its given record: the one before the
+    /// log's first, or that of the snapshot sent to the member.
     pub fn ask_for_all(&mut self, context: &mut Context<'_>, members: &[(PeerId, Index)]) {
         for (peer, through) in members {
-            // Any message will do, be it gone: a request has to name one.
+            // A request must name a message. Any will do, even a deleted one.
             let request = SyncRequest {
                 peer: Some(self.me),
                 first: Sequence::new(1),
@@ -130,7 +131,7 @@ impl Stream {
         }
     }
 
-    /// A message reached an inbox of this stream's while it is current.
+    /// Handles a message on one of the stream's inboxes, if it responds to a query.
     pub(super) fn handle_completeness_response(
         &mut self,
         context: &mut Context<'_>,
@@ -143,12 +144,13 @@ impl Stream {
         let Some((peer, through)) = found.map(|(peer, query)| (*peer, query.through)) else {
             return;
         };
-        // The message that was named comes first.
+        // The requested message arrives before the state.
         if from.is_some_and(|from| from != peer) || !CatchupState::is_one(payload) {
             return;
         }
         if CatchupState::decode(payload, context.limits).is_ok() {
-            // It had that much to answer at all. What it names may be what it still waits for.
+            // A response proves that the peer applied `through`. The index in it may be one that
+            // the peer has yet to reach.
             self.completeness.complete_through.insert(peer, through);
             self.completeness.queries.remove(&peer);
             context.out.unsubscribe(at);

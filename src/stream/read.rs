@@ -1,4 +1,4 @@
-//! Reads of clients from this replica.
+//! Client reads from this replica.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -14,7 +14,7 @@ use crate::subject;
 use crate::time::Time;
 use crate::wire::{ApiError, StreamMessage, WireError};
 
-/// Reads of clients that wait for the store at the same time; the next is refused.
+/// Maximum client reads waiting for the store. Further reads are rejected.
 const MAX_PENDING_READS: usize = 1024;
 
 /// The reads that wait for the store.
@@ -22,9 +22,9 @@ const MAX_PENDING_READS: usize = 1024;
 pub(super) struct Reads(BTreeMap<LoadId, RequestId>);
 
 impl Stream {
-    /// Reads messages from `first` on: `most` of them, `bytes` of them, but at least one if there is
-    /// one. A replica that is not current refuses: what it lacks would look as if it were gone, and a
-    /// batch might be there in part.
+    /// Reads from `first` on, up to `max` messages and `bytes` bytes, but at least one message if
+    /// there is one. A replica that is not current rejects the read, because missing messages would
+    /// look deleted and a batch might be partly visible.
     pub fn read(
         &mut self,
         context: &mut Context<'_>,
@@ -39,7 +39,7 @@ impl Stream {
         self.load_for(context, request, range, (max.max(1), bytes));
     }
 
-    /// Reads the newest message of the subjects that `filter` takes; all if it is empty.
+    /// Reads the newest message that matches `filter`. An empty filter matches every subject.
     pub fn read_last(&mut self, context: &mut Context<'_>, request: RequestId, filter: &[u8]) {
         let index = &self.contents.index;
         let newest = match filter {
@@ -74,7 +74,7 @@ impl Stream {
         !self.is_current()
     }
 
-    /// There is no such message, as far as this replica can say.
+    /// Responds with no messages, or with an error if this replica is not current.
     fn answer_nothing(&self, context: &mut Context<'_>, request: RequestId) {
         let answer = if self.is_not_readable() {
             refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL)
@@ -84,7 +84,7 @@ impl Stream {
         context.out.answer(request, answer);
     }
 
-    /// Messages for a client, if `load` is its read.
+    /// Responds to a client, if `load` is its read.
     pub(super) fn client_read(
         &mut self,
         context: &mut Context<'_>,
@@ -104,7 +104,7 @@ impl Stream {
         context.out.answer(request, answer);
     }
 
-    /// Nobody will answer the reads that wait.
+    /// Fails all pending reads.
     pub(super) fn close_reads(&mut self, context: &mut Context<'_>) {
         for request in core::mem::take(&mut self.reads.0).into_values() {
             let answer = refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL);
@@ -112,7 +112,7 @@ impl Stream {
         }
     }
 
-    /// A read failed, perhaps a client's.
+    /// Responds with an error, if the failed `load` is a client's read.
     pub(super) fn client_read_failed(
         &mut self,
         context: &mut Context<'_>,
@@ -125,7 +125,7 @@ impl Stream {
     }
 }
 
-/// A stored message as clients see it.
+/// Decodes a stored message for a client.
 fn message(stored: &StoredMessage, limits: &Limits) -> Result<Message, WireError> {
     let message = StreamMessage::decode(&stored.record, limits)?;
     Ok(Message {

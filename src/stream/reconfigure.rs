@@ -1,19 +1,19 @@
-//! How a running stream becomes another: by an entry of its own log, so that every replica takes it up
+//! Changes a running stream's configuration through its own log, so that every replica switches
 //! between the same two messages.
 //!
-//! The meta group says how the stream is meant to be. By that its leader checks new messages, and proposes
-//! it before it takes any. What a message does when it is applied follows from what the log said last:
-//! its bounds, how long messages live, the subjects they are stored under. A snapshot says it too, and the
-//! store remembers it, so whoever begins anywhere begins with what holds there.
+//! The meta group supplies the desired configuration. The stream's leader validates new messages
+//! against it, and proposes it before accepting any. The effect of an applied message (limits,
+//! expiry, subject transform) follows from the last configuration in the log. Snapshots and the
+//! store contain it too, so a replica has the right configuration wherever it starts.
 //!
 //! In a self-managed stream the members' own settings take the meta group's place: the leader
 //! proposes those of a majority, and every member checks messages by the configuration in the log.
 //!
-//! The log of a stream that nats-servers assigned has no such entry, as they would not know it. Such a stream stays as
-//! it was given.
+//! The log of a stream that nats-server assigned has no such entry, because nats-server could not
+//! decode it. Such a stream keeps its initial configuration.
 //!
-//! Upstream: `updateWithAdvisory` in `server/stream.go` and `UpdateConfig` in `server/filestore.go`, which
-//! each replica does when it hears of the change.
+//! Upstream: `updateWithAdvisory` in `server/stream.go` and `UpdateConfig` in
+//! `server/filestore.go`, which each replica runs when it learns of the change.
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -35,19 +35,19 @@ use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::time::{Duration, Time};
 use crate::wire::{ConfigureStream, StreamConfig};
 
-/// Rest before a configuration is proposed again for which the group had no room.
+/// The delay before a configuration is proposed again after the group rejected the proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// Bytes of JSON that an entry of a stream's log may have: each replica gets it in one message, and stops if it cannot
-/// read it.
+/// Maximum bytes of JSON in one entry of a stream's log. Each replica receives the entry in one
+/// message, and stops if it cannot decode it.
 pub(super) fn longest_json(limits: &Limits) -> u64 {
     limits.json.get().min(limits.peer_message.get().saturating_sub(APPEND_ENTRY_OVERHEAD))
 }
 
-/// Whether an entry of its log can say how a stream is. Then there is room for its deletes too.
+/// Checks that a configuration fits in one log entry. If it does, so do the stream's deletes.
 ///
 /// # Errors
-/// Why not.
+/// A text that names the exceeded limits.
 pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<(), String> {
     let mut config = config.clone();
     complete(&mut config);
@@ -62,9 +62,11 @@ pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<
 }
 
 impl Stream {
-    /// How the stream is meant to be from now on, as the meta group says, which has changed it so many times, or as this
-    /// server's settings do.
-    /// The first time before anything is applied, so that the log says it before it has a message.
+    /// Sets the desired configuration, from the meta group or this server's settings. `updates`
+    /// counts the meta group's changes to it.
+    ///
+    /// The first call must come before anything is applied, so that the configuration precedes
+    /// every message in the log.
     pub fn reconfigure(&mut self, mut config: StreamConfig, updates: u64) {
         complete(&mut config);
         let changed = !self.configured_by_log || self.config != config;
@@ -125,8 +127,8 @@ impl Stream {
         (self.first_sequence_from_log && is_new && config.first_seq > 1).then_some(first)
     }
 
-    /// What the store remembers of the configuration; before [`open`](Self::open). If that cannot be read,
-    /// the log says it again with the next leader.
+    /// Restores the configuration that the store persisted. Call it before [`open`](Self::open). If
+    /// it cannot be decoded, the next leader proposes it again.
     pub fn remember_configuration(&mut self, limits: &Limits, persisted: Option<&Bytes>) {
         let read = |entry| ConfigureStream::decode(entry, limits).ok();
         if let Some(configured) = persisted.and_then(read) {
@@ -134,8 +136,8 @@ impl Stream {
         }
     }
 
-    /// A leadership begins with what the log says. That may be newer than what this server has heard of the
-    /// meta group, and stays then.
+    /// Starts a leadership from the configuration in the log. That one stays if it is newer than
+    /// what this server has received from the meta group.
     pub(super) fn begin_configured(&mut self) {
         let Some(leadership) = &mut self.leadership else { return };
         leadership.transform.clone_from(&self.contents.transform);
@@ -145,7 +147,8 @@ impl Stream {
         leadership.unconfigured = (self.configured_by_log && !is_logged).then_some(Time::ZERO);
     }
 
-    /// The entry that the log lacks, if it is time for it.
+    /// The proposal of the configuration, if the log does not have it and the retry delay has
+    /// passed.
     pub(super) fn configuration_proposal(&self, now: Time) -> Option<Proposal> {
         let retry_at = self.leadership.as_ref()?.unconfigured;
         retry_at.filter(|after| *after <= now)?;
@@ -154,15 +157,15 @@ impl Stream {
         Some(Proposal::json(entry.to_bytes(), pending))
     }
 
-    /// The group had no room for the configuration.
+    /// Schedules a retry after the group rejected the configuration's proposal.
     pub(super) fn not_configured(&mut self, now: Time) {
         if let Some(leadership) = &mut self.leadership {
             leadership.unconfigured = Some(now + RETRY_DELAY);
         }
     }
 
-    /// Takes up what an entry of the log says, and takes out what there is no room for any more.
-    /// One that is older than what it said before changes nothing.
+    /// Applies a configuration entry and removes the messages that exceed its limits. An entry
+    /// older than the current configuration changes nothing.
     pub(super) fn apply_configuration(
         &mut self,
         context: &mut Context<'_>,
@@ -173,7 +176,8 @@ impl Stream {
             self.contents.index.compact(first);
         }
         if !old {
-            // The mark is still that before the entry: who loses what follows takes it up once more.
+            // The mark is still before this entry, so it is applied again if a crash loses the
+            // removals.
             self.contents.persist_configuration(context.out, configured);
         }
         if !old && !self.contents.only_adds() {
@@ -191,19 +195,19 @@ impl Stream {
 }
 
 impl Leadership {
-    /// The configuration was proposed: what is proposed from now on is applied behind it.
+    /// Records that the configuration was proposed, so it governs all later proposals.
     pub(super) fn configured(&mut self, config: &StreamConfig) {
         (self.transform, self.unconfigured) = (SubjectTransform::of(config), None);
     }
 }
 
 impl Contents {
-    /// How often the configuration was changed that the log said last.
+    /// The update count of the last configuration in the log.
     fn updates(&self) -> u64 {
         self.configured.as_ref().map_or(0, |configured| configured.updates)
     }
 
-    /// Messages that are applied from now on do what this configuration says.
+    /// Uses this configuration for all messages applied from now on.
     fn configure(&mut self, configured: ConfigureStream) {
         let config = &configured.config;
         self.dedupe.set_window(config.duplicate_window);
@@ -215,7 +219,7 @@ impl Contents {
         self.configuration_changes += 1;
     }
 
-    /// The log is applied from its beginning, or from a snapshot that says it.
+    /// Clears the configuration, because the log or a snapshot will supply it again.
     pub(super) fn forget_configuration(&mut self, out: &mut Outbox) {
         if self.configured.take().is_some() {
             self.configuration_changes += 1;
@@ -223,7 +227,7 @@ impl Contents {
         }
     }
 
-    /// The same, and the store remembers it.
+    /// Uses this configuration from now on, and persists it.
     pub(super) fn persist_configuration(&mut self, out: &mut Outbox, configured: ConfigureStream) {
         self.put(out, StoreChange::Configure(configured.to_bytes()), 0);
         self.configure(configured);

@@ -1,8 +1,8 @@
-//! Rebuilds a stream's index from its store, in bounded reads, before anything else happens.
+//! Rebuilds a stream's index from its store, in reads of limited size, before anything is applied.
 //!
-//! The store's mark was written in one piece with what it describes, so every message between its
-//! first and last that the store does not have was deleted. What it has and cannot give is fetched
-//! from another member (see `mend`).
+//! The store's mark is written atomically with the data it describes. So any sequence between its
+//! first and last that the store does not have was deleted. Messages that the store has but cannot
+//! read are fetched from another member (see `repair::fetch`).
 
 use alloc::boxed::Box;
 use alloc::format;
@@ -26,28 +26,29 @@ use super::repair::incomplete::{self, PersistedCatchup};
 use super::repair::rescan::SuspectRanges;
 use super::{Notice, Phase, Stream};
 
-/// A store that is being read.
+/// The progress of reading a store.
 #[derive(Debug)]
 pub(super) struct Restore {
     mark: StoreMark,
-    /// The first sequence that was asked for.
+    /// The first sequence of the current read.
     first: Sequence,
     load: LoadId,
-    /// Messages that are being fetched from another member.
+    /// The repair in progress, if any.
     pub(super) repair: Option<Repair>,
-    /// Bytes of the messages in the store, if it has been read before. They keep counting towards the node's limit.
+    /// Bytes of the messages in the store, if it has been read before. They keep counting towards
+    /// the node's limit.
     pub(super) held: Option<u64>,
-    /// The state of a member that is ahead, of which messages were taken in.
+    /// The state of a member that is ahead and has supplied repaired messages.
     until: Option<CatchupState>,
-    /// Messages that are there, and are not believed.
+    /// Stored messages that must be replaced.
     suspect: SuspectRanges,
-    /// Lost messages that are gone elsewhere, in front of all that there are: what is behind them shows where the
-    /// stream begins, and only then the store can be told.
+    /// Lost messages at the front of the stream that were deleted elsewhere. The store change waits
+    /// until the restore has found the new first sequence.
     gone: Option<(Sequence, Sequence)>,
 }
 
 impl Restore {
-    /// A store that this mark describes, of which these messages are not believed.
+    /// Starts to restore the store that `mark` describes, replacing the `suspect` ranges.
     pub(super) fn new(
         mark: StoreMark,
         until: Option<CatchupState>,
@@ -57,34 +58,35 @@ impl Restore {
         Self { mark, first, load, repair: None, held: None, until, suspect, gone: None }
     }
 
-    /// Whether this is its read.
+    /// Whether `load` is the restore's current read.
     pub(super) fn reads(&self, load: LoadId) -> bool {
         self.load == load && self.repair.is_none()
     }
 
-    /// What the store's mark says.
+    /// The store's mark.
     pub(super) const fn mark(&self) -> StoreMark {
         self.mark
     }
 
-    /// The first sequence that was asked for.
+    /// The first sequence of the current read.
     pub(super) const fn first(&self) -> Sequence {
         self.first
     }
 
-    /// What the store's mark is to say.
+    /// The mark to write with the next store change.
     pub(super) const fn marking(&self) -> StoreMark {
         let only_added = self.mark.only_added || self.until.is_some();
         StoreMark { only_added, ..self.mark }
     }
 
-    /// Bytes that the store has in the run from `first` on, if that run is fetched again although it is not lost.
+    /// The stored bytes of the range that starts at `first`, if that range is suspect rather than
+    /// lost.
     pub(super) fn replaced_bytes(&self, first: Sequence) -> Option<u64> {
         self.suspect.next().filter(|run| run.first == first).map(|run| run.bytes)
     }
 
-    /// The messages from `first` on are mended. If they were not believed, or were the first that there were, the
-    /// stream may begin elsewhere now.
+    /// Records the repair of the range that starts at `first`. The stream's first sequence may
+    /// change if the range was suspect or at the front.
     pub(super) fn repaired(&mut self, index: &StreamIndex, first: Sequence) {
         if let Some(run) = self.suspect.next().filter(|run| run.first == first) {
             self.mark.first = run.first_with(index);
@@ -93,8 +95,8 @@ impl Restore {
         }
     }
 
-    /// Nothing came for the messages from `first` to `last`; whether they stand in front of all that there are, and
-    /// were believed. Then the store is told at the end.
+    /// Handles a repair of `first..=last` that returned no messages. Returns true if the range was
+    /// lost, not suspect, and precedes all messages. Its store change is then deferred to the end.
     pub(super) fn defer_deleted_front(
         &mut self,
         index: &StreamIndex,
@@ -109,8 +111,8 @@ impl Restore {
         front
     }
 
-    /// Messages come from a member that is ahead, if it is; what has to be remembered before they are
-    /// taken in.
+    /// Records that repaired messages come from a member that is `ahead`. Returns the change that
+    /// must be persisted before them, if any.
     pub(super) fn takes_from(&mut self, ahead: Option<CatchupState>) -> Option<StoreChange> {
         let known = self.until.as_ref().map(|until| until.applied);
         let later = ahead.filter(|ahead| Some(ahead.applied) > known);
@@ -121,7 +123,7 @@ impl Restore {
 }
 
 impl Stream {
-    /// The mark of a store that can be relied on; none for one that has to be emptied.
+    /// The store's mark if the store can be trusted, or `None` if it must be cleared.
     pub fn known_mark(
         mark: Option<StoreMark>,
         only_adds: Option<&Bytes>,
@@ -130,9 +132,10 @@ impl Stream {
         incomplete::opened(mark, only_adds, limits).map(|(mark, _)| mark)
     }
 
-    /// The store was opened: how far it had got, if it was ever written, up to what it only adds, and
-    /// whether it is `spoilt`; then what is there without a mark is removed. Ends in
-    /// [`Notice::Ready`].
+    /// Starts the restore, which ends with [`Notice::Ready`].
+    ///
+    /// `mark` is `None` for a store that was never written. `only_adds` is the persisted catchup
+    /// state. A `spoilt` (damaged) store without a usable mark is cleared.
     pub fn open(
         &mut self,
         context: &mut Context<'_>,
@@ -148,8 +151,8 @@ impl Stream {
                 self.contents.index.compact(Sequence::new(self.config.first_seq));
             }
             if spoilt || mark.is_some() {
-                // What was to be removed is not known any more: the group's snapshot says it anew, or the log from
-                // its beginning, and with it how the stream was then.
+                // The store cannot be trusted. The group's snapshot, or the log from its start,
+                // rebuilds both the messages and the configuration.
                 self.contents.put(context.out, StoreChange::Clear, 0);
                 self.contents.forget_configuration(context.out);
             }
@@ -167,7 +170,7 @@ impl Stream {
         };
         if mark.first > mark.last {
             self.contents.skip_to(mark.last);
-            // Behind the last, also where there never was a message.
+            // Moves the first sequence past the last, even if there never was a message.
             self.contents.compact(mark.first);
             self.contents.until = until;
             return self.ready(context);
@@ -177,7 +180,7 @@ impl Stream {
         self.restore_from(context, mark.first);
     }
 
-    /// Reads on from `first`, or mends what begins there and is not believed.
+    /// Reads on from `first`, or repairs the suspect range that starts there.
     pub(super) fn restore_from(&mut self, context: &mut Context<'_>, first: Sequence) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         restore.first = first;
@@ -191,11 +194,11 @@ impl Stream {
         restore.load = context.out.read(self.group, range, limits.read_messages, limits.load);
     }
 
-    /// Everything in front of `next` is taken in.
+    /// Continues the restore after everything before `next` is indexed.
     pub(super) fn restore_on(&mut self, context: &mut Context<'_>, next: Option<Sequence>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let (mark, first) = (restore.mark, restore.first);
-        // A read ends in front of what is not believed.
+        // A read stops before a suspect range.
         let next = next.or_else(|| restore.suspect.next().map(|run| run.first));
         match next.filter(|next| *next <= mark.last) {
             Some(next) if next <= first => {
@@ -212,7 +215,7 @@ impl Stream {
         }
     }
 
-    /// Messages for the restore, if `load` is its read.
+    /// Continues the restore, if `load` is its read.
     pub(super) fn restored(
         &mut self,
         context: &mut Context<'_>,
@@ -229,10 +232,10 @@ impl Stream {
         }
     }
 
-    /// Takes messages of the store into the index.
+    /// Adds stored messages to the index.
     ///
     /// # Errors
-    /// Why one of them cannot be what was stored.
+    /// A description of the message that cannot be decoded or is out of place.
     pub(super) fn index_messages(
         &mut self,
         context: &Context<'_>,
@@ -256,7 +259,7 @@ impl Stream {
                 Err(error) => return Err(format!("the store's message {sequence}: {error}")),
             }
         }
-        // Ids come in the order of their messages, so the old ones go first.
+        // Ids arrive in message order, so the oldest expire first.
         self.contents.dedupe.expire(context.wall_time().as_timestamp());
         Ok(())
     }
@@ -274,7 +277,7 @@ impl Stream {
         }
         let first = self.contents.index.first();
         self.contents.until = until;
-        // A member that is ahead may have removed the first of them.
+        // A member that is ahead may have removed the first messages.
         let later = gone.is_some() || self.contents.mark().only_added;
         if let Some((first, last)) = gone {
             let range = RepairRange { first, last, block: Bytes::new(), places: Vec::new() };
@@ -296,7 +299,7 @@ impl Stream {
             self.process_snapshot(context, position, snapshot);
         }
         if self.is_current() {
-            // Schedules may have come that the store does not remember yet.
+            // There may be schedules that the store has not persisted yet.
             self.contents.persist_schedules_now(context.out, context.now);
             self.contents.complete_snapshot(context.out, context.now);
         }

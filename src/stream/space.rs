@@ -1,7 +1,7 @@
 //! The node's storage limit, as it applies to messages that a replica fetches from another member.
 //!
-//! Upstream: `limitsExceeded` in `processCatchupMsg`. As there, the account's limit does not apply, and committed
-//! records are applied whatever the limit.
+//! Upstream: `limitsExceeded` in `processCatchupMsg`. As there, the account's limit does not apply,
+//! and committed records are applied whatever the limit.
 
 use thiserror::Error;
 
@@ -45,7 +45,7 @@ impl NoSpace {
 }
 
 impl Stream {
-    /// Bytes of its messages.
+    /// The total bytes of the stream's messages.
     pub fn stored_bytes(&self) -> u64 {
         let held = match &self.phase {
             Phase::Restoring(restore) => restore.held,
@@ -54,8 +54,8 @@ impl Stream {
         self.contents.index.bytes().max(held.unwrap_or(0))
     }
 
-    /// Whether the stream is reading its store for the first time, so that `stored_bytes` is still too low. A repair
-    /// does not count: it can wait for other members indefinitely.
+    /// Whether the stream is reading its store for the first time, so that `stored_bytes` is still
+    /// too low. A repair does not count: it can wait for other members indefinitely.
     pub(crate) const fn is_uncounted(&self) -> bool {
         matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_none() && restore.repair.is_none())
     }

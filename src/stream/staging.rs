@@ -1,8 +1,8 @@
-//! Messages of a batch whose last one was not applied yet: all of them are stored with it, or none.
+//! Holds an atomic batch's messages until its last one is applied, so that all or none are stored.
 //!
 //! Upstream: `batchApply` in `server/jetstream_batching.go` and `applyStreamEntries` in
-//! `server/jetstream_cluster.go`. A batch may span records. Until it is decided, the store's mark stays
-//! before its first message, so that a start reads all of it again.
+//! `server/jetstream_cluster.go`. A batch may span records. Until it is committed or abandoned, the
+//! store's mark stays before its first message, so that a restart replays all of it.
 
 use alloc::vec::Vec;
 
@@ -13,19 +13,19 @@ use crate::canary::Canary;
 use crate::limits::Limits;
 use crate::wire::{BatchMessage, StreamMessage};
 
-/// A batch that is not decided yet.
+/// A batch that is neither committed nor abandoned yet.
 #[derive(Debug)]
 pub(super) struct StagedBatch {
     id: Bytes,
-    /// What is applied before its first message.
+    /// The applied position before its first message.
     pub(super) start: Applied,
     messages: Vec<StagedMessage>,
 }
 
-/// One of its messages.
+/// One message of a staged batch.
 #[derive(Debug)]
 pub(super) struct StagedMessage {
-    /// The record that it came with.
+    /// The record that contained it.
     record: Bytes,
     /// The part of the record that is stored.
     pub(super) data: Bytes,
@@ -33,12 +33,13 @@ pub(super) struct StagedMessage {
 }
 
 impl StagedBatch {
-    /// How many messages it has so far.
+    /// The number of messages staged so far.
     pub(super) const fn count(&self) -> u64 {
         self.messages.len() as u64
     }
 
-    /// Its messages, and the bytes that they are slices of: the record, if all came with it.
+    /// Returns the messages and the block that they are slices of. The block is `record` if that
+    /// contains them all, and a copy otherwise.
     pub(super) fn into_block(self, record: &Bytes) -> (Vec<StagedMessage>, Bytes) {
         let Self { mut messages, .. } = self;
         let same = |message: &StagedMessage| {
@@ -62,8 +63,8 @@ impl StagedBatch {
 }
 
 impl Contents {
-    /// Adds a message to the batch that it belongs to, which it may begin; whether it follows on the
-    /// others. If it does not, the batch is lost, and each of its messages counts as failed.
+    /// Adds a message to its batch, or starts one. Returns false if the message is out of order.
+    /// The batch is then abandoned, and each of its messages counts as failed.
     pub(super) fn stage(
         &mut self,
         limits: &Limits,
@@ -93,7 +94,7 @@ impl Contents {
         true
     }
 
-    /// The batch that is not decided yet will never be: each of its messages counts as failed.
+    /// Abandons the staged batch. Each of its messages counts as failed.
     pub(super) fn abandon_batch(&mut self) {
         if let Some(staged) = self.staged.take() {
             self.failed += staged.count();

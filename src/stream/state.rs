@@ -1,4 +1,4 @@
-//! A stream's state as its snapshots say it, and as clients are told.
+//! A stream's state, as encoded in snapshots and as reported to clients.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -18,22 +18,22 @@ use crate::wire::{
     LegacyStreamState, SequenceSet, StreamInfoState, StreamState, WireError,
 };
 
-/// The key of a state's digest: any, as long as every replica has the same.
+/// The key of the state digest. Its value is arbitrary, but must be the same on every replica.
 const DIGEST_KEY: [u64; 4] = [0x6a65_7477, 0x616b_6500, 0x7374_6174, 0x6500_0001];
 
-/// What a snapshot of a stream says.
+/// A decoded stream snapshot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
-    /// What the stream holds.
+    /// The stream's counters and deleted sequences.
     pub state: StreamState,
-    /// How it is, if its log said so.
+    /// The stream's configuration, if its log contained one.
     pub configured: Option<Box<ConfigureStream>>,
-    /// Schedules that send nothing any more, though their messages are left.
+    /// Schedules that have ended although their messages remain.
     pub ended_schedules: Vec<Sequence>,
 }
 
 impl Snapshot {
-    /// A state, and what stands before it.
+    /// Combines a state with the configuration entry that precedes it, if any.
     pub(super) fn new(
         entry: Option<&Bytes>,
         state: StreamState,
@@ -48,11 +48,11 @@ impl Snapshot {
     }
 }
 
-/// Reads a snapshot, its state in either form.
+/// Decodes a snapshot whose state is in the binary or the legacy format.
 ///
 /// # Errors
-/// [`WireError`] if it is neither, no stream could have these ends, or what it says of the stream's
-/// configuration cannot be read.
+/// [`WireError`] if the state is in neither format, its first and last sequence are inconsistent,
+/// or the configuration cannot be decoded.
 pub fn decode_snapshot(data: &Bytes, limits: &Limits) -> Result<Snapshot, WireError> {
     let (entry, data) = ConfigureStream::split(data);
     let state = match StreamState::is_encoded(&data) {
@@ -89,7 +89,7 @@ fn decode_legacy(data: &Bytes, limits: &Limits) -> Result<StreamState, WireError
     })
 }
 
-/// Takes out of an index what a snapshot deleted; returns what was taken out.
+/// Removes a snapshot's deleted sequences from an index, and returns the removed ranges.
 pub(super) fn remove_deleted(index: &mut StreamIndex, state: &StreamState) -> Ranges {
     let mut removed = Ranges::default();
     let run =
@@ -105,7 +105,7 @@ pub(super) fn remove_deleted(index: &mut StreamIndex, state: &StreamState) -> Ra
             }
         }
     }
-    // A peer may name its blocks in any order.
+    // A peer may list its blocks in any order.
     removed.sort();
     removed
 }
@@ -126,7 +126,8 @@ impl Contents {
     }
 }
 
-/// The deletes of an index: runs where whole chunks are gone, one set for each stretch of others.
+/// Encodes an index's deletes: a run for empty chunks, and one set for each stretch of other
+/// chunks.
 fn delete_blocks(index: &StreamIndex) -> DeleteBlocks {
     let mut blocks = DeleteBlocksBuilder::new();
     let mut set = SequenceSet::new();
@@ -145,7 +146,7 @@ fn delete_blocks(index: &StreamIndex) -> DeleteBlocks {
             }
             Deleted::Bits { base, bits } => {
                 set.insert_bits(base, &bits);
-                // Far below what one set can say.
+                // Far below the capacity of one set.
                 if set.len() >= 1 << 30 {
                     close(&mut blocks, &mut set);
                 }
@@ -162,20 +163,20 @@ impl Stream {
         self.contents.state()
     }
 
-    /// A hash of the state: the same on replicas that have applied the same.
+    /// A hash of the state, equal on replicas that have applied the same records.
     pub fn digest(&self) -> u64 {
         HighwayHasher::new(Key(DIGEST_KEY)).hash64(&self.contents.state().to_bytes())
     }
 
-    /// Whether every other member reads the binary form of the state: one that said nothing does.
-    /// Upstream: `supportsBinarySnapshot`.
+    /// Whether every other member reads binary snapshots, which is assumed unless it announced
+    /// otherwise. Upstream: `supportsBinarySnapshot`.
     pub fn supports_binary_snapshot(&self) -> bool {
         self.others.iter().all(|peer| !self.legacy.contains(peer))
     }
 
-    /// A snapshot that every member reads: the state, behind the configuration if the log said one. None
-    /// if the state can only be said by naming more deleted sequences one by one than the limits allow.
-    /// Upstream: `stateSnapshot`.
+    /// Encodes a snapshot that every member can read: the configuration from the log, if any, then
+    /// the state. Returns `None` if the legacy format is needed and would list more deleted
+    /// sequences than the limits allow. Upstream: `stateSnapshot`.
     pub fn state_snapshot(&self, context: &Context<'_>) -> Option<Bytes> {
         let state = self.encoded_state(context)?;
         let Some(configured) = &self.contents.configured else { return Some(state) };
@@ -220,7 +221,7 @@ impl Stream {
         Some(state.to_bytes())
     }
 
-    /// The state as clients are told.
+    /// The state as reported in stream info.
     pub fn info(&self) -> StreamInfoState {
         let index = &self.contents.index;
         let time = |nanos| if nanos == 0 { GoTime::ZERO } else { GoTime::from_unix_nanos(nanos) };

@@ -1,4 +1,4 @@
-//! What was handed to one stream's store: how much of it was taken, and how much is on disk.
+//! Tracks the changes sent to one stream's store: which are written, and which are synced.
 
 use alloc::collections::VecDeque;
 
@@ -7,16 +7,16 @@ use crate::event::StoreMark;
 use crate::ids::{GroupId, StoreId};
 use crate::outbox::Outbox;
 
-/// The changes of one store that are under way.
+/// The pending changes of one store.
 #[derive(Debug)]
 pub(super) struct StoreQueue {
     group: GroupId,
-    /// Changes that the store has not taken yet, with their bytes.
+    /// Changes that the store has not written yet, with their sizes in bytes.
     waiting: VecDeque<(StoreId, u64)>,
     bytes: u64,
     last: StoreId,
-    /// What is on disk; none before the first sync, when an earlier run may have left something
-    /// that is not.
+    /// The last synced change. `None` before the first sync, because an earlier run may have left
+    /// unsynced data.
     synced: Option<StoreId>,
     syncing: Option<StoreId>,
 }
@@ -33,7 +33,7 @@ impl StoreQueue {
         }
     }
 
-    /// Hands a change over.
+    /// Sends a change to the store.
     pub(super) fn change(
         &mut self,
         out: &mut Outbox,
@@ -46,14 +46,14 @@ impl StoreQueue {
         self.bytes += bytes;
     }
 
-    /// The store took every change up to this one.
+    /// Records that the store has written every change up to this one.
     pub(super) fn stored(&mut self, through: StoreId) {
         while let Some((_, bytes)) = self.waiting.pop_front_if(|(id, _)| *id <= through) {
             self.bytes -= bytes;
         }
     }
 
-    /// Bytes that the store has not taken yet.
+    /// Bytes that the store has not written yet.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
@@ -63,8 +63,8 @@ impl StoreQueue {
         self.last
     }
 
-    /// Asks that all so far survive a power cut, unless that is asked or so already; the change that
-    /// [`is_synced`](Self::is_synced) will be true for.
+    /// Requests an fsync of all changes so far, unless one is already requested or complete.
+    /// Returns the change to pass to [`is_synced`](Self::is_synced).
     pub(super) fn sync(&mut self, out: &mut Outbox) -> StoreId {
         if !self.is_synced(self.last) && self.syncing.is_none_or(|requested| requested < self.last)
         {
@@ -74,12 +74,12 @@ impl StoreQueue {
         self.last
     }
 
-    /// Whether a sync is under way.
+    /// Whether a sync is in progress.
     pub(super) const fn syncing(&self) -> bool {
         self.syncing.is_some()
     }
 
-    /// Every change up to this one is on disk.
+    /// Records that every change up to this one is on disk.
     pub(super) fn synced(&mut self, through: StoreId) {
         self.stored(through);
         self.synced = self.synced.max(Some(through));

@@ -1,8 +1,8 @@
-//! Under which subject a message is stored.
+//! The subject transform, which determines the subject under which a message is stored.
 //!
 //! Upstream: `itr` of `stream` in `server/stream.go`, which `processJetStreamMsg` applies on every
-//! replica. Whatever a leader looks up before it proposes a message, it looks up under that subject too:
-//! so do upstream's servers that stand alone, while those of its clusters look where nothing is stored.
+//! replica. The leader uses the transformed subject for every lookup before a proposal, as a
+//! standalone nats-server does. A clustered one uses the original subject, which has no messages.
 
 use alloc::vec::Vec;
 
@@ -14,19 +14,19 @@ use crate::ids::Sequence;
 use crate::subject_transform::{TooLong, Transform};
 use crate::wire::{ApiError, StreamConfig};
 
-/// The transform of a stream.
+/// A stream's subject transform.
 #[derive(Clone, Debug)]
 pub(super) struct SubjectTransform(Transform);
 
 impl SubjectTransform {
-    /// What a configuration says; none if subjects stay as they are.
+    /// The configured transform, or `None` if subjects are stored unchanged.
     pub(super) fn of(config: &StreamConfig) -> Option<Self> {
         let transform = config.subject_transform.as_ref()?;
-        // A stream whose transform cannot be applied is not kept: its configuration is refused.
+        // A configuration with an invalid transform was rejected earlier.
         Transform::new(&transform.src, &transform.dest).ok().flatten().map(Self)
     }
 
-    /// The subject of a message that was proposed behind this sequence.
+    /// The stored subject of a message that was proposed with this sequence.
     pub(super) fn stored(&self, subject: &[u8], proposed: Sequence) -> Result<Vec<u8>, TooLong> {
         let stored = self.0.apply(subject, proposed.get())?;
         Ok(stored.unwrap_or_else(|| subject.to_vec()))
@@ -34,7 +34,7 @@ impl SubjectTransform {
 }
 
 impl Stream {
-    /// The subject under which a message will be stored that is proposed behind those that are staged.
+    /// The subject under which a message will be stored if it is proposed after the staged ones.
     pub(super) fn stored_subject(
         &self,
         staged: &Staged,

@@ -1,9 +1,9 @@
-//! Ends a catchup whose messages can no longer be kept: who serves it is told why, so that what it holds
-//! in flight is free at once, and not when the silence was too long.
+//! Cancels a catchup whose messages can no longer be stored. The follower notifies the server,
+//! which frees its in-flight budget at once instead of after a timeout.
 //!
-//! Upstream: `notifyLeaderStopCatchup` of `processSnapshot` in `server/jetstream_cluster.go`, where a
-//! message cannot be stored for want of space. A server is told at the reply of a message of its own; if
-//! none came with one so far, at the next that does.
+//! Upstream: `notifyLeaderStopCatchup` of `processSnapshot` in `server/jetstream_cluster.go`, used
+//! when a message cannot be stored for lack of space. The notification goes to the reply subject of
+//! one of the server's messages. If none has had one yet, it waits for the next that does.
 
 use alloc::string::String;
 use alloc::sync::Arc;
@@ -20,24 +20,24 @@ use crate::subject::Subject;
 use crate::time::Time;
 use crate::wire::CatchupNote;
 
-/// A stream that cannot go on.
+/// The state of a stopped stream.
 #[derive(Debug)]
 pub(in crate::stream) struct Stopped {
     why: String,
     pending_cancel: Option<PendingCancel>,
 }
 
-/// A server that sends, and could not be told yet.
+/// A cancellation that waits for a reply subject from the server.
 #[derive(Debug)]
 pub(super) struct PendingCancel {
     pub(super) server: PeerId,
     pub(super) inbox: Subject,
-    /// When it has given up by itself.
+    /// The time by which the server has timed out anyway.
     pub(super) until: Time,
 }
 
 impl Ack {
-    /// Tells the server to stop.
+    /// Sends the server a request to stop.
     pub(super) fn abort(self, context: &mut Context<'_>, why: &str) {
         let payload = CatchupNote::stop(why).to_bytes();
         let Self { to, subject } = self;
@@ -64,7 +64,7 @@ impl Stopped {
         }
     }
 
-    /// More of what nobody can keep.
+    /// Handles a further catchup message, and sends the cancellation if it has a reply subject.
     pub(in crate::stream) fn handle_message(
         &mut self,
         context: &mut Context<'_>,
@@ -79,7 +79,7 @@ impl Stopped {
         }
         let to = Destination::Peers(Arc::from([*server]));
         let ack = reply.map(|subject| Ack { to, subject });
-        // Behind its end a server holds nothing any more.
+        // After its end marker, the server holds no more budget.
         if ack.is_some() || CatchupNote::is_done(payload) {
             self.stop_listening(context);
         }
@@ -96,8 +96,8 @@ impl Stopped {
 }
 
 impl Stream {
-    /// A write of the group's log or store failed: a catchup under way ends, for what comes can be kept
-    /// no longer, and who serves it is told. The group stands aside.
+    /// Handles a failed write to the group's log or store. Cancels any catchup in progress, since
+    /// its messages can no longer be stored, and notifies its server. The member halts.
     pub fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         let mut progress = follower.progress(&self.contents, context.now);

@@ -1,11 +1,12 @@
-//! Serves catchups: sends the messages that a follower asked for, paced by its acks, by a window of
-//! its own and by the node's budget.
+//! Serves catchups: sends the requested messages, paced by the follower's acks, a window per
+//! catchup and the node's budget.
 //!
-//! Upstream: `handleClusterSyncRequest` and `runCatchup` in `server/jetstream_cluster.go`. The
-//! messages go to the follower's inbox, deleted ones as skips or ranges; an empty message is the
-//! end, or this replica's state if the follower wants that. What waits for an ack carries a reply
-//! subject that ends in the bytes it acknowledges. Here one reply covers about 64 KiB, so that acks
-//! cost little; a follower of either kind answers each reply that it gets.
+//! Upstream: `handleClusterSyncRequest` and `runCatchup` in `server/jetstream_cluster.go`. Messages
+//! go to the follower's inbox, deleted ones as skips or ranges. The end marker is an empty message,
+//! or this replica's state if the follower requested it. A message that needs an ack carries a
+//! reply subject that ends in the number of bytes to acknowledge. jetwake requests one ack per 64
+//! KiB or so, to keep acks cheap. Both jetwake and nats-server followers respond to every reply
+//! subject.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -28,9 +29,9 @@ use crate::wire::{
     CatchupNote, DeleteRange, RangeDigest, StreamMessageView, SyncRequest, WireError,
 };
 
-/// Bytes after which a message carries a reply.
+/// Bytes after which a message requests an ack.
 const ACK_EVERY: u64 = 64 * 1024;
-/// The op byte of a message that is not compressed; its sequence follows.
+/// The op byte of an uncompressed message. Its sequence follows.
 const PLAIN: u8 = 4;
 
 /// All catchups that one stream serves.
@@ -42,7 +43,7 @@ pub struct Server {
     peers: CatchupPeers,
 }
 
-/// Where the stream and its log stand.
+/// The positions of the stream and its log.
 #[derive(Clone, Copy, Debug)]
 pub struct Reach {
     /// The last record of the log, committed or not.
@@ -53,14 +54,14 @@ pub struct Reach {
     pub last: Sequence,
 }
 
-/// What becomes of a request.
+/// The outcome of a catchup request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is served, now or when enough is applied.
+    /// The request is served, now or once enough is applied.
     Serving,
-    /// The asker knows of more than this node has: a leader should step down.
+    /// The requester knows of more than this node has. A leader should step down.
     Behind,
-    /// It asks for nothing that can be, or too many are served.
+    /// The range is invalid, or too many catchups are being served.
     Refused,
 }
 
@@ -73,31 +74,31 @@ struct Serving {
     next: Sequence,
     last: Sequence,
     delete_ranges: bool,
-    /// What was sent, if the follower wants that at the end, with this replica's state.
+    /// The digest of the sent messages, if the follower requested the final state.
     served: Option<RangeDigest>,
     phase: Phase,
     charge: Charge,
-    /// What awaits an ack: bytes and messages, in the order in which they were sent.
+    /// The bytes and messages that each outstanding ack covers, in sending order.
     sent: VecDeque<(u64, u64)>,
     messages: u64,
-    /// When the follower's silence ends the catchup.
+    /// The time at which the catchup times out.
     until: Time,
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Phase {
-    /// The stream has not applied enough yet.
+    /// Waiting for the stream to apply this index.
     Waiting(Index),
-    /// Room is needed before the next read.
+    /// Waiting for window or budget before the next read.
     Paused,
-    /// The store reads; this many bytes are charged for it.
+    /// Reading from the store, with this many bytes reserved.
     Reading(u64),
-    /// All is sent but the end.
+    /// Everything but the end marker is sent.
     Ending,
 }
 
 impl Server {
-    /// Serves nobody yet.
+    /// Creates a server with no catchups.
     pub fn new(group: GroupId) -> Self {
         Self {
             group,
@@ -107,7 +108,7 @@ impl Server {
         }
     }
 
-    /// The lags of those who are served.
+    /// The lag of each follower being served.
     pub const fn peers(&self) -> &CatchupPeers {
         &self.peers
     }
@@ -117,7 +118,7 @@ impl Server {
         self.serving.values().any(|serving| serving.peer == Some(peer))
     }
 
-    /// A follower asks, and awaits what it asks for at `inbox`.
+    /// Starts to serve a request, sending to `inbox`.
     pub fn start(
         &mut self,
         context: &mut Context<'_>,
@@ -155,7 +156,7 @@ impl Server {
             charge: Charge::of(peer),
             sent: VecDeque::new(),
             messages: 0,
-            // Who is sent nothing asks again after this, and listens no longer here.
+            // A follower that receives nothing for this long retries with a new inbox.
             until: context.now + context.timers.catchup_start,
         };
         if let Some(peer) = peer {
@@ -166,7 +167,7 @@ impl Server {
         self.applied(context, reach)
     }
 
-    /// More was applied: those who waited for it may go on.
+    /// Starts the catchups that waited for the stream to apply more.
     pub fn applied(&mut self, context: &mut Context<'_>, reach: Reach) -> Verdict {
         let mut verdict = Verdict::Serving;
         let behind = context.limits.planted(Canary::ServesBehindApplies);
@@ -193,17 +194,17 @@ impl Server {
         verdict
     }
 
-    /// It is this catchup's turn to take room of the node's budget.
+    /// Resumes a catchup that was waiting for the node's budget.
     pub fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
         self.advance(context, token);
     }
 
-    /// Whether this read is one of a catchup.
+    /// Whether this read belongs to a catchup.
     pub fn owns(&self, load: LoadId) -> bool {
         self.reads.contains_key(&load)
     }
 
-    /// Messages of the store for one of the catchups.
+    /// Sends the messages that were read for a catchup.
     pub fn handle_read(
         &mut self,
         context: &mut Context<'_>,
@@ -223,14 +224,14 @@ impl Server {
         self.advance(context, token);
     }
 
-    /// A read failed: what cannot be verified is not served.
+    /// Ends the catchup whose read failed: unverified messages are never served.
     pub fn handle_read_failed(&mut self, context: &mut Context<'_>, load: LoadId, why: &str) {
         if let Some(token) = self.reads.remove(&load) {
             self.end(context, token, why);
         }
     }
 
-    /// A follower acknowledges, or aborts with a reason.
+    /// Handles a follower's ack, or its abort with a reason.
     pub fn handle_ack(
         &mut self,
         context: &mut Context<'_>,
@@ -243,10 +244,10 @@ impl Server {
             let reason = String::from_utf8_lossy(&why[..why.len().min(256)]);
             return self.end(context, token, &format!("was aborted there: {reason}"));
         }
-        // An ack that names other bytes than were sent is a lie or a stranger's: it frees nothing.
+        // An ack whose byte count matches nothing that was sent is invalid, and frees nothing.
         let Some(place) = serving.sent.iter().position(|(sent, _)| *sent == bytes) else { return };
         serving.until = context.now + context.timers.catchup_silence;
-        // Acks arrive in order or not at all: those before were lost on the way.
+        // Acks are never reordered, so any earlier ones were lost.
         for (bytes, messages) in serving.sent.drain(..=place) {
             serving.messages -= messages;
             context.budget.release(&mut serving.charge, bytes);
@@ -257,12 +258,12 @@ impl Server {
         self.advance(context, token);
     }
 
-    /// When the next silent follower is given up.
+    /// The earliest timeout of a catchup.
     pub fn deadline(&self) -> Option<Time> {
         self.serving.values().map(|serving| serving.until).min()
     }
 
-    /// Gives silent followers up.
+    /// Ends the catchups that have timed out.
     pub fn handle_deadline(&mut self, context: &mut Context<'_>) {
         let silent = |serving: &Serving| context.now >= serving.until;
         let tokens: VecDeque<Token> = self
@@ -284,7 +285,7 @@ impl Server {
         self.peers.clear_all();
     }
 
-    /// A follower that asks anew gives its earlier catchup up.
+    /// Ends a follower's earlier catchup when it sends a new request.
     fn forget(&mut self, context: &mut Context<'_>, peer: Option<PeerId>) {
         let same = |serving: &Serving| peer.is_some() && serving.peer == peer;
         let earlier = self.serving.iter().find(|(_, serving)| same(serving));
@@ -293,7 +294,7 @@ impl Server {
         }
     }
 
-    /// Reads on if there is something left and room for it; ends what is done.
+    /// Starts the next read if the window and budget allow, or marks the catchup as ending.
     fn advance(&mut self, context: &mut Context<'_>, token: Token) {
         let Some(serving) = self.serving.get_mut(&token) else { return };
         if serving.phase != Phase::Paused {
@@ -318,8 +319,8 @@ impl Server {
         self.reads.insert(load, token);
     }
 
-    /// What the next catchup to be ended has served, if it is to be told that with a state; none if
-    /// none has sent all.
+    /// Returns `Some` if a catchup has sent everything but its end marker. The inner value is the
+    /// digest of its messages, if the follower requested the final state.
     pub fn next_ending(&self) -> Option<Option<RangeDigest>> {
         self.ending().map(|(_, serving)| serving.served)
     }
@@ -328,8 +329,8 @@ impl Server {
         self.serving.iter().find(|(_, serving)| serving.phase == Phase::Ending)
     }
 
-    /// Ends the next catchup that has sent all, by this state or an empty message. Never by both:
-    /// if the state is lost, so is the end, and the follower asks again.
+    /// Ends the next completed catchup with `state` or an empty message. Never sends both: if the
+    /// state is lost, so is the end marker, and the follower retries.
     pub fn finish(&mut self, context: &mut Context<'_>, state: Option<Bytes>) {
         let Some((token, serving)) = self.ending() else { return };
         let token = *token;
@@ -357,27 +358,27 @@ impl Server {
     }
 }
 
-/// Whether the asker knows of records that this node will never apply, or of messages that it
-/// lacks with all of them applied. A log that went bad may end before what was applied.
+/// Whether the requester knows of records that this node does not have, or of messages that it is
+/// missing although it has applied those records. A damaged log may end before the applied index.
 fn behind(min_applied: Index, last: Sequence, reach: Reach) -> bool {
     reach.log.max(reach.applied) < min_applied || reach.applied >= min_applied && reach.last < last
 }
 
-/// What goes out for one read: payloads that share one allocation, and what awaits an ack.
+/// The output for one read: payloads that share one allocation, and the unacknowledged counts.
 struct Sending<'a, 'b> {
     context: &'a mut Context<'b>,
     buffer: BytesMut,
     token: Token,
     unacked: (u64, u64),
-    /// The last payload and the messages that it stands for. It waits for the next, as the last of a
-    /// read asks for an ack.
+    /// The latest payload and the number of messages it covers. It is held back until the next,
+    /// because the last payload of a read must request an ack.
     held: Option<(Bytes, u64)>,
-    /// How many deleted messages may be told one by one.
+    /// The number of individual skips that may still be sent.
     skips: u64,
 }
 
 impl Serving {
-    /// Sends what a read gave: messages, and what is deleted between them.
+    /// Sends the messages of one read, and the deletes between them.
     fn send(
         &mut self,
         context: &mut Context<'_>,
@@ -399,7 +400,7 @@ impl Serving {
         Ok(())
     }
 
-    /// Sends messages and what is deleted before each; whether all.
+    /// Sends messages and the deletes before each. Returns whether all were sent.
     fn send_messages(
         &mut self,
         sending: &mut Sending<'_, '_>,
@@ -421,8 +422,8 @@ impl Serving {
         Ok(true)
     }
 
-    /// Tells that all up to `until`, exclusive, is deleted, or as much of it as one read may: what
-    /// follows is read again then.
+    /// Sends the deletes before `until`, or as many as one read allows. In that case the following
+    /// messages are read again.
     fn send_deleted(
         &mut self,
         sending: &mut Sending<'_, '_>,
@@ -449,13 +450,13 @@ impl Serving {
         Ok(())
     }
 
-    /// Sends one payload, which stands for `messages`, once it is known whether it is the last.
+    /// Queues a payload that covers `messages` sequences, until it is known whether it is the last.
     fn send_one(&mut self, sending: &mut Sending<'_, '_>, payload: Bytes, messages: u64) {
         self.send_held(sending, false);
         sending.held = Some((payload, messages));
     }
 
-    /// Sends the payload that waited; the last, and one every so often, asks for an ack.
+    /// Sends the held payload. It requests an ack if it is the `last` or [`ACK_EVERY`] is reached.
     fn send_held(&mut self, sending: &mut Sending<'_, '_>, last: bool) {
         let Some((payload, messages)) = sending.held.take() else { return };
         let (bytes, count) = sending.unacked;
@@ -478,7 +479,7 @@ impl Serving {
     }
 }
 
-/// Appends a stored message with its own sequence. The record has the one it was proposed with.
+/// Appends a stored message with its stream sequence. The record holds the proposed sequence.
 fn encode(
     message: &StoredMessage,
     sending: &mut Sending<'_, '_>,

@@ -1,5 +1,4 @@
-//! The catchup of a stream: a follower whose log was replaced by a snapshot asks for the messages
-//! it lacks.
+//! Stream catchup: a follower whose log was replaced by a snapshot fetches its missing messages.
 
 pub(super) mod cancel;
 pub(super) mod follower;

@@ -1,4 +1,4 @@
-//! How far the followers that are being caught up lag, as their server knows it.
+//! The lag of the followers that are catching up, as the serving replica sees it.
 
 use alloc::collections::BTreeMap;
 
@@ -14,30 +14,30 @@ impl CatchupPeers {
         self.0.insert(peer, lag);
     }
 
-    /// So many less, never below zero; nothing for a peer that is not caught up. Upstream:
-    /// `updateCatchupPeer` for one, `decrementCatchupPeer` for many.
+    /// Reduces a peer's lag, not below zero. Does nothing for a peer that is not catching up.
+    /// Upstream: `updateCatchupPeer` for one message, `decrementCatchupPeer` for many.
     pub fn decrement(&mut self, peer: PeerId, messages: u64) {
         if let Some(lag) = self.0.get_mut(&peer) {
             *lag = lag.saturating_sub(messages);
         }
     }
 
-    /// Forgets one. Upstream: `clearCatchupPeer`.
+    /// Removes a peer. Upstream: `clearCatchupPeer`.
     pub fn clear(&mut self, peer: PeerId) {
         self.0.remove(&peer);
     }
 
-    /// Forgets all. Upstream: `clearAllCatchupPeers`.
+    /// Removes all peers. Upstream: `clearAllCatchupPeers`.
     pub fn clear_all(&mut self) {
         self.0.clear();
     }
 
-    /// A peer's lag; zero for one that is not caught up. Upstream: `lagForCatchupPeer`.
+    /// A peer's lag, or zero if it is not catching up. Upstream: `lagForCatchupPeer`.
     pub fn lag(&self, peer: PeerId) -> u64 {
         self.0.get(&peer).copied().unwrap_or(0)
     }
 
-    /// Whether any peer is caught up. Upstream: `hasCatchupPeers`.
+    /// Whether any peer is catching up. Upstream: `hasCatchupPeers`.
     pub fn any(&self) -> bool {
         !self.0.is_empty()
     }

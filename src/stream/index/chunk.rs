@@ -1,30 +1,30 @@
-//! A run of 2,048 sequences: what the index knows of each message in it.
+//! A chunk of the index: the metadata of 2,048 consecutive sequences.
 //!
-//! Runs are aligned, so that the deletes of one are the bitmap of one node of upstream's sequence
-//! set. A run with few messages left keeps only those.
+//! Chunks are aligned, so that one chunk's deletes form the bitmap of one node in nats-server's
+//! sequence set. A chunk with few messages left switches to a sparse form.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
-/// Sequences of one chunk.
+/// The number of sequences in a chunk.
 pub(super) const CHUNK: u64 = 2048;
-/// The same as a length.
+/// [`CHUNK`] as a `usize`.
 const LENGTH: usize = CHUNK as usize;
 /// A bit for each sequence of a chunk.
 pub(in crate::stream) type Bits = [u64; LENGTH / 64];
 
-/// What the index knows of one message: 24 bytes.
+/// The metadata of one message: 24 bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Slot {
-    /// When it was taken, in nanoseconds since the epoch.
+    /// The message's timestamp, in nanoseconds since the epoch.
     pub(super) timestamp: i64,
     /// Its subject's number.
     pub(super) subject: u32,
-    /// Its bytes as they are counted; zero for no message.
+    /// The message's size in bytes, or zero for an empty slot.
     pub(super) size: u32,
-    /// How far before it the message of the same subject lies; zero for none.
+    /// The distance to the subject's previous message, or zero if there is none.
     pub(super) before: u32,
-    /// How far behind it the message of the same subject lies; zero for none.
+    /// The distance to the subject's next message, or zero if there is none.
     pub(super) after: u32,
 }
 
@@ -32,17 +32,17 @@ impl Slot {
     const NONE: Self = Self { timestamp: 0, subject: 0, size: 0, before: 0, after: 0 };
 }
 
-/// One run.
+/// One chunk, in dense or sparse form.
 #[derive(Debug)]
 pub(super) enum Chunk {
     /// A slot for each sequence from the first message on.
     Dense(Dense),
-    /// The messages alone, by offset.
+    /// Only the existing messages, by offset.
     Sparse(Vec<(u16, Slot)>),
 }
 
 impl Chunk {
-    /// How many messages it has.
+    /// The number of messages.
     pub(super) fn live(&self) -> usize {
         match self {
             Self::Dense(dense) => dense.live(),
@@ -72,7 +72,7 @@ impl Chunk {
         }
     }
 
-    /// No message is added any more: takes no more memory than the messages need.
+    /// Releases spare memory, once no more messages will be added.
     pub(super) fn seal(&mut self) {
         let Self::Dense(dense) = self else { return };
         if dense.is_sparse() {
@@ -82,7 +82,7 @@ impl Chunk {
         }
     }
 
-    /// Takes a message out; its slot, if there was one.
+    /// Removes a message and returns its slot, if it existed.
     pub(super) fn remove(&mut self, offset: usize) -> Option<Slot> {
         match self {
             Self::Dense(dense) => {
@@ -104,7 +104,7 @@ impl Chunk {
         }
     }
 
-    /// The first message at or behind the offset.
+    /// The first message at or after the offset.
     pub(super) fn at_or_after(&self, offset: usize) -> Option<usize> {
         match self {
             Self::Dense(dense) => dense.at_or_after(offset),
@@ -115,7 +115,7 @@ impl Chunk {
         }
     }
 
-    /// Its messages by their offsets, the newest first.
+    /// The messages with their offsets, newest first.
     pub(super) fn newest_first(&self) -> impl Iterator<Item = (usize, &Slot)> {
         let (dense, sparse) = match self {
             Self::Dense(dense) => (Some(dense), &[][..]),
@@ -125,7 +125,7 @@ impl Chunk {
         dense.chain(sparse.iter().rev().map(|(at, slot)| (usize::from(*at), slot)))
     }
 
-    /// The message that has this many behind it in the chunk.
+    /// The offset of the message that has `later` messages after it in the chunk.
     pub(super) fn nth_last(&self, later: usize) -> Option<usize> {
         match self {
             Self::Dense(dense) => dense.nth_last(later),
@@ -151,18 +151,18 @@ impl Chunk {
     }
 }
 
-/// A slot for each sequence from `start` on, as far as there are messages.
+/// A slot for each sequence from `start` to the last one added.
 #[derive(Debug, Default)]
 pub(super) struct Dense {
     start: usize,
     slots: Vec<Slot>,
-    /// A set bit for each slot without a message; none while every slot has one.
+    /// A set bit for each empty slot. `None` while no slot is empty.
     holes: Option<Box<Bits>>,
     holes_set: usize,
 }
 
 impl Dense {
-    /// An empty one whose next message has this offset.
+    /// Creates an empty chunk whose next message has this offset.
     pub(super) const fn new(start: usize) -> Self {
         Self { start, slots: Vec::new(), holes: None, holes_set: 0 }
     }
@@ -171,7 +171,7 @@ impl Dense {
         self.slots.len() - self.holes_set
     }
 
-    /// Whether so few messages are left that they take less memory alone.
+    /// Whether so few messages are left that the sparse form is smaller.
     fn is_sparse(&self) -> bool {
         self.live() * 4 <= self.slots.len()
     }

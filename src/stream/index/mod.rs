@@ -1,8 +1,8 @@
-//! What a stream knows of its messages without their bytes: sequences, times, sizes, subjects, deletes.
+//! The in-memory index of a stream's messages: sequences, timestamps, sizes, subjects and deletes.
 //!
-//! 24 bytes a message, and one entry a subject. Messages are added at the end alone; they may be
-//! removed anywhere. Runs of removed sequences cost nothing, whatever their length; every count is
-//! kept, so none is ever worked out from the history.
+//! It takes 24 bytes per message and one entry per subject. Messages are only appended, but may be
+//! removed anywhere. Runs of deleted sequences cost nothing, whatever their length. All counts are
+//! maintained incrementally.
 
 mod chunk;
 mod subjects;
@@ -16,13 +16,13 @@ use self::subjects::{Subjects, is_wild};
 use crate::ids::Sequence;
 use crate::wire::StorageType;
 
-/// A distance that does not fit its slot; the index keeps it aside.
+/// Marks a distance that is too large for its slot, and is kept in a separate map.
 const FAR: u32 = u32::MAX;
 
-/// The messages of one stream.
+/// The index of one stream.
 #[derive(Debug)]
 pub struct StreamIndex {
-    /// Chunks behind which another begins, by number.
+    /// The chunks before the tail, by number.
     sealed: BTreeMap<u64, Chunk>,
     /// The chunk that grows, and its number.
     tail: Chunk,
@@ -32,17 +32,18 @@ pub struct StreamIndex {
     messages: u64,
     bytes: u64,
     subjects: Subjects,
-    /// Distances of 2^32 and more to the message of the same subject, by sequence.
+    /// Distances of [`FAR`] or more to the previous or next message of the same subject, by
+    /// sequence.
     far_before: BTreeMap<u64, u64>,
     far_after: BTreeMap<u64, u64>,
 }
 
-/// What is known of one message.
+/// The metadata of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IndexedMessage {
-    /// When it was taken, in nanoseconds since the epoch.
+    /// The message's timestamp, in nanoseconds since the epoch.
     pub timestamp: i64,
-    /// Its bytes as upstream's file store counts them.
+    /// The message's size in bytes, as [`message_size`] counts it.
     pub size: u32,
 }
 
@@ -56,17 +57,17 @@ pub enum Deleted {
     Bits {
         /// The sequence of the first bit, a multiple of 2,048.
         base: Sequence,
-        /// 2,048 bits, the first in the lowest place of the first number.
+        /// 2,048 bits, starting with the least significant bit of the first word.
         bits: [u64; 32],
     },
 }
 
-/// Inclusive ranges of sequences, ascending and apart.
+/// Inclusive ranges of sequences, ascending and disjoint.
 #[derive(Debug, Default)]
 pub struct Ranges(Vec<(Sequence, Sequence)>);
 
 impl Ranges {
-    /// Adds a sequence behind all that were added.
+    /// Appends a sequence that is higher than all others.
     pub fn push(&mut self, sequence: Sequence) {
         match self.0.last_mut() {
             Some((_, last)) if last.next() == sequence => *last = sequence,
@@ -79,22 +80,22 @@ impl Ranges {
         self.0.push((first, last));
     }
 
-    /// Adds others, in any order.
+    /// Adds other ranges, in any order.
     pub fn append(&mut self, mut others: Self) {
         self.0.append(&mut others.0);
     }
 
-    /// Whether there is none.
+    /// Whether there are no ranges.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Puts ranges in order that were added in another; they must be apart all the same.
+    /// Sorts ranges that were added out of order. They must be disjoint.
     pub fn sort(&mut self) {
         self.0.sort_unstable();
     }
 
-    /// Takes out what lies at or behind a sequence. The ranges must be in order.
+    /// Splits off the sequences from `first` on. The ranges must be sorted.
     pub fn split_off(&mut self, first: Sequence) -> Self {
         let from = self.0.partition_point(|(_, last)| *last < first);
         let mut later = self.0.split_off(from);
@@ -107,7 +108,7 @@ impl Ranges {
         Self(later)
     }
 
-    /// Whether a sequence is in one of them. The ranges must be in order.
+    /// Whether a range contains the sequence. The ranges must be sorted.
     pub fn contains(&self, sequence: Sequence) -> bool {
         let at = self.0.partition_point(|(_, last)| *last < sequence);
         self.0.get(at).is_some_and(|(first, _)| *first <= sequence)
@@ -119,8 +120,8 @@ impl Ranges {
     }
 }
 
-/// The bytes of a message as upstream's stores count them (`fileStoreMsgSize`, `memStoreMsgSize`);
-/// none above 4 GiB.
+/// A message's size in bytes as nats-server counts it, or `None` from 4 GiB on. Upstream:
+/// `fileStoreMsgSize` and `memStoreMsgSize`.
 pub fn message_size(
     storage: StorageType,
     subject: &[u8],
@@ -142,7 +143,7 @@ fn place(sequence: u64) -> (u64, usize) {
 }
 
 impl StreamIndex {
-    /// An empty one; `key` keeps the hashes of subjects from being foreseen.
+    /// Creates an empty index. `key` makes the subjects' hashes unpredictable.
     pub fn new(key: u64) -> Self {
         Self {
             sealed: BTreeMap::new(),
@@ -158,8 +159,8 @@ impl StreamIndex {
         }
     }
 
-    /// The first message; without messages the sequence of the next, or zero on a stream that
-    /// never had one.
+    /// The first message's sequence. In an empty stream it is the next sequence, or zero if there
+    /// never was a message.
     pub fn first(&self) -> Sequence {
         Sequence::new(self.first)
     }
@@ -169,35 +170,35 @@ impl StreamIndex {
         Sequence::new(self.last)
     }
 
-    /// How many messages there are.
+    /// The number of messages.
     pub fn messages(&self) -> u64 {
         self.messages
     }
 
-    /// The bytes of all messages, as upstream's file store counts them.
+    /// The total bytes of all messages, as [`message_size`] counts them.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// How many sequences between the first and the last have no message.
+    /// The number of deleted sequences between the first and the last.
     pub fn deleted(&self) -> u64 {
         let spanned = if self.last > self.first { self.last - self.first + 1 } else { 0 };
         spanned.saturating_sub(self.messages)
     }
 
-    /// How many subjects have a message.
+    /// The number of subjects that have a message.
     pub fn subjects(&self) -> usize {
         self.subjects.len()
     }
 
-    /// What is known of a message.
+    /// The metadata of a message.
     pub fn get(&self, sequence: Sequence) -> Option<IndexedMessage> {
         let slot = self.slot(sequence.get())?;
         Some(IndexedMessage { timestamp: slot.timestamp, size: slot.size })
     }
 
-    /// The newest message of the subjects that a filter takes. If it is among the newest of all, few subjects are
-    /// asked; none, if the filter is a subject itself.
+    /// The newest message that matches a filter. A literal filter takes one lookup. A wildcard
+    /// tests few subjects if the match is among the stream's newest messages.
     pub fn last_of(&self, filter: &[u8]) -> Option<Sequence> {
         if !is_wild(filter) {
             let number = self.subjects.find(filter)?;
@@ -206,13 +207,13 @@ impl StreamIndex {
         self.newest_of(|subject| crate::subject::matches(filter, subject))
     }
 
-    /// The same of the subjects that `takes` says. Asks none twice, and looks at no more messages than there are
-    /// subjects.
+    /// The newest message whose subject satisfies `takes`. Tests no subject twice, and visits no
+    /// more messages than there are subjects.
     fn newest_of(&self, mut takes: impl FnMut(&[u8]) -> bool) -> Option<Sequence> {
         let mut seen = Sequence::MAX;
         for (sequence, slot) in self.newest_first().take(self.subjects.len()) {
             seen = sequence;
-            // Older messages of the subject say nothing new.
+            // Only a subject's newest message matters.
             let subject = self.subjects.get(slot.subject).filter(|_| slot.after == 0);
             if subject.is_some_and(|subject| takes(subject.text())) {
                 return Some(sequence);
@@ -230,25 +231,25 @@ impl StreamIndex {
         })
     }
 
-    /// The subject of a message, and how many messages that has.
+    /// A message's subject, and the number of messages on that subject.
     pub fn subject_of(&self, sequence: Sequence) -> Option<(&[u8], u64)> {
         let subject = self.subjects.get(self.slot(sequence.get())?.subject)?;
         Some((subject.text(), subject.messages))
     }
 
-    /// How many messages a subject has.
+    /// The number of messages on a subject.
     pub fn messages_of(&self, subject: &[u8]) -> u64 {
         let number = self.subjects.find(subject);
         number.and_then(|number| self.subjects.get(number)).map_or(0, |subject| subject.messages)
     }
 
-    /// The oldest message of this message's subject, if the subject has more than `most`.
+    /// The oldest message of this message's subject, if the subject has more than `max`.
     pub fn oldest_beyond(&self, sequence: Sequence, max: u64) -> Option<Sequence> {
         let subject = self.subjects.get(self.slot(sequence.get())?.subject)?;
         (subject.messages > max).then_some(subject.first)
     }
 
-    /// How many messages lie between two sequences, these included. Costs time for the chunks between.
+    /// The number of messages in `first..=last`. The cost is linear in the chunks of the range.
     pub fn count(&self, first: Sequence, last: Sequence) -> u64 {
         let (first, last) = (first.get().max(self.first), last.get().min(self.last));
         if first > last {
@@ -269,7 +270,8 @@ impl StreamIndex {
         self.sealed.range(from..=to).chain(tail).map(live).sum()
     }
 
-    /// Whether every message between two sequences of one chunk, these included, is here, but for those with a bit.
+    /// Whether every sequence in `first..=last` has a message or a bit in `gone`. The range must
+    /// lie within one chunk.
     pub fn has_all_but(&self, gone: &Bits, first: Sequence, last: Sequence) -> bool {
         let ((number, start), (_, end)) = (place(first.get()), place(last.get()));
         let here = self.chunk(number).map_or([0; _], Chunk::bits);
@@ -277,8 +279,8 @@ impl StreamIndex {
         words.all(|((wanted, here), gone)| wanted & !(here | gone) == 0)
     }
 
-    /// The end of a range that begins at `first` and has so many messages and bytes at most, but one
-    /// message if there is one.
+    /// The end of the longest range from `first` that stays within `messages` and `bytes`. The
+    /// range includes at least one message if there is one.
     pub fn reach(&self, first: Sequence, messages: usize, bytes: u64) -> Sequence {
         let (mut next, mut left) = (first, bytes);
         for count in 0..messages {
@@ -293,7 +295,7 @@ impl StreamIndex {
         self.at_or_after(next).map_or(self.last(), Sequence::previous)
     }
 
-    /// The first message at or behind a sequence.
+    /// The first message at or after a sequence.
     pub fn at_or_after(&self, sequence: Sequence) -> Option<Sequence> {
         let (number, offset) = place(sequence.get().max(self.first));
         if let Some(found) = self.chunk(number).and_then(|chunk| chunk.at_or_after(offset)) {
@@ -305,8 +307,8 @@ impl StreamIndex {
         chunk.at_or_after(0).map(|found| Sequence::new(number * CHUNK + found as u64))
     }
 
-    /// Adds a message behind the last; sequences in between count as deleted. Returns whether it
-    /// was added: not if it is not behind the last, or if `size` is zero.
+    /// Appends a message. Skipped sequences count as deleted. Returns false if `sequence` is not
+    /// after the last, or if `size` is zero.
     #[must_use]
     pub fn append(&mut self, sequence: Sequence, subject: &[u8], size: u32, time: i64) -> bool {
         let sequence = sequence.get();
@@ -330,7 +332,7 @@ impl StreamIndex {
         true
     }
 
-    /// Moves the last sequence up without a message; does nothing if it is there already.
+    /// Raises the last sequence without adding a message. Never lowers it.
     pub fn skip_to(&mut self, last: Sequence) {
         let last = last.get();
         if last <= self.last {
@@ -343,7 +345,8 @@ impl StreamIndex {
             self.start_tail(last.saturating_add(1));
         } else if number == self.tail_number {
             if let Chunk::Dense(dense) = &mut self.tail {
-                // The tail ends behind the last, or begins there when that one ended its chunk.
+                // The tail ends after the last sequence, or starts there if that one ended its
+                // chunk.
                 dense.push_holes(offset + 1 - dense.end());
             }
         } else {
@@ -352,7 +355,7 @@ impl StreamIndex {
         self.last = last;
     }
 
-    /// Takes a message out, and moves the first up if it was that; whether it was there.
+    /// Removes a message, advancing the first sequence if needed. Returns whether it existed.
     pub fn remove(&mut self, sequence: Sequence) -> bool {
         let removed = self.take(sequence.get());
         if removed && sequence.get() == self.first {
@@ -361,9 +364,9 @@ impl StreamIndex {
         removed
     }
 
-    /// Takes out every message below a sequence, and moves the first up to it or to the next
-    /// message behind it. Beyond the last, the last moves too, as in upstream's `Compact`. Returns
-    /// how many were taken out.
+    /// Removes every message below `first`, and advances the first sequence to the next remaining
+    /// message. Beyond the end, the last sequence moves too, as in nats-server's `Compact`. Returns
+    /// the number of removed messages.
     pub fn compact(&mut self, first: Sequence) -> u64 {
         let target = first.get();
         if target > self.last {
@@ -384,7 +387,7 @@ impl StreamIndex {
         before - self.messages
     }
 
-    /// Takes every message out.
+    /// Removes every message.
     pub fn clear(&mut self) {
         self.sealed.clear();
         self.subjects.clear();
@@ -396,8 +399,8 @@ impl StreamIndex {
         self.start_tail(self.first);
     }
 
-    /// The message that has `keep` messages behind it or with it: where to cut so that so many
-    /// stay. None if there are no more than that.
+    /// The first sequence that leaves exactly `keep` messages, or `None` if there are no more than
+    /// that.
     pub fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
         if keep >= self.messages {
             return None;
@@ -419,7 +422,7 @@ impl StreamIndex {
         None
     }
 
-    /// Takes out the messages of this message's subject that are older than it.
+    /// Removes the older messages of this message's subject.
     pub fn remove_older(&mut self, sequence: Sequence, removed: &mut Ranges) {
         while let Some(before) = self.before(sequence.get()) {
             self.take(before);
@@ -428,8 +431,8 @@ impl StreamIndex {
         self.move_first();
     }
 
-    /// Takes out the messages whose subject a filter takes: those below `before` unless it is zero,
-    /// and all but the newest `keep` of them. Cost grows with what the filter takes.
+    /// Removes the messages that match `filter` and are below `before` (unless that is zero),
+    /// except the newest `keep` of them. The cost grows with the number of matches.
     pub fn remove_matching(&mut self, filter: &[u8], before: Sequence, keep: u64) -> Ranges {
         let mut sequences = Vec::new();
         for (_, subject) in self.subjects.matching(filter) {
@@ -448,8 +451,8 @@ impl StreamIndex {
         self.remove_all(&sequences)
     }
 
-    /// Takes out the oldest messages of each subject that has more than `most`. Cost grows with the
-    /// subjects, and with what is taken out.
+    /// Removes the oldest messages of each subject that has more than `max`. The cost grows with
+    /// the number of subjects and removed messages.
     pub fn remove_beyond(&mut self, max: u64) -> Ranges {
         let mut sequences = Vec::new();
         for (_, subject) in self.subjects.matching(b">") {
@@ -464,7 +467,7 @@ impl StreamIndex {
         self.remove_all(&sequences)
     }
 
-    /// Takes out messages, in their order.
+    /// Removes messages, given in ascending order.
     fn remove_all(&mut self, sequences: &[u64]) -> Ranges {
         let mut removed = Ranges::default();
         for sequence in sequences {
@@ -475,8 +478,8 @@ impl StreamIndex {
         removed
     }
 
-    /// Takes out what another replica has deleted, and adds to `removed` what was taken out. Costs
-    /// time for the chunks that are there, not for the sequences that were deleted.
+    /// Removes the messages that another replica has deleted, and adds them to `removed`. The cost
+    /// depends on the existing chunks, not on the number of deleted sequences.
     pub fn remove_deleted(
         &mut self,
         deleted: impl IntoIterator<Item = Deleted>,
@@ -512,8 +515,8 @@ impl StreamIndex {
         self.move_first();
     }
 
-    /// What is deleted between the first and the last sequence: ascending, and the same for the
-    /// same messages whatever their history. Chunks without messages join into runs.
+    /// The deleted sequences between the first and the last, in ascending order. The result depends
+    /// only on the current messages, not on their history. Empty chunks merge into runs.
     pub fn deleted_parts(&self) -> impl Iterator<Item = Deleted> + '_ {
         let mut chunks = self
             .sealed
@@ -528,7 +531,7 @@ impl StreamIndex {
                 let (number, offset) = place(next);
                 let chunk_end = (number + 1).saturating_mul(CHUNK).min(end);
                 let Some((_, chunk)) = chunks.next_if(|(found, _)| **found == number) else {
-                    // Nothing is left here: a run up to the next chunk with messages.
+                    // This chunk is empty: emit a run up to the next chunk with messages.
                     let until = chunks.peek().map_or(end, |(found, _)| **found * CHUNK);
                     let run = Deleted::Run(Sequence::new(next), Sequence::new(until - 1));
                     next = until;
@@ -565,7 +568,7 @@ impl StreamIndex {
         }
     }
 
-    /// Makes the tail ready for the sequence behind the last.
+    /// Prepares the tail for the next sequence.
     fn grow_to(&mut self, sequence: u64) {
         if sequence / CHUNK != self.tail_number {
             self.seal_tail(sequence);
@@ -588,7 +591,7 @@ impl StreamIndex {
         self.tail_number = number;
     }
 
-    /// Puts a message behind the newest of its subject; the distance to that one.
+    /// Links a message after its subject's newest, and returns the distance to that one.
     fn link_after(&mut self, number: u32, sequence: u64) -> u32 {
         let Some(subject) = self.subjects.get_mut(number) else { return 0 };
         let newest = Sequence::new(sequence);
@@ -602,7 +605,7 @@ impl StreamIndex {
         self.far_or(sequence, sequence - before, true)
     }
 
-    /// A distance as a slot keeps it.
+    /// Encodes a distance for a slot, storing it separately if it is too large.
     fn far_or(&mut self, sequence: u64, distance: u64, before: bool) -> u32 {
         let far = if before { &mut self.far_before } else { &mut self.far_after };
         match u32::try_from(distance) {
@@ -646,7 +649,7 @@ impl StreamIndex {
         }
     }
 
-    /// Takes a message out of its chunk and out of its subject; the first stays as it is.
+    /// Removes a message from its chunk and its subject, without moving the first sequence.
     fn take(&mut self, sequence: u64) -> bool {
         let Some(subject) = self.slot(sequence).map(|slot| slot.subject) else { return false };
         self.unlink(sequence, subject);
@@ -691,7 +694,7 @@ impl StreamIndex {
         }
     }
 
-    /// Moves the first to the first message there is.
+    /// Moves the first sequence to the first remaining message.
     fn move_first(&mut self) {
         match self.at_or_after(Sequence::ZERO) {
             Some(first) => self.first = first.get(),

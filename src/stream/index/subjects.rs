@@ -10,8 +10,8 @@ use crate::ids::Sequence;
 
 /// Every subject that has a message.
 ///
-/// The hash is keyed, so that whoever chooses the subjects does not choose the buckets; the table
-/// is only ever asked, never walked.
+/// The hash is keyed, so publishers cannot force collisions. The table is only looked up, never
+/// iterated, which keeps the core deterministic.
 #[derive(Debug)]
 pub(super) struct Subjects {
     hasher: SipHasher13,
@@ -24,7 +24,7 @@ pub(super) struct Subjects {
 #[derive(Debug, Default)]
 pub(super) struct Subject {
     text: Box<[u8]>,
-    /// How many messages it has; zero for a number that is free.
+    /// The number of messages, or zero if this entry is free.
     pub(super) messages: u64,
     /// Its oldest message.
     pub(super) first: Sequence,
@@ -38,13 +38,13 @@ impl Subject {
     }
 }
 
-/// Whether a filter takes more than the subject of its own name.
+/// Whether a filter contains a wildcard.
 pub(super) fn is_wild(filter: &[u8]) -> bool {
     filter.split(|byte| *byte == b'.').any(|token| matches!(token, b"*" | b">"))
 }
 
 impl Subjects {
-    /// None yet, hashed with this key.
+    /// Creates an empty set that hashes with this key.
     pub(super) fn new(key: u64) -> Self {
         Self {
             hasher: SipHasher13::new_with_keys(key, 0),
@@ -54,7 +54,7 @@ impl Subjects {
         }
     }
 
-    /// How many subjects have a message.
+    /// The number of subjects that have a message.
     pub(super) fn len(&self) -> usize {
         self.numbers.len()
     }
@@ -65,7 +65,7 @@ impl Subjects {
         self.numbers.find(hash, |number| self.is(*number, text)).copied()
     }
 
-    /// The number of a subject, which it gets now if it has none.
+    /// The number of a subject, assigning one if it is new.
     pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
         let hash = self.hasher.hash(text);
         if let Some(number) = self.numbers.find(hash, |number| self.is(*number, text)) {
@@ -125,8 +125,8 @@ impl Subjects {
         self.subjects.iter().filter(|subject| subject.messages > 0)
     }
 
-    /// The subjects that a filter takes, in order of their numbers. Asks each subject, unless the
-    /// filter is a subject itself.
+    /// The subjects that match a filter, in order of their numbers. Tests every subject, unless the
+    /// filter is literal.
     pub(super) fn matching<'a>(
         &'a self,
         filter: &'a [u8],

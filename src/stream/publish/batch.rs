@@ -1,8 +1,8 @@
-//! Batches that publishers are still sending, each of which is proposed whole or not at all.
+//! Atomic batches that publishers are still sending. A batch is proposed entirely or not at all.
 //!
 //! Upstream: `processJetStreamBatchMsg` in `server/stream.go` and `batching` in
-//! `server/jetstream_batching.go`. The messages wait with the leader, and go with its leadership; what
-//! they expect is checked when the batch is committed, one behind the other.
+//! `server/jetstream_batching.go`. The leader buffers the messages, and drops them when its
+//! leadership ends. It checks their expectations in order when the batch is committed.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -24,19 +24,19 @@ use crate::stream::Stream;
 use crate::time::Time;
 use crate::wire::{API_LEVEL, ApiError, BatchMessageView, StreamMessageView};
 
-/// Bytes of a batch's id at most.
+/// Maximum bytes of a batch id.
 const MAX_ID_BYTES: usize = 64;
 
-/// Who has a message stored.
+/// The origin of a published message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stream) enum Origin {
     /// A client.
     Client,
-    /// Another stream had it, and a source brings it.
+    /// Another stream, through a source.
     Stream,
     /// A schedule of this stream.
     Schedule,
-    /// This stream, where a subject has ended.
+    /// This stream, as a subject delete marker.
     Marker,
 }
 
@@ -50,7 +50,7 @@ pub(in crate::stream) struct Published {
 }
 
 impl Published {
-    /// The message with what was decided on for it.
+    /// The message with its assigned sequence and timestamp.
     pub(in crate::stream) fn view(
         &self,
         sequence: Sequence,
@@ -75,11 +75,11 @@ impl Published {
 /// A batch that is not committed yet.
 #[derive(Debug)]
 struct OpenBatch {
-    /// Its share of [`OpenBatches`].
+    /// Its share of the node's count of open batches.
     _open: Arc<()>,
     messages: Vec<Published>,
     bytes: u64,
-    /// When it is given up.
+    /// The time at which it is abandoned.
     until: Time,
 }
 
@@ -88,17 +88,17 @@ struct OpenBatch {
 pub(in crate::stream) struct Batches(BTreeMap<Bytes, OpenBatch>);
 
 impl Batches {
-    /// When the next one is given up.
+    /// The earliest timeout of a batch.
     pub(in crate::stream) fn deadline(&self) -> Option<Time> {
         self.0.values().map(|batch| batch.until).min()
     }
 
-    /// Forgets all, as the stream takes batches no longer.
+    /// Drops all batches, because the stream no longer allows them.
     pub(in crate::stream) fn clear(&mut self) {
         self.0.clear();
     }
 
-    /// The batch that this message belongs to, if it is a later one; a new one for a first message, if there is room.
+    /// Takes the open batch with this id, or opens one for a first message if the limits allow.
     fn take_or_open(
         &mut self,
         context: &Context<'_>,
@@ -124,7 +124,7 @@ impl Batches {
         })
     }
 
-    /// Gives up those whose time is over.
+    /// Abandons the batches that have timed out.
     fn expire(&mut self, context: &mut Context<'_>, group: GroupId) {
         let now = context.now;
         self.0.retain(|id, batch| {
@@ -140,11 +140,11 @@ impl Batches {
 /// Whether a message ends its batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// More will come.
+    /// More messages follow.
     NotYet,
-    /// It is the last.
+    /// This is the last message.
     WithThis,
-    /// It says that the one before it was the last, and is not stored.
+    /// The previous message was the last, and this one is not stored.
     BeforeThis,
 }
 
@@ -159,16 +159,16 @@ impl End {
     }
 }
 
-/// What becomes of a message of a batch.
+/// The result of adding a message to a batch.
 enum Outcome {
-    /// It waits for the others.
+    /// The message is buffered.
     Kept,
-    /// It was the last: these are to be proposed.
+    /// The batch is complete, and these messages are to be proposed.
     Committed(Vec<Published>),
 }
 
 impl Stream {
-    /// Decides on a message of a batch; the whole batch to be proposed, if the message commits it.
+    /// Adds a message to its batch. Returns the batch's proposal if the message commits it.
     pub(in crate::stream) fn publish_in_batch(
         &mut self,
         context: &mut Context<'_>,
@@ -212,7 +212,7 @@ impl Stream {
         let number = header::number(number);
         leadership.batches.expire(context, self.group);
         let mut batch = leadership.batches.take_or_open(context, &id, number)?;
-        // From here on the batch is gone unless it is put back.
+        // From here on, the batch is dropped unless it is put back.
         let end = End::of(&fields)?;
         if let Some(level) = fields.required_api_level {
             if header::number(level) > u64::from(API_LEVEL) {
@@ -240,13 +240,13 @@ impl Stream {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         };
         if end == End::BeforeThis {
-            // The last message commits, as the one that is not stored said.
+            // The commit header moves to the last stored message.
             last.header = header_edit::append(&last.header, header::BATCH_COMMIT, b"1");
         }
         Ok(Outcome::Committed(batch.messages))
     }
 
-    /// Checks a whole batch, and prepares it.
+    /// Checks a complete batch and prepares its proposal.
     pub(in crate::stream) fn commit(
         &mut self,
         context: &Context<'_>,
@@ -294,12 +294,12 @@ impl Stream {
         proposal.ok_or(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
     }
 
-    /// When the next batch is given up.
+    /// The earliest timeout of a batch.
     pub(in crate::stream) fn batch_deadline(&self) -> Option<Time> {
         self.leadership.as_ref()?.batches.deadline()
     }
 
-    /// A moment of [`batch_deadline`](Self::batch_deadline) has come.
+    /// Handles an expired [`batch_deadline`](Self::batch_deadline).
     pub(in crate::stream) fn expire_batches(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = &mut self.leadership {
             leadership.batches.expire(context, self.group);
@@ -311,7 +311,7 @@ fn too_large_batch(max: usize) -> ApiError {
     ApiError::ATOMIC_PUBLISH_TOO_LARGE_BATCH.with(&[("size", &max)])
 }
 
-/// Upstream tells by an advisory.
+/// Reports an abandoned batch. nats-server sends an advisory instead.
 fn abandoned(context: &mut Context<'_>, group: GroupId, id: &[u8], why: &str) {
     let id = String::from_utf8_lossy(id);
     let why = format!("batch {id:?} is abandoned: {why}");

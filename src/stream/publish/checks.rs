@@ -1,9 +1,10 @@
-//! What a leader checks of a message before it proposes it, in upstream's order.
+//! The leader's checks of a message before it proposes it, in nats-server's order.
 //!
 //! Upstream: `processClusteredInboundMsg` in `server/jetstream_cluster.go` and
-//! `checkMsgHeadersPreClusteredProposal` in `server/jetstream_batching.go`. The expected last message
-//! id is checked here too, against what is in flight, where upstream checks it when the message is
-//! applied; both happen here, so a message of ours never fails then.
+//! `checkMsgHeadersPreClusteredProposal` in `server/jetstream_batching.go`. nats-server checks the
+//! expected last message id only when it applies the message. jetwake also checks it here, against
+//! the messages in flight, so a message that a jetwake leader proposes never fails that check
+//! later.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 
@@ -25,10 +26,10 @@ use crate::stream::retention::ttl::Ttl;
 use crate::subject;
 use crate::wire::{ApiError, DiscardPolicy};
 
-/// Why a message is not proposed.
+/// The reason why a message is not proposed.
 pub(in crate::stream) enum Refusal {
     Error(ApiError),
-    /// It is stored already.
+    /// The message is already stored at this sequence.
     Duplicate(Sequence),
 }
 
@@ -38,24 +39,24 @@ impl From<ApiError> for Refusal {
     }
 }
 
-/// What the messages of a batch that were checked so far will change, if all of it is taken. Nothing,
-/// and no memory, for a message of its own.
+/// The combined effect of a batch's messages that were checked so far. For a single message it is
+/// empty and does not allocate.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct Staged {
-    /// How many there are.
+    /// The number of messages.
     pub(in crate::stream) messages: u64,
     bytes: u64,
     ids: BTreeSet<Bytes>,
-    /// How many messages of a subject there are, by its hash.
+    /// The number of messages per subject hash.
     subjects: BTreeMap<u64, u64>,
-    /// The last sequences that were expected, by the subject's hash.
+    /// The expected last sequence per subject hash.
     expected: BTreeMap<u64, u64>,
     /// The sums of counters.
     pub(in crate::stream) sums: BTreeMap<Bytes, Sum>,
 }
 
 impl Staged {
-    /// A message was checked, and others follow.
+    /// Adds a checked message, for the checks of those that follow it.
     pub(in crate::stream) fn add(&mut self, checked: &Checked) {
         self.messages += 1;
         self.bytes += checked.flight.bytes;
@@ -77,17 +78,17 @@ pub(in crate::stream) struct Checked {
     pub(in crate::stream) stored: Bytes,
     pub(in crate::stream) header: Bytes,
     pub(in crate::stream) payload: Bytes,
-    /// Its id, or nothing.
+    /// The message's id, or empty.
     pub(in crate::stream) id: Bytes,
     pub(in crate::stream) flight: Flight,
-    /// The subject whose last sequence it expects, by its hash, and that sequence.
+    /// The hash of the subject whose last sequence it expects, and that sequence.
     pub(in crate::stream) expected: Option<(u64, u64)>,
-    /// The counter's sum with it.
+    /// The counter's sum, including this message.
     pub(in crate::stream) sum: Option<Sum>,
 }
 
 impl Stream {
-    /// What is asked of every message, in a batch or not, whatever its header says.
+    /// The checks that apply to every message, in a batch or not, regardless of its header fields.
     pub(in crate::stream) fn check_message(
         &self,
         context: &Context<'_>,
@@ -143,14 +144,15 @@ impl Stream {
             return Err(ApiError::BAD_REQUEST);
         }
         let takes = |filter: &alloc::string::String| subject::matches(filter.as_bytes(), subject);
-        // The subjects of other streams are others, and schedules go on when the stream's own change.
+        // Sourced messages keep their origin's subjects, and schedules outlive a change of
+        // subjects.
         match own || self.config.subjects.iter().any(takes) {
             true => Ok(()),
             false => Err(ApiError::STREAM_NOT_MATCH),
         }
     }
 
-    /// Checks a message behind those that are in flight and those that are staged.
+    /// Checks a message as the successor of those in flight and those staged.
     pub(in crate::stream) fn check_header(
         &mut self,
         context: &Context<'_>,
@@ -184,7 +186,7 @@ impl Stream {
             self.check_last_message_id(&fields)?;
             let traced = fields.trace.is_some_and(|to| to != header::TRACE_DISABLED);
             if traced && *origin == Origin::Client {
-                // Else upstream's servers would trace it again to each consumer.
+                // Otherwise nats-server would trace it again on each delivery to a consumer.
                 new_header = header_edit::set(&new_header, header::TRACE, header::TRACE_DISABLED);
             }
             id = fields.message_id.map_or(id, |id| header.slice_ref(id));
@@ -193,8 +195,8 @@ impl Stream {
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
 
-    /// What can be said of a header before the last sum of a counter is known; its fields, and how much it adds
-    /// to that.
+    /// The header checks that do not need a counter's last sum. Returns the header's fields and the
+    /// counter increment.
     pub(in crate::stream) fn check_fields<'a>(
         &mut self,
         context: &Context<'_>,
@@ -220,7 +222,7 @@ impl Stream {
         }
     }
 
-    /// What depends on the configuration alone.
+    /// The checks that depend only on the configuration.
     fn check_plain(&self, fields: &Fields<'_>, sourced: bool) -> Result<(), ApiError> {
         let config = &self.config;
         if fields.expected_stream.is_some_and(|name| name != config.name.as_bytes()) {
@@ -252,7 +254,7 @@ impl Stream {
         }
     }
 
-    /// The last sequence of the stream, and of a subject, as the publisher expects them.
+    /// Checks the last sequence that the publisher expects of the stream and of a subject.
     fn check_expected(
         &self,
         staged: &Staged,
@@ -267,7 +269,7 @@ impl Stream {
                 return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE.with(&[("seq", &last)]));
             }
             if staged.messages > 0 {
-                // Only the first message of a batch can know.
+                // Only the first message of a batch may expect a last sequence.
                 return Err(ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT);
             }
         }
@@ -336,8 +338,8 @@ impl Stream {
         Err(ApiError::STREAM_WRONG_LAST_MSG_ID.with(&[("id", &last)]))
     }
 
-    /// Whether a stream that discards new messages has room, with all that is in flight; how the
-    /// message is counted.
+    /// Checks that a stream that discards new messages has capacity, counting everything in flight.
+    /// Returns the message's in-flight accounting.
     fn check_capacity(
         &self,
         staged: &Staged,
@@ -346,7 +348,7 @@ impl Stream {
         expected: Option<(u64, u64)>,
     ) -> Result<Flight, ApiError> {
         let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
-        // As they are once it is applied.
+        // The limits that will be in effect when the message is applied.
         let (index, retention) = (&self.contents.index, RetentionLimits::of(&self.config));
         let size = message_size(retention.storage, subject, header, payload).map(u64::from);
         let flight = Flight {

@@ -1,10 +1,11 @@
-//! Counters: streams whose messages each add to what the last one of their subject says.
+//! Counter streams, in which each message adds to the sum in the last message of its subject.
 //!
-//! Upstream: the counter's part of `checkMsgHeadersPreClusteredProposal` in
-//! `server/jetstream_batching.go`. What is proposed carries the sum, so a replica that applies it adds
-//! nothing up. The last sum of a subject is known while messages of it are in flight, and a while
-//! longer; else it is read from the store, and what was published meanwhile waits for it in its order.
-//! So a purge does not reset a counter that is at work, there as here: the messages in flight go on from its sum.
+//! Upstream: the counter part of `checkMsgHeadersPreClusteredProposal` in
+//! `server/jetstream_batching.go`. A proposal carries the new sum, so replicas do no arithmetic.
+//! The leader caches a subject's sum while its messages are in flight, and for a while afterwards.
+//! Otherwise it reads the sum from the store, and later publishes wait in order. So, as in
+//! nats-server, a purge does not reset a counter with messages in flight: they continue from its
+//! sum.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
@@ -27,10 +28,10 @@ use crate::stream::index::StreamIndex;
 use crate::stream::transform::SubjectTransform;
 use crate::wire::{ApiError, StreamMessageView, go_json};
 
-/// Sums that are kept with nothing in flight.
+/// Maximum cached sums of subjects with nothing in flight.
 const MAX_CACHED_SUMS: usize = 1024;
 
-/// What a counter's message says: `{"val":"7"}`.
+/// The payload of a counter message: `{"val":"7"}`.
 #[derive(Deserialize)]
 struct Value {
     #[serde(default)]
@@ -45,7 +46,7 @@ impl Value {
     }
 }
 
-/// A sum as text; nothing is zero.
+/// Parses a sum. An empty text is zero.
 fn sum(text: &str) -> Result<BigInt, ApiError> {
     match text {
         "" => Ok(BigInt::ZERO),
@@ -53,15 +54,15 @@ fn sum(text: &str) -> Result<BigInt, ApiError> {
     }
 }
 
-/// What other streams have counted: sums by stream and subject.
+/// The sums of source streams, by stream and subject.
 type Sources = BTreeMap<String, BTreeMap<String, String>>;
 
 fn read_sources(text: &[u8]) -> Result<Sources, ApiError> {
     go_json::from_slice(text).map_err(|_| ApiError::MESSAGE_COUNTER_BROKEN)
 }
 
-/// Takes up the sum of a message that another stream has counted: what others have counted with it, and
-/// how much it adds to what that stream said before. None if it names no stream.
+/// Merges the sum of a sourced message. Returns the updated sources and the increase over that
+/// stream's previous sum, or `None` if the message names no source stream.
 fn merge_source(
     sources: &Bytes,
     subject: &[u8],
@@ -87,7 +88,7 @@ fn merge_source(
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::stream) struct Sum {
     total: BigInt,
-    /// What other streams have counted, as the header says it; empty if none has.
+    /// The sums of source streams as a header value, or empty if there are none.
     sources: Bytes,
 }
 
@@ -96,7 +97,7 @@ impl Sum {
         Self { total: BigInt::ZERO, sources: Bytes::new() }
     }
 
-    /// What the last message says.
+    /// Reads the sum from a subject's last message.
     fn of(message: &StreamMessageView<'_>) -> Result<Self, ApiError> {
         let total = Value::read(message.payload)?;
         let Some(text) = header::field(message.header, header::COUNTER_SOURCES) else {
@@ -107,37 +108,37 @@ impl Sum {
     }
 }
 
-/// A decimal number of any length, with a sign or without.
+/// Parses a decimal integer of any length, with an optional sign.
 fn number(text: &[u8]) -> Option<BigInt> {
     let digits = text.strip_prefix(b"-").or_else(|| text.strip_prefix(b"+")).unwrap_or(text);
     let valid = !digits.is_empty() && digits.iter().all(u8::is_ascii_digit);
     BigInt::parse_bytes(text, 10).filter(|_| valid)
 }
 
-/// The value that a counter's message carries, for its acknowledgement.
+/// The value in a counter message, for its publish ack.
 pub(in crate::stream) fn value_of(payload: &[u8]) -> String {
     go_json::from_slice(payload).map_or_else(|_| String::new(), |value: Value| value.val)
 }
 
-/// A sum with what was proposed.
+/// A sum that includes the messages in flight.
 #[derive(Debug)]
 struct Running {
     sum: Sum,
-    /// Messages of it in flight.
+    /// The number of the subject's messages in flight.
     in_flight: u32,
-    /// The message that says the sum, once nothing is in flight.
+    /// The message that holds the sum, once nothing is in flight.
     at: Sequence,
 }
 
-/// The sums of one leadership, and who waits for others.
+/// The cached sums of one leadership, and the publishes that wait for uncached ones.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct Counters {
     running: BTreeMap<Bytes, Running>,
-    /// What the store says of the last message of a subject, for who waits; none while it is read.
+    /// Sums read from the store for waiting publishes. `None` while the read is in progress.
     read: BTreeMap<Bytes, (Sequence, Option<Result<Sum, ApiError>>)>,
     reads: BTreeMap<LoadId, (Bytes, Sequence)>,
     waiting: VecDeque<Waiting>,
-    /// Bytes of what waits.
+    /// Bytes of the waiting publishes.
     bytes: u64,
 }
 
@@ -155,7 +156,7 @@ impl Waiting {
         }
     }
 
-    /// Whether its publisher wants to know what becomes of it, if that is a client of this stream.
+    /// The tracing that the publisher requested. Only a client's single message can be traced.
     pub(in crate::stream) fn trace(&self) -> Trace {
         match self {
             Self::Message(_, Published { header, origin: Origin::Client, .. }) => Trace::of(header),
@@ -178,7 +179,8 @@ impl Waiting {
     fn subjects(&self, transform: Option<&SubjectTransform>) -> impl Iterator<Item = Bytes> {
         self.messages().iter().filter_map(move |message| match transform {
             None => Some(message.subject.clone()),
-            // Nothing is random here, and a subject that is too long is refused.
+            // A counter's transform is never random, and a subject that is too long is rejected
+            // later.
             Some(transform) => {
                 transform.stored(&message.subject, Sequence::ZERO).ok().map(Bytes::from)
             }
@@ -187,12 +189,12 @@ impl Waiting {
 }
 
 impl Counters {
-    /// How many publishes wait.
+    /// The number of waiting publishes.
     pub(in crate::stream) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Who waits, when the leadership is gone.
+    /// The waiting publishes, to be failed when the leadership ends.
     pub(in crate::stream) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
         self.waiting.into_iter()
     }
@@ -210,8 +212,8 @@ impl Counters {
         read.clone()
     }
 
-    /// The store has said what the last message of a subject was; nothing, if it is gone. Nobody needs it if
-    /// another is the last one by now.
+    /// Records the sum read from a subject's last message. `parse` returns `None` if that message
+    /// was deleted. The result is ignored if another message has become the last.
     fn was_read(
         &mut self,
         load: LoadId,
@@ -227,7 +229,7 @@ impl Counters {
         }
     }
 
-    /// A message was proposed, and says this sum.
+    /// Records that a message with this sum was proposed.
     pub(in crate::stream) fn proposed(&mut self, subject: &[u8], sum: Sum) {
         if let Some(running) = self.running.get_mut(subject) {
             (running.sum, running.in_flight) = (sum, running.in_flight + 1);
@@ -238,7 +240,7 @@ impl Counters {
         self.running.insert(subject, Running { sum, in_flight: 1, at: Sequence::ZERO });
     }
 
-    /// A message of this leadership was stored.
+    /// Records that a message of this leadership was stored.
     pub(in crate::stream) fn applied(&mut self, subject: &[u8], sequence: Sequence) {
         let full = self.running.len() > MAX_CACHED_SUMS;
         let Some(running) = self.running.get_mut(subject) else { return };
@@ -249,8 +251,8 @@ impl Counters {
         }
     }
 
-    /// A message of this leadership was not stored after all. Those in flight were made with its sum; whoever comes
-    /// behind them adds to what is stored.
+    /// Records that a message of this leadership was not stored. Messages in flight already include
+    /// its increment. Once none is left, publishes continue from the stored sum.
     pub(in crate::stream) fn rejected(&mut self, subject: &[u8]) {
         let Some(running) = self.running.get_mut(subject) else { return };
         running.in_flight = running.in_flight.saturating_sub(1);
@@ -259,7 +261,7 @@ impl Counters {
         }
     }
 
-    /// Reads what a publish needs and nobody knows; whether something has to be waited for.
+    /// Starts to read the unknown sums that a publish needs. Returns whether it must wait.
     fn fetch(
         &mut self,
         context: &mut Context<'_>,
@@ -287,8 +289,8 @@ impl Counters {
 }
 
 impl Stream {
-    /// Lets a publish wait if it needs a sum that is not known, or comes behind one that waits; gives
-    /// it back if not.
+    /// Queues a publish if it needs an unknown sum or others are already waiting. Otherwise returns
+    /// it.
     pub(in crate::stream) fn await_sums(
         &mut self,
         context: &mut Context<'_>,
@@ -316,7 +318,7 @@ impl Stream {
         None
     }
 
-    /// The first publish that waited and need not wait any longer.
+    /// Takes the first waiting publish, if its sums are known.
     pub(in crate::stream) fn next_waiting(&mut self, context: &mut Context<'_>) -> Option<Waiting> {
         let leadership = self.leadership.as_mut()?;
         let counters = &mut leadership.counters;
@@ -336,8 +338,8 @@ impl Stream {
         waiting.subjects(transform).collect()
     }
 
-    /// What was read for a publish is done with, whatever became of that: its sums run from here on, and a read
-    /// that failed is tried again by whoever comes next.
+    /// Drops the sums that were read for a publish, whatever its outcome. The running sums take
+    /// over, and the next publish retries a failed read.
     pub(in crate::stream) fn forget_sums(&mut self, read: &[Bytes]) {
         if let Some(leadership) = &mut self.leadership {
             for subject in read {
@@ -346,7 +348,7 @@ impl Stream {
         }
     }
 
-    /// A message was read, perhaps a counter's last.
+    /// Records a counter's sum, if `load` is the read of its last message.
     pub(in crate::stream) fn counter_read(
         &mut self,
         context: &Context<'_>,
@@ -355,7 +357,7 @@ impl Stream {
     ) {
         let Some(counters) = self.leadership.as_mut().map(|own| &mut own.counters) else { return };
         counters.was_read(load, |wanted| {
-            // A message that is no more is not the last one either, when it is looked for again.
+            // If the message was deleted, the next lookup finds another last message.
             let found = messages.iter().find(|found| found.sequence == wanted)?;
             let mut unpacked = Vec::new();
             let message = StreamMessageView::decode(&found.record, &mut unpacked, context.limits);
@@ -364,13 +366,13 @@ impl Stream {
         });
     }
 
-    /// A read failed, perhaps of a counter's last message: who waits for it is told so.
+    /// Fails the publishes that wait for `load`, if it is the read of a counter's last message.
     pub(in crate::stream) fn counter_read_failed(&mut self, load: LoadId) {
         let Some(counters) = self.leadership.as_mut().map(|own| &mut own.counters) else { return };
         counters.was_read(load, |_| Some(Err(ApiError::MESSAGE_COUNTER_BROKEN)));
     }
 
-    /// What a header asks of a counter, as far as the configuration alone says.
+    /// Parses the increment header, and runs the checks on it that need only the configuration.
     pub(in crate::stream) fn check_increment(
         &self,
         fields: &Fields<'_>,
@@ -380,7 +382,7 @@ impl Stream {
         let Some(text) = fields.increment else { return Ok(None) };
         let increment = number(text).ok_or(ApiError::MESSAGE_INCR_INVALID)?;
         if sourced {
-            // Another stream took it; here it is stored as it is.
+            // The source stream has already validated it.
             return Ok(Some(increment));
         }
         if !self.config.allow_msg_counter {
@@ -391,7 +393,7 @@ impl Stream {
         }
         let beside = [
             fields.rollup,
-            // Only sources say what other streams have counted.
+            // Only sourced messages may carry the sums of source streams.
             fields.counter_sources,
             fields.expected_stream,
             fields.expected_last_message_id,
@@ -405,7 +407,7 @@ impl Stream {
         }
     }
 
-    /// Adds an increment to the last sum: the header, the payload and the sum of the message.
+    /// Adds an increment to the last sum. Returns the message's header, payload and new sum.
     pub(in crate::stream) fn count(
         &mut self,
         context: &Context<'_>,
@@ -421,7 +423,7 @@ impl Stream {
             Some(sum) => Some(Ok(sum.clone())),
             None => leadership.counters.sum(&self.contents.index, subject),
         };
-        // Whoever needs a sum that is not known waits for it.
+        // The sum is known here, because a publish waits until it is.
         let Sum { total, sources } = known.unwrap_or(Err(ApiError::MESSAGE_COUNTER_BROKEN))?;
         let merged = merge_source(&sources, subject, (header, payload))?;
         let (sources, header, increment) = match merged {

@@ -1,57 +1,57 @@
-//! Looks up the fields of a NATS header block, as upstream reads them.
+//! Looks up the fields of a NATS header block as nats-server does.
 //!
-//! Upstream: `getHeaderKeyIndex` and `sliceHeader` in `server/client.go`: the first line that
-//! begins with exactly the key and a colon; spaces before the value are passed over.
+//! Upstream: `getHeaderKeyIndex` and `sliceHeader` in `server/client.go`. The first line that
+//! starts with exactly the key and a colon counts. Spaces before the value are skipped.
 
-/// Remembered for the stream's window; a second message with it is not stored again.
+/// The deduplication id. A second message with it inside the duplicate window is not stored.
 pub(in crate::stream) const MESSAGE_ID: &str = "Nats-Msg-Id";
-/// The id of the last message that the publisher knows of.
+/// The id that the publisher expects the last message to have.
 pub(in crate::stream) const EXPECTED_LAST_MESSAGE_ID: &str = "Nats-Expected-Last-Msg-Id";
-/// Takes out what came before: `sub` or `all`.
+/// Removes earlier messages: `sub` or `all`.
 pub(in crate::stream) const ROLLUP: &str = "Nats-Rollup";
 /// The rollup of the message's subject.
 pub(in crate::stream) const ROLLUP_SUBJECT: &[u8] = b"sub";
 /// The rollup of the whole stream.
 pub(in crate::stream) const ROLLUP_ALL: &[u8] = b"all";
-/// Bounds the message's life.
+/// The message's time to live.
 pub(in crate::stream) const TTL: &str = "Nats-TTL";
-/// Why a subject has no other message.
+/// The reason for a subject delete marker.
 pub(in crate::stream) const MARKER_REASON: &str = "Nats-Marker-Reason";
-/// What became of a key: the one field here whose name begins otherwise.
+/// The operation on a key-value entry. The only name here without the prefix `Nats-`.
 const KEY_OPERATION: &str = "KV-Operation";
 /// Adds to a counter.
 pub(in crate::stream) const INCREMENT: &str = "Nats-Incr";
-/// What other streams have counted.
+/// The sums of a counter's source streams.
 pub(in crate::stream) const COUNTER_SOURCES: &str = "Nats-Counter-Sources";
-/// Where a sourced message comes from.
+/// The origin of a sourced message.
 pub(in crate::stream) const SOURCE: &str = "Nats-Stream-Source";
-/// When the message sends others.
+/// The pattern that determines when a schedule fires.
 pub(in crate::stream) const SCHEDULE: &str = "Nats-Schedule";
-/// The schedule that sent a message.
+/// The subject of the schedule that produced the message.
 pub(in crate::stream) const SCHEDULER: &str = "Nats-Scheduler";
-/// When that schedule sends next, or that it is done.
+/// The time at which that schedule fires next, or [`SCHEDULE_DONE`].
 pub(in crate::stream) const SCHEDULE_NEXT: &str = "Nats-Schedule-Next";
-/// That a schedule is done, and goes.
+/// Marks a schedule as finished, which removes it.
 pub(in crate::stream) const SCHEDULE_DONE: &str = "purge";
-/// Names the batch that a message is a part of.
+/// The id of the message's atomic batch.
 pub(in crate::stream) const BATCH_ID: &str = "Nats-Batch-Id";
-/// Ends a batch.
+/// Commits a batch.
 pub(in crate::stream) const BATCH_COMMIT: &str = "Nats-Batch-Commit";
-/// Where the publisher hears what becomes of the message.
+/// The subject that receives the message's trace.
 pub(in crate::stream) const TRACE: &str = "Nats-Trace-Dest";
-/// What stands there once the message is stored.
+/// The value of [`TRACE`] in a stored message.
 pub(in crate::stream) const TRACE_DISABLED: &[u8] = b"trace disabled";
 /// Whether the message is traced and not stored.
 const TRACE_ONLY: &str = "Nats-Trace-Only";
-/// Who published the message from another account; not stored with it.
+/// Identifies a publisher from another account. It is not stored.
 pub(in crate::stream) const REQUEST_INFO: &str = "Nats-Request-Info";
-/// What the server must be able to do.
+/// The minimum API level of the server.
 pub(in crate::stream) const REQUIRED_API_LEVEL: &str = "Nats-Required-Api-Level";
 
-/// Declares the fields that a leader looks at, which are found in one pass.
+/// Declares the fields that the leader reads, so that one pass finds them all.
 macro_rules! fields {
     ($($(#[$meta:meta])* $name:ident = $key:expr;)*) => {
-        /// The fields of a header that a leader looks at; the first of each name counts.
+        /// The header fields that the leader reads. The first of each name counts.
         #[derive(Clone, Copy, Debug, Default)]
         pub(in crate::stream) struct Fields<'a> {
             $($(#[$meta])* pub(in crate::stream) $name: Option<&'a [u8]>,)*
@@ -66,7 +66,7 @@ macro_rules! fields {
                 )*
             }
 
-            /// An empty value is none.
+            /// Treats empty values as absent.
             fn drop_empty(&mut self) {
                 $(self.$name = self.$name.filter(|value| !value.is_empty());)*
             }
@@ -76,58 +76,58 @@ macro_rules! fields {
 
 fields! {
     message_id = MESSAGE_ID;
-    /// The stream that the publisher means.
+    /// The expected name of the stream.
     expected_stream = "Nats-Expected-Stream";
-    /// The last sequence that the publisher knows of.
+    /// The expected last sequence of the stream.
     expected_last_sequence = "Nats-Expected-Last-Sequence";
-    /// The same, of one subject.
+    /// The expected last sequence of one subject.
     expected_last_subject_sequence = "Nats-Expected-Last-Subject-Sequence";
-    /// Which subject that is, if not the message's own.
+    /// That subject, if it is not the message's own.
     expected_last_subject = "Nats-Expected-Last-Subject-Sequence-Subject";
-    /// The id of the last message that the publisher knows of.
+    /// The expected id of the last message.
     expected_last_message_id = EXPECTED_LAST_MESSAGE_ID;
-    /// Takes out what came before.
+    /// Removes earlier messages.
     rollup = ROLLUP;
-    /// Bounds the message's life.
+    /// The message's time to live.
     ttl = TTL;
-    /// Why the subject has no other message.
+    /// The reason for a subject delete marker.
     marker_reason = MARKER_REASON;
-    /// What a key's message says of its key, if that has no value any more.
+    /// The operation that removed a key's value.
     key_operation = KEY_OPERATION;
     /// Adds to a counter.
     increment = INCREMENT;
-    /// What other streams have counted.
+    /// The sums of a counter's source streams.
     counter_sources = COUNTER_SOURCES;
-    /// Where a sourced message comes from.
+    /// The origin of a sourced message.
     source = SOURCE;
-    /// When the message sends others.
+    /// The pattern that determines when a schedule fires.
     schedule = SCHEDULE;
-    /// The life of what a schedule sends.
+    /// The time to live of the messages that a schedule produces.
     schedule_ttl = "Nats-Schedule-TTL";
-    /// Where a schedule sends.
+    /// The subject that a schedule publishes to.
     schedule_target = "Nats-Schedule-Target";
-    /// Whose last message a schedule sends.
+    /// The subject whose last message a schedule publishes.
     schedule_source = "Nats-Schedule-Source";
-    /// The schedule that sent the message.
+    /// The subject of the schedule that produced the message.
     scheduler = SCHEDULER;
-    /// When that schedule sends next, or that it is done.
+    /// The time at which that schedule fires next, or [`SCHEDULE_DONE`].
     schedule_next = SCHEDULE_NEXT;
-    /// Names the batch that the message is a part of.
+    /// The id of the message's atomic batch.
     batch_id = BATCH_ID;
-    /// The message's place in its batch.
+    /// The message's position in its batch.
     batch_sequence = "Nats-Batch-Sequence";
-    /// Ends a batch; an empty value is one here, and none that a batch ends with.
+    /// Commits a batch. An empty value counts as present, and is invalid.
     batch_commit = BATCH_COMMIT;
-    /// Where the publisher hears what becomes of the message.
+    /// The subject that receives the message's trace.
     trace = TRACE;
-    /// Who published the message; an empty value counts.
+    /// Identifies the publisher. An empty value counts as present.
     request_info = REQUEST_INFO;
-    /// What the server must be able to do.
+    /// The minimum API level of the server.
     required_api_level = REQUIRED_API_LEVEL;
 }
 
 impl<'a> Fields<'a> {
-    /// Looks a header through, once.
+    /// Finds all fields in one pass over the header.
     pub(in crate::stream) fn of(header: &'a [u8]) -> Self {
         let (mut fields, mut some_empty) = (Self::default(), false);
         let (mut rest, mut end) = (header, line_end(header));
@@ -154,7 +154,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// The value of a field, or none if the header does not have it. An empty value is none too.
+/// The value of a field, or `None` if it is absent or empty.
 pub(in crate::stream) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
     let key = key.as_bytes();
     let mut rest = header;
@@ -169,19 +169,19 @@ pub(in crate::stream) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u
     }
 }
 
-/// Whether a publisher wants to know what becomes of its message.
+/// The tracing that a publisher requests for its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stream) enum Trace {
-    /// No.
+    /// The message is not traced.
     None,
-    /// Yes, when it is stored or refused.
+    /// The message is processed as usual, and traced when it is stored or rejected.
     WithStore,
-    /// That is all it wants: the message is checked, and not stored.
+    /// The message is checked and traced, but not stored.
     Only,
 }
 
 impl Trace {
-    /// What a header says. Upstream: `initMsgTrace` in `server/msgtrace.go`.
+    /// Reads the trace fields. Upstream: `initMsgTrace` in `server/msgtrace.go`.
     pub(in crate::stream) fn of(header: &[u8]) -> Self {
         if field(header, TRACE).is_none_or(|to| to.trim_ascii_end() == TRACE_DISABLED) {
             return Self::None;
@@ -194,26 +194,26 @@ impl Trace {
     }
 }
 
-/// What stands on the rest of a line, without the spaces before it.
+/// The rest of the current line, without leading spaces.
 fn trimmed(line: &[u8]) -> &[u8] {
     without_spaces(line_end(line).and_then(|end| line.get(..end)).unwrap_or(line))
 }
 
-/// A line without the spaces that it begins with.
+/// Strips leading spaces.
 fn without_spaces(line: &[u8]) -> &[u8] {
     let spaces = line.iter().take_while(|byte| **byte == b' ').count();
     line.get(spaces..).unwrap_or(&[])
 }
 
-/// A decimal number: upstream's -1 for anything else becomes the largest number, which no sequence
-/// equals.
+/// Parses a decimal number. Invalid text, which is -1 in nats-server, becomes `u64::MAX`, which
+/// equals no sequence.
 pub(in crate::stream) fn number(digits: &[u8]) -> u64 {
     let text = core::str::from_utf8(digits).ok();
     let number = text.filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));
     number.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
 }
 
-/// Where the line ends: at its CR LF.
+/// The position of the first CR LF.
 pub(in crate::stream) fn line_end(bytes: &[u8]) -> Option<usize> {
     let mut from = 0;
     loop {

@@ -1,7 +1,7 @@
-//! Changes a NATS header block, as upstream does before it proposes a message.
+//! Edits a NATS header block as nats-server does before it proposes a message.
 //!
 //! Upstream: `genHeader`, `setHeader`, `removeHeaderIfPresent` and `removeHeaderIfPrefixPresent` in
-//! `server/client.go`. Each change is a copy; most messages need none.
+//! `server/client.go`. Each edit copies the block, but most messages need none.
 
 use alloc::vec::Vec;
 
@@ -12,7 +12,7 @@ use super::header;
 const VERSION: &[u8] = b"NATS/1.0\r\n";
 const END: &[u8] = b"\r\n";
 
-/// Adds a field behind the others.
+/// Appends a field.
 pub(in crate::stream) fn append(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
     let (lines, length) = match header.strip_suffix(END) {
         Some(lines) if !lines.is_empty() => (lines, header.len()),
@@ -33,7 +33,7 @@ pub(in crate::stream) fn set(header: &Bytes, key: &str, value: &[u8]) -> Bytes {
     }
 }
 
-/// Removes the first field of this name; nothing is left of a header without fields.
+/// Removes the first field of this name. The result is empty if no field remains.
 pub(in crate::stream) fn remove(header: &Bytes, key: &str) -> Bytes {
     let mut left = 1;
     remove_lines(header, |name| {
@@ -43,7 +43,7 @@ pub(in crate::stream) fn remove(header: &Bytes, key: &str) -> Bytes {
     })
 }
 
-/// Removes every field whose name `is_gone`.
+/// Removes every field whose name satisfies `is_gone`.
 pub(in crate::stream) fn remove_lines(
     header: &Bytes,
     mut is_gone: impl FnMut(&[u8]) -> bool,
@@ -73,7 +73,7 @@ fn push(out: &mut Vec<u8>, key: &str, value: &[u8]) {
     out.extend_from_slice(END);
 }
 
-/// The lines of a header, each with its end.
+/// The lines of a header, each with its CR LF.
 fn lines(header: &[u8]) -> impl Iterator<Item = &[u8]> {
     let mut rest = header;
     core::iter::from_fn(move || {

@@ -1,8 +1,8 @@
-//! What a leader has proposed and not yet applied: whom it answers, and what it counts in before it
-//! takes more.
+//! A leader's proposals that are not applied yet: the clients to respond to, and the counts that
+//! the checks of later messages include.
 //!
 //! Upstream: `clseq`, `inflight`, `expectedPerSubjectInProcess` and `clusteredCounterTotal` of
-//! `stream` in `server/stream.go`. All of it goes with the leadership.
+//! `stream` in `server/stream.go`. All of this state is dropped when the leadership ends.
 
 use alloc::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +26,7 @@ use crate::wire::{ApiError, PublishAckTemplate, ResponseType};
 /// A proposal that was not applied yet.
 #[derive(Debug)]
 pub(in crate::stream) struct Pending {
-    /// Who is answered; nobody for what the stream proposes itself.
+    /// The request to respond to, or `None` for the stream's own proposals.
     pub(in crate::stream) request: Option<RequestId>,
     pub(in crate::stream) kind: PendingKind,
 }
@@ -36,73 +36,73 @@ pub(in crate::stream) enum PendingKind {
     /// A message.
     Message(Flight),
     Delete,
-    /// A purge, and how far it moves the last sequence up if it goes beyond the end.
+    /// A purge, and the new last sequence if it goes beyond the end.
     Purge {
         end: Sequence,
     },
-    /// How the stream is from there on.
+    /// A configuration change.
     Configuration,
 }
 
 /// A message in flight.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stream) struct Flight {
-    /// What it was proposed with.
+    /// The sequence that it was proposed with.
     pub(in crate::stream) sequence: Sequence,
     /// Its subject's hash.
     pub(in crate::stream) subject: u64,
-    /// The bytes that the stream will count more.
+    /// The bytes that it adds to the stream.
     pub(in crate::stream) bytes: u64,
     /// The hash of the subject whose last sequence it expects.
     pub(in crate::stream) expected: Option<u64>,
-    /// Whether there is one more with it: a marker takes the place of others.
+    /// Whether it counts as an additional message. A delete marker replaces others instead.
     pub(in crate::stream) adds: bool,
 }
 
-/// What is in flight of one subject.
+/// The in-flight counts of one subject.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
     hash: u64,
-    /// Messages of it.
+    /// Messages on the subject.
     messages: u32,
     /// Messages that expect its last sequence.
     expected: u32,
 }
 
-/// What a leader has in flight.
+/// The state of one leadership.
 #[derive(Debug)]
 pub(in crate::stream) struct Leadership {
     /// The last record of earlier leaders.
     after: Index,
-    /// The last sequence that was proposed, counting failed ones.
+    /// The last proposed sequence, counting failed messages.
     pub(in crate::stream) sequence: Sequence,
     pub(in crate::stream) pending: VecDeque<Pending>,
     pub(in crate::stream) hasher: SipHasher13,
-    /// Only ever asked, never walked.
+    /// Only looked up, never iterated, which keeps the core deterministic.
     subjects: HashTable<InFlight>,
     /// Messages in flight, and their bytes.
     messages: u64,
     bytes: u64,
-    /// The id of the last message that was proposed; none if it is not known.
+    /// The id of the last proposed message, or `None` if it is unknown.
     pub(in crate::stream) last_message_id: Option<Bytes>,
     /// Batches that their publishers have not committed yet.
     pub(in crate::stream) batches: Batches,
     /// The sums of counters.
     pub(in crate::stream) counters: Counters,
-    /// Schedules that send.
+    /// Schedules that are firing.
     pub(in crate::stream) firings: Firings,
-    /// Messages in flight that are traced, by what they were proposed with.
+    /// Traced messages in flight, by proposed sequence.
     traces: BTreeMap<Sequence, RequestId>,
     /// Removals of expired messages in flight.
     pub(in crate::stream) expiring: u32,
-    /// Subjects that get a marker.
+    /// Subjects that are due a delete marker.
     pub(in crate::stream) ended: VecDeque<Ended>,
-    /// Nothing that expired is proposed to be removed before.
+    /// The earliest time for the next expiry proposal.
     pub(in crate::stream) expire_after: Time,
-    /// The subjects under which what is proposed now will be stored.
+    /// The subject transform that will apply to messages proposed now.
     pub(in crate::stream) transform: Option<SubjectTransform>,
-    /// The log lacks the stream's configuration, which is not proposed before this moment. Nothing else is
-    /// taken as long as that is so.
+    /// Set while the configuration has yet to be proposed: the earliest time to propose it. All
+    /// other proposals are rejected meanwhile.
     pub(in crate::stream) unconfigured: Option<Time>,
 }
 
@@ -134,17 +134,18 @@ impl Leadership {
         }
     }
 
-    /// A traced message was proposed.
+    /// Records that a traced message was proposed.
     pub(in crate::stream) fn trace(&mut self, proposed: Sequence, request: RequestId) {
         self.traces.insert(proposed, request);
     }
 
-    /// The trace of a message that is applied now, once. Upstream: `getAndDeleteMsgTrace`.
+    /// Removes and returns the trace of the message being applied. Upstream:
+    /// `getAndDeleteMsgTrace`.
     pub(in crate::stream) fn take_trace(&mut self, proposed: Sequence) -> Option<RequestId> {
         self.traces.remove(&proposed)
     }
 
-    /// The proposal of the message that is applied now, if it is the next in flight.
+    /// Completes the message being applied if it is the next in flight, and returns its request.
     pub(in crate::stream) fn message_applied(&mut self, proposed: Sequence) -> Option<RequestId> {
         let is_next = |pending: &mut Pending| matches!(&pending.kind, PendingKind::Message(flight) if flight.sequence == proposed);
         let Pending { request, kind } = self.pending.pop_front_if(is_next)?;
@@ -154,21 +155,21 @@ impl Leadership {
         request
     }
 
-    /// The client that asked for the delete that is applied now.
+    /// Completes the delete being applied if it is the next in flight, and returns its request.
     pub(in crate::stream) fn delete_applied(&mut self) -> Option<RequestId> {
         let applied =
             self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Delete));
         self.removal_applied(applied)
     }
 
-    /// The client that asked for the purge that is applied now.
+    /// Completes the purge being applied if it is the next in flight, and returns its request.
     pub(in crate::stream) fn purge_applied(&mut self) -> Option<RequestId> {
         let applied =
             self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Purge { .. }));
         self.removal_applied(applied)
     }
 
-    /// The configuration that is applied now was proposed by this leadership, if it is the next in flight.
+    /// Completes the configuration being applied if it is the next in flight.
     pub(in crate::stream) fn configuration_applied(&mut self) {
         self.pending.pop_front_if(|pending| matches!(pending.kind, PendingKind::Configuration));
     }
@@ -181,26 +182,26 @@ impl Leadership {
         request
     }
 
-    /// Proposed messages that have failed, or will before anything of this leadership is applied: those of a batch that
-    /// an earlier leader left.
+    /// The number of failed messages, including an earlier leader's incomplete batch, which will
+    /// fail before any proposal of this leadership is applied.
     pub(in crate::stream) fn failing(&self, contents: &Contents) -> u64 {
         let left = contents.staged.as_ref().filter(|staged| staged.start.index < self.after);
         contents.failed + left.map_or(0, StagedBatch::count)
     }
 
-    /// The stream's last sequence, counting failed ones, has moved.
+    /// Raises the last proposed sequence to the stream's last sequence, counting failed messages.
     pub(in crate::stream) fn reached(&mut self, sequence: Sequence) {
         self.sequence = self.sequence.max(sequence);
     }
 
-    /// Leadership is gone: what is in flight may or may not be stored by another. Publishers hear nothing of it
-    /// if the stream has `no_ack`.
+    /// Fails all pending requests when the leadership ends. The next leader may or may not store
+    /// them. With `no_ack`, publishers get no response.
     pub(in crate::stream) fn lost(self, acks: &PublishAckTemplate, no_ack: bool, out: &mut Outbox) {
         let refusal = refusal(acks, &NOT_AVAILABLE).silent_if(no_ack);
         for Pending { request, kind } in self.pending {
             let Some(request) = request else { continue };
             let answer = match kind {
-                // The stream itself proposes it.
+                // A configuration has no client.
                 PendingKind::Configuration => continue,
                 PendingKind::Message(_) => refusal.clone(),
                 PendingKind::Delete => refused(ResponseType::MessageDelete, NOT_AVAILABLE),
@@ -213,7 +214,7 @@ impl Leadership {
         }
     }
 
-    /// A message was proposed.
+    /// Counts a proposed message as in flight.
     pub(in crate::stream) fn add_in_flight(&mut self, flight: &Flight) {
         if flight.adds {
             self.messages += 1;
@@ -259,7 +260,7 @@ impl Leadership {
         self.subjects.find(hash, |found| found.hash == hash).is_some()
     }
 
-    /// How many messages of a subject are in flight.
+    /// The number of a subject's messages in flight.
     pub(in crate::stream) fn messages_of(&self, hash: u64) -> u64 {
         let found = self.subjects.find(hash, |found| found.hash == hash);
         found.map_or(0, |found| u64::from(found.messages))

@@ -1,8 +1,8 @@
-//! What a leader decides before a proposal.
+//! The leader's validation and preparation of publishes, deletes and purges.
 //!
-//! Upstream: `processClusteredInboundMsg` in `server/jetstream_cluster.go`. A decision changes nothing:
-//! what is in flight is counted when the group has taken the proposal, so a refused proposal costs no
-//! sequence (upstream counts it, and skips one).
+//! Upstream: `processClusteredInboundMsg` in `server/jetstream_cluster.go`. Preparing a proposal
+//! changes no state. It counts as in flight only once the group has accepted it, so a rejected
+//! proposal uses up no sequence. nats-server counts it and skips one.
 
 pub(super) mod batch;
 pub(super) mod checks;
@@ -33,37 +33,37 @@ use crate::wire::{
     StreamPurge,
 };
 
-/// Bytes of subject, header and payload above which upstream compresses a message.
+/// Bytes of subject, header and payload above which nats-server compresses a message.
 const COMPRESS_ABOVE: u64 = 8192;
 
-/// The highest sequence that a stream can be made to begin with.
+/// The highest first sequence that a configuration or a purge may set.
 pub(super) const LAST_FIRST: Sequence = Sequence::new(1 << 63);
 
-/// Entries to be proposed, one behind the other, which nothing rests on yet: once the group has taken
-/// them, [`Stream::proposed`] tells the stream, else [`Stream::not_proposed`] the client.
+/// Consecutive entries that are ready to be proposed. No state depends on them yet. Call
+/// [`Stream::proposed`] if the group accepts them, and [`Stream::not_proposed`] otherwise.
 #[derive(Debug)]
 pub struct Proposal {
-    /// The messages of a batch, but for its last.
+    /// The messages of a batch, except the last.
     earlier: Vec<Part>,
     entry: Entry,
     pending: Pending,
-    /// The id of the last message, or nothing.
+    /// The last message's id, or empty.
     id: Bytes,
-    /// The subject and the sum of the last message, of a counter.
+    /// The last message's subject and sum, in a counter stream.
     sum: Option<(Bytes, Sum)>,
-    /// When it was decided on, in nanoseconds since the epoch.
+    /// The time of validation, in nanoseconds since the epoch.
     time: i64,
-    /// The subject of the schedule that sends it.
+    /// The subject of the schedule that produced the message.
     schedule: Option<Bytes>,
-    /// Whether its publisher wants to know what becomes of it.
+    /// Whether the publisher requested a message trace.
     traced: bool,
 }
 
 #[derive(Debug)]
 enum Entry {
-    /// Written straight into the append entry.
+    /// Encoded directly into the append entry.
     Message { message: Published, sequence: Sequence, timestamp: i64 },
-    /// Written already: compressed, of a batch, or JSON.
+    /// Already encoded: a compressed message, a batch message or JSON.
     Encoded(Bytes),
 }
 
@@ -73,9 +73,9 @@ pub(super) struct Part {
     /// The entry's data.
     pub(super) data: Bytes,
     pub(super) flight: Flight,
-    /// Its id, or nothing.
+    /// The message's id, or empty.
     pub(super) id: Bytes,
-    /// Its subject and its sum, of a counter.
+    /// The message's subject and sum, in a counter stream.
     pub(super) sum: Option<(Bytes, Sum)>,
 }
 
@@ -93,7 +93,8 @@ impl Proposal {
         }
     }
 
-    /// All messages of a batch; the client is answered with the last.
+    /// A proposal of all messages of a batch. The client gets its response when the last is
+    /// applied.
     pub(super) fn batch(request: RequestId, mut parts: Vec<Part>, time: i64) -> Option<Self> {
         let Part { data, flight, id, sum } = parts.pop()?;
         let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
@@ -102,7 +103,7 @@ impl Proposal {
         Some(Self { earlier: parts, entry, pending, id, sum, time, schedule: None, traced })
     }
 
-    /// How many entries there are.
+    /// The number of entries.
     pub const fn entries(&self) -> usize {
         self.earlier.len() + 1
     }
@@ -118,7 +119,7 @@ impl Proposal {
         }
     }
 
-    /// The length of all entries' data.
+    /// The total length of the entries' data.
     pub fn bytes(&self) -> u64 {
         (0..self.entries()).map(|entry| self.encoded_len(entry) as u64).sum()
     }
@@ -139,14 +140,15 @@ impl Proposal {
 }
 
 impl Stream {
-    /// Decides on a message that a client wants stored; none if the client was answered.
+    /// Validates a client's message and returns its proposal. Returns `None` if the client already
+    /// has its response, or if the message waits for a counter's sum.
     pub fn publish(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
         (subject, header, payload): (Bytes, Bytes, Bytes),
     ) -> Option<Proposal> {
-        // What is only to be traced is no part of a batch: there upstream's servers would store it.
+        // A trace-only message never joins a batch, although nats-server would store it there.
         let in_batch =
             header::field(&header, header::BATCH_ID).is_some() && Trace::of(&header) != Trace::Only;
         let message = Published { subject, header, payload, origin: Origin::Client };
@@ -157,9 +159,9 @@ impl Stream {
         self.publish_alone(context, request, message)
     }
 
-    /// Decides on a message that another stream had, which a source brings; none if the client was
-    /// answered. It is stored as it was there: what a publisher may not ask for is not refused, and a
-    /// counter takes up what the other stream has counted.
+    /// Like [`publish`](Self::publish), for a message sourced from another stream. The message is
+    /// stored as it was there: headers that a publisher may not use are accepted, and a counter
+    /// merges the other stream's sum.
     pub fn publish_sourced(
         &mut self,
         context: &mut Context<'_>,
@@ -177,7 +179,7 @@ impl Stream {
         request: RequestId,
         message: Published,
     ) -> Option<Proposal> {
-        // What would be refused anyway is not kept until its sum is known.
+        // A message that would be rejected anyway does not wait for its sum.
         let waits = self.config.allow_msg_counter
             && self.check_message(context, &message).is_ok()
             && self.check_fields(context, &Staged::default(), &message).is_ok();
@@ -195,7 +197,7 @@ impl Stream {
         }
     }
 
-    /// Decides on what need not wait any longer.
+    /// Validates a publish that need not wait any longer.
     pub(super) fn resume(
         &mut self,
         context: &mut Context<'_>,
@@ -220,7 +222,7 @@ impl Stream {
         None
     }
 
-    /// A message is not proposed: its client is answered, and whoever traces it is told.
+    /// Responds to the client of a message that is not proposed, and reports its trace, if any.
     pub(super) fn not_stored(
         &self,
         context: &mut Context<'_>,
@@ -233,11 +235,11 @@ impl Stream {
         context.out.answer(request, answer);
     }
 
-    /// What a client is told whose message is refused.
+    /// The response to a rejected message.
     pub(super) fn refusal_of(&self, refused: &Refusal) -> Answer {
         match refused {
             Refusal::Error(error) => {
-                // Upstream says this also where nothing is acknowledged, as it does of duplicates.
+                // nats-server sends the sealed error even with `no_ack`, as it does for duplicates.
                 let silent = self.config.no_ack && !error.is(&ApiError::STREAM_SEALED);
                 refusal(&self.acks, error).silent_if(silent)
             }
@@ -249,7 +251,7 @@ impl Stream {
         }
     }
 
-    /// Decides on a message that is no part of a batch.
+    /// Validates and prepares a message that is not part of a batch.
     fn decide(
         &mut self,
         context: &Context<'_>,
@@ -261,8 +263,9 @@ impl Stream {
         Ok(prepare(context, request, message, checked)?)
     }
 
-    /// What the stream itself proposes, as [`publish`](Self::publish) returns it, and what waited for
-    /// its store; call until there is none.
+    /// Returns the next proposal that the stream itself originates or that waited for a store read.
+    /// Treat it like the result of [`publish`](Self::publish), and call this until it returns
+    /// `None`.
     pub fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
         if let Some(configuration) = self.configuration_proposal(context.now) {
             return Some(configuration);
@@ -290,8 +293,8 @@ impl Stream {
         None
     }
 
-    /// Decides on the delete of a message, whose bytes may stay on the disk if `no_erase`; none if the client was
-    /// answered.
+    /// Validates a message delete and returns its proposal, or `None` after responding to the
+    /// client. With `no_erase`, the message's bytes may stay on disk.
     pub fn delete(
         &mut self,
         context: &mut Context<'_>,
@@ -319,8 +322,9 @@ impl Stream {
         Some(Proposal::json(delete.to_bytes(), pending))
     }
 
-    /// Decides on a purge: of the subjects that `filter` takes (all if empty), below `before` (all if
-    /// zero), all but the newest `keep`. None if the client was answered.
+    /// Validates a purge and returns its proposal, or `None` after responding to the client. The
+    /// purge removes messages that match `filter` (all if empty) below `before` (all if zero),
+    /// except the newest `keep`.
     pub fn purge(
         &mut self,
         context: &mut Context<'_>,
@@ -342,9 +346,9 @@ impl Stream {
                 let why = &"stream purge not permitted";
                 Some(ApiError::STREAM_PURGE_FAILED.with(&[("err", why)]))
             }
-            // Upstream takes one or the other.
+            // nats-server accepts only one of the two.
             _ if keep > 0 && before > Sequence::ZERO => Some(ApiError::BAD_REQUEST),
-            // Nothing could be stored behind it.
+            // This would leave too few sequences for later messages.
             _ if before > LAST_FIRST => Some(ApiError::BAD_REQUEST),
             (Ok(()), None) => Some(ApiError::BAD_REQUEST),
             (Ok(()), Some(_)) => None,
@@ -354,7 +358,7 @@ impl Stream {
             return None;
         }
         if before == Sequence::new(1) {
-            // Nothing is below it; upstream's servers would take it for no bound.
+            // No message is below 1, and nats-server replicas would read 1 as "no limit".
             context.out.answer(request, Answer::Json(ApiResponse::purged(0).to_bytes()));
             return None;
         }
@@ -380,7 +384,7 @@ impl Stream {
         Some(Proposal::json(purge, pending))
     }
 
-    /// The group took a proposal of this leadership.
+    /// Records that the group accepted a proposal of this leadership.
     pub fn proposed(&mut self, proposal: Proposal) {
         let Proposal { earlier, pending, id, sum, time, traced, .. } = proposal;
         if let (true, Some(request), PendingKind::Message(flight), Some(leadership)) =
@@ -419,7 +423,7 @@ impl Stream {
             PendingKind::Delete | PendingKind::Purge { .. } if pending.request.is_none() => {
                 leadership.expiring += 1;
             }
-            // What is proposed behind it has its sequence behind it too.
+            // Messages proposed after the purge get sequences after its end.
             PendingKind::Purge { end } => {
                 leadership.reached(end.plus(leadership.failing(&self.contents)));
             }
@@ -432,7 +436,8 @@ impl Stream {
         leadership.pending.push_back(pending);
     }
 
-    /// The group did not take a proposal: the client is told, and nothing else has changed.
+    /// Responds to the client of a proposal that the group rejected. The stream's state is
+    /// unchanged.
     pub fn not_proposed(
         &mut self,
         context: &mut Context<'_>,
@@ -491,14 +496,14 @@ pub(super) fn prepare(
     Ok(Proposal { earlier: Vec::new(), entry, pending, id, sum, time, schedule, traced })
 }
 
-/// The answer to a message that is refused.
+/// The error response to a publish.
 pub(super) fn refusal(acks: &PublishAckTemplate, error: &ApiError) -> Answer {
     let mut json = BytesMut::new();
     acks.error(error, &mut json);
     Answer::Json(json.freeze())
 }
 
-/// The answer to a delete or purge that is refused.
+/// The error response to a delete or purge.
 pub(super) fn refused(kind: ResponseType, error: ApiError) -> Answer {
     Answer::Json(ApiResponse::error(kind, error).to_bytes())
 }

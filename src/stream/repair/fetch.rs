@@ -1,17 +1,20 @@
-//! Messages that a store lost, fetched from another member while the store is being read.
+//! Fetches messages that the store lost from another member, while the store is being read.
 //!
-//! The rule: what the store cannot verify is not in the stream before a member that has applied as
-//! much has said what is there. One run of lost messages is mended at a time and put in its place in
-//! one piece, so that a crash leaves it lost or mended; what the store still has is not touched.
+//! Invariant: a message that the store cannot verify is not part of the stream until a member that
+//! has applied at least as much has supplied that range. Ranges are repaired one at a time and
+//! written atomically, so a crash leaves each either lost or repaired. Intact messages are
+//! untouched.
 //!
-//! A run is asked for in pieces that a server sends without an acknowledgement, for nothing is on disk
-//! before all of it is here. How much that is shows when the server falls silent in the middle.
+//! Nothing is on disk until the entire range has arrived, so nothing can be acknowledged. The range
+//! is therefore requested in pieces small enough for the server to send without an ack. The replica
+//! learns that size when the server stalls in the middle of a piece.
 //!
-//! Who is asked may be ahead, and have removed some of them meanwhile, or only add itself, and have others
-//! too. So the replica only adds until it is as far (see `exact`).
+//! The server may be ahead and have removed some of the messages, or be in add-only mode and have
+//! extra ones. So this replica stays in add-only mode until it has applied as much (see
+//! `incomplete`).
 //!
-//! A run that would make the stream larger waits until the node's storage limit allows that. Lost messages are always
-//! repaired: they take the space that they had before.
+//! A range that would make the stream larger waits until the node's storage limit allows that. Lost
+//! messages are always repaired: they take the space that they had before.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -36,26 +39,26 @@ use crate::wire::{
     SyncRequest, WireError,
 };
 
-/// How often each member is asked for the state that members of our own kind send at the end.
+/// How many times each member is tried for the final state that jetwake nodes send.
 const STATE_ROUNDS: usize = 8;
 
-/// A run of lost messages, and what of it came so far.
+/// A range of lost messages, and the part received so far.
 #[derive(Debug)]
 pub(in crate::stream) struct Repair {
     lost: LostMessages,
-    /// What of it is asked for: messages in front of the stream's first are gone anyway.
+    /// The range to request. It excludes deleted sequences before the stream's first.
     range: (Sequence, Sequence),
-    /// What a member must have applied to know.
+    /// The index that the server must have applied.
     min_applied: Index,
     step: Step,
-    /// How often a member was asked.
+    /// The number of attempts so far.
     turns: usize,
-    /// How many sequences are asked for at once, and those that are being asked for now.
+    /// The number of sequences per request, and the range of the current request.
     piece: u64,
     requested: (Sequence, Sequence),
-    /// What came of them.
+    /// The digest of the messages received for the current request.
     digest: RangeDigest,
-    /// What came, and the sequence that is to come next.
+    /// The received messages, and the next expected sequence.
     block: BytesMut,
     places: Vec<Place>,
     next: Sequence,
@@ -63,19 +66,19 @@ pub(in crate::stream) struct Repair {
     bytes: u64,
     /// Set while the repair is paused at the storage limit.
     pub(in crate::stream) no_space: Option<NoSpace>,
-    /// The newest state that a member told at the end of a piece.
+    /// The newest state that a server sent at the end of a piece.
     until: Option<CatchupState>,
 }
 
 #[derive(Debug)]
 enum Step {
-    /// Has asked, and receives.
+    /// Receiving the response to a request.
     Receiving { server: PeerId, inbox: Subject, until: Time },
-    /// Waits before it asks another.
+    /// Waiting before trying another member.
     Backoff { until: Time },
 }
 
-/// Why what comes is of no use.
+/// The reason why a response is unusable.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 enum RepairError {
     #[error("bad message: {0}")]
@@ -101,7 +104,7 @@ enum RepairError {
 impl Repair {
     fn new(lost: LostMessages, from: Sequence, mark: &StoreMark, now: Time) -> Self {
         let range = (lost.first.max(from), lost.last.min(mark.last));
-        // A record of which a part is applied is applied by who has all of it.
+        // If a record is partly applied here, the server must have applied all of it.
         let min_applied = mark.applied.plus(u64::from(mark.entries > 0));
         Self {
             piece: u64::MAX,
@@ -121,14 +124,14 @@ impl Repair {
         }
     }
 
-    /// When it wants to be woken.
+    /// The timeout of the current step.
     pub(in crate::stream) const fn deadline(&self) -> Time {
         match self.step {
             Step::Receiving { until, .. } | Step::Backoff { until } => until,
         }
     }
 
-    /// What it does, in words.
+    /// Describes the repair for a report.
     pub(in crate::stream) fn describe(&self) -> String {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
@@ -138,7 +141,7 @@ impl Repair {
         format!("messages {first} to {last} are not good here: {doing}")
     }
 
-    /// Takes one message; whether it was the last of the piece.
+    /// Handles one message of the response. Returns whether it ends the piece.
     fn receive(
         &mut self,
         context: &Context<'_>,
@@ -182,7 +185,8 @@ impl Repair {
         Ok(false)
     }
 
-    /// The end of a piece, which members of our own kind tell by their state.
+    /// Checks that the piece is complete at its end marker, which a jetwake node sends as its
+    /// state.
     fn end(&self) -> Result<bool, RepairError> {
         let all = self.next > self.requested.1;
         if all { Ok(true) } else { Err(RepairError::TooEarly { expected: self.next }) }
@@ -203,7 +207,7 @@ impl Repair {
         sequence: Sequence,
         payload: &Bytes,
     ) -> Result<(), RepairError> {
-        // A store loses what lies together: no more than one of its blocks.
+        // A store loses contiguous data, at most one of its blocks at a time.
         let limit = context.limits.snapshot.get().min(u64::from(u32::MAX));
         let (offset, length) = (self.block.len() as u64, payload.len() as u64);
         if offset.saturating_add(length) > limit {
@@ -215,26 +219,27 @@ impl Repair {
         Ok(())
     }
 
-    /// The member to ask: who leads, then each in its turn.
+    /// The member to try: first the leader, then each in turn.
     fn server(&self, leader: Option<PeerId>, others: &[PeerId]) -> Option<PeerId> {
         let leader = leader.filter(|leader| self.turns == 0 && others.contains(leader));
         leader.or_else(|| others.get(self.turns.checked_rem(others.len())?).copied())
     }
 
-    /// Whether as many came as the store had.
+    /// Whether as many messages arrived as the store had.
     fn is_complete(&self) -> bool {
         self.lost.count == Some(self.places.len() as u64)
     }
 
-    /// Whether some are gone elsewhere, and nobody said since when, as members of our own kind do:
-    /// that was lost on the way. One that never says it is believed after a while.
+    /// Whether messages were deleted on the server, but no state arrived to show as of which index.
+    /// A jetwake node always sends one, so it was probably dropped. After enough attempts, a
+    /// response without a state is accepted.
     fn is_missing_state(&self, others: &[PeerId]) -> bool {
         !self.is_complete()
             && self.until.is_none()
             && self.turns <= others.len().saturating_mul(STATE_ROUNDS)
     }
 
-    /// Begins with nothing: what came is of no use.
+    /// Discards everything received.
     fn discard_received(&mut self) {
         self.next = self.range.0;
         self.bytes = 0;
@@ -243,8 +248,8 @@ impl Repair {
         self.until = None;
     }
 
-    /// Asks for the first half of a run that is not believed, or lacking: nobody knew how large it is. The rest comes
-    /// behind it.
+    /// Halves a suspect or missing range, whose size was unknown and proved too large. The second
+    /// half is repaired afterwards.
     fn halve(&mut self) {
         let (first, last) = self.range;
         if self.lost.count.is_none() && last > first {
@@ -253,7 +258,7 @@ impl Repair {
         }
     }
 
-    /// The next piece; how much a server sends unasked is as much as came of the last.
+    /// Advances to the next piece and returns its range.
     fn next_piece(&mut self) -> (Sequence, Sequence) {
         let last = self.next.plus(self.piece.saturating_sub(1));
         self.requested = (self.next, last.min(self.range.1));
@@ -261,7 +266,7 @@ impl Repair {
         self.requested
     }
 
-    /// How many sequences of the piece came.
+    /// The number of sequences received of the current piece.
     const fn received(&self) -> u64 {
         self.next.since(self.requested.0)
     }
@@ -274,8 +279,8 @@ impl Repair {
 }
 
 impl Stream {
-    /// The store says that messages are lost which it was asked for by `load`: while it is being
-    /// read they are mended; later the read has failed.
+    /// Starts the repair of messages that a read of the restore found lost. Stops the stream if the
+    /// report is inconsistent or there is no other member.
     pub(in crate::stream) fn begin_repair(
         &mut self,
         context: &mut Context<'_>,
@@ -299,7 +304,7 @@ impl Stream {
         self.repair_range(context, lost);
     }
 
-    /// Asks for messages that take the place of these, which the store lost or which are not believed.
+    /// Requests replacements for a range of lost or suspect messages.
     pub(in crate::stream) fn repair_range(
         &mut self,
         context: &mut Context<'_>,
@@ -310,7 +315,7 @@ impl Stream {
         if let Some((position, _)) =
             self.snapshot_waiting.as_ref().filter(|_| self.contents.snapshot_incomplete)
         {
-            // Some of them came by a catchup, from behind what is applied here.
+            // Some of them came from a catchup, and are newer than this replica's applied index.
             repair.min_applied = repair.min_applied.max(position.index);
         }
         restore.repair = Some(repair);
@@ -329,7 +334,7 @@ impl Stream {
         self.request_piece(context, server);
     }
 
-    /// Asks a member for the next of the lost messages.
+    /// Requests the next piece from a member.
     fn request_piece(&mut self, context: &mut Context<'_>, server: PeerId) {
         let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
@@ -360,7 +365,7 @@ impl Stream {
         self.report(context, what);
     }
 
-    /// A message reached an inbox of this stream's while its store is being read.
+    /// Handles a message on one of the stream's inboxes while the store is being read.
     pub(in crate::stream) fn handle_repair_message(
         &mut self,
         context: &mut Context<'_>,
@@ -408,7 +413,7 @@ impl Stream {
         self.report(context, what);
     }
 
-    /// A moment of its deadline has come.
+    /// Handles the repair's deadline, if it has expired.
     pub(in crate::stream) fn repair_deadline(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(Restore { repair: Some(repair), .. }) = &self.phase else { return };
         match repair.step {
@@ -420,9 +425,9 @@ impl Stream {
         }
     }
 
-    /// A server that sent a part waits for acknowledgements: it is asked for as much at once from now
-    /// on. One that sent nothing is given up; so is one that sent all but the end, which tells
-    /// whether some are gone since.
+    /// Handles a stalled server. One that sent part of the range is waiting for an ack, so that
+    /// amount becomes the piece size. The attempt fails if the server sent nothing, or everything
+    /// but the end marker, which shows whether messages were deleted since.
     fn repair_timed_out(&mut self, context: &mut Context<'_>, server: PeerId) {
         let Phase::Restoring(Restore { repair: Some(repair), .. }) = &mut self.phase else {
             return;
@@ -434,14 +439,14 @@ impl Stream {
                 self.request_piece(context, server);
             }
             _ => {
-                // Another server may not have removed yet what this one had.
+                // Another server may still have messages that this one has removed.
                 repair.discard_received();
                 self.repair_failed(context, &RepairError::Silent);
             }
         }
     }
 
-    /// All that a member has of the lost messages is here.
+    /// Stores the range once the server has sent all that it has of it.
     fn repaired(&mut self, context: &mut Context<'_>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
         let Some(mut repair) = restore.repair.take() else { return };
@@ -461,11 +466,11 @@ impl Stream {
         let Repair { lost, block, places, until, .. } = repair;
         let block = block.freeze();
         let applied = restore.mark().applied;
-        // Who has yet to catch up is told at the end of that what is gone since.
+        // If a catchup follows, its final state will show what was deleted since.
         let snapshot_incomplete = self.contents.snapshot_incomplete;
         let no_catchup_follows = !snapshot_incomplete || self.snapshot_waiting.is_none();
         let ahead = until.filter(|until| no_catchup_follows && until.applied > applied);
-        // The snapshot is what the store remembers until all of its messages are here.
+        // The store keeps the persisted snapshot until all of its messages have arrived.
         let persist = restore.takes_from(ahead).filter(|_| !snapshot_incomplete);
         let LostMessages { first, last, .. } = lost;
         let what = format!("messages {first} to {last} are mended: {} came", places.len());
@@ -491,7 +496,7 @@ impl Stream {
         let change =
             StoreChange::Mend(alloc::boxed::Box::new(RepairRange { first, last, block, places }));
         store.change(context.out, change, restore.marking(), bytes);
-        // Were it lost with a crash, the wrong ones would be back, and by then perhaps the majority.
+        // A crash must not bring back the wrong messages, which might by then be on a majority.
         store.sync(context.out);
         self.report(context, what);
         self.restore_on(context, Some(last.next()));

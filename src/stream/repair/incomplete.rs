@@ -1,29 +1,28 @@
-//! A replica whose messages are not what its stream has, and what its store remembers of that.
+//! The states in which a replica's messages differ from the stream's, and how they are persisted.
 //!
-//! **While a catchup is under way** some lack, and what the snapshot deleted is gone already: no record
-//! of the log can go on from there, as what comes with it was counted otherwise before. So the store
-//! remembers the snapshot itself. The group may lose its file, and get the records from the beginning, or
-//! an older snapshot, in its place: the replica takes nothing of either before it has all messages.
+//! **During a catchup**, some messages are missing and the snapshot's deletes are already applied.
+//! No log record can be applied to that state, because its effect depends on the counts before it.
+//! So the store persists the snapshot itself. The group may lose its snapshot file and receive the
+//! log from the start, or an older snapshot. The replica applies neither until it has all messages.
 //!
-//! **Afterwards** some may be too many, or not there: who was ahead does not have what is gone meanwhile.
-//! What a snapshot had may be gone by the time its messages are asked for. Without those, a bound of the
-//! stream would take out others than it took out elsewhere. So a server of our own kind ends a catchup
-//! by its own state instead of an empty message, so that neither comes without the other; and until the
-//! replica has applied as much it only adds: then it takes out what that state has not, and is the same
-//! again. The state is on disk, so that a restart goes on with it: what the replica has is not thrown
-//! away, as it may be all that there is. nats-server sends no such state, and is believed as its own
-//! followers believe it.
+//! **After a catchup**, the replica may have too many messages or too few, because a server that is
+//! ahead no longer has those deleted since the snapshot. Without them, the stream's limits would
+//! evict different messages than on other replicas. So a jetwake node ends a catchup with its own
+//! state instead of an empty message, and neither can arrive without the other. Until the replica
+//! has applied as much as that state, it is in *add-only mode* and removes nothing. It then removes
+//! whatever the state does not have, and is *exact* again. The state is persisted so that a restart
+//! continues with it: the replica's messages are never discarded, since they may be the only copy.
+//! nats-server sends no such state, and is trusted as its own followers trust it.
 //!
-//! A server that fell silent in the middle may have been ahead of the one that ends the catchup, and have
-//! removed what that one still has. So what the state at the end has and the replica lacks is fetched anew, and the
-//! store remembers the snapshot until that is done.
+//! A server that stalled midway may have been ahead of the one that ends the catchup, and have
+//! removed messages that the latter still has. So messages that the final state has and the replica
+//! is missing are fetched again, and the store keeps the snapshot until that is done.
 //!
-//! With the state comes what the messages came to that were served: by that the follower proves that it has
-//! the same.
+//! The state includes a digest of the served messages, against which the follower verifies its own.
 //!
-//! The question is a field of the request that nats-server passes over, as is who is asked
-//! ([`SyncRequest`](crate::wire::SyncRequest)); the answer is a message with an op that it does not have
-//! ([`CatchupState`]), which nobody gets who did not ask.
+//! The state is requested, and the server named, in fields of
+//! [`SyncRequest`](crate::wire::SyncRequest) that nats-server ignores. The response,
+//! [`CatchupState`], has an op that nats-server does not know, and is sent only on request.
 
 use alloc::vec::Vec;
 
@@ -42,16 +41,16 @@ use crate::stream::state::{Snapshot, remove_deleted};
 use crate::time::Time;
 use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
 
-/// The first byte of a snapshot that is remembered; behind it come its term, the stream's configuration if it
-/// says that, and its state. A state up to which nothing is taken out begins with the op of [`CatchupState`].
+/// The first byte of a persisted snapshot. Its term, the stream's configuration (if any) and its
+/// state follow. A persisted add-only state starts with the op of [`CatchupState`] instead.
 const SNAPSHOT: u8 = 0;
 
-/// What a store remembers while its messages are not what its stream has.
+/// The state that a store persists while its messages differ from the stream's.
 #[derive(Debug)]
 pub(in crate::stream) enum PersistedCatchup {
-    /// It lacks messages of this snapshot.
+    /// Messages of this snapshot are missing.
     Snapshot(Applied, Snapshot),
-    /// Nothing is taken out before this.
+    /// The replica is in add-only mode until it reaches this state.
     OnlyAdds(CatchupState),
 }
 
@@ -68,8 +67,8 @@ impl PersistedCatchup {
     }
 }
 
-/// What a store is marked by, if it can be relied on: one whose messages are not what its stream has is
-/// known as long as what it remembers is.
+/// A store's mark and persisted catchup state, or `None` if the store cannot be trusted. A store
+/// that is marked as inexact is trusted only if its catchup state can be decoded.
 pub(in crate::stream) fn opened(
     mark: Option<StoreMark>,
     only_adds: Option<&Bytes>,
@@ -83,30 +82,30 @@ pub(in crate::stream) fn opened(
 }
 
 impl Contents {
-    /// Whether it only adds for now.
+    /// Whether the replica is in add-only mode.
     pub(in crate::stream) const fn only_adds(&self) -> bool {
         self.until.is_some()
     }
 
-    /// Whether what it holds is exact, and is so on disk too.
+    /// Whether the replica is exact, on disk too.
     pub(in crate::stream) const fn is_settled(&self) -> bool {
         !self.only_adds() && self.settling.is_none()
     }
 
-    /// The last change has made it exact.
+    /// Syncs the last change, which made the replica exact.
     pub(in crate::stream) fn settle(&mut self, out: &mut Outbox) {
         self.settling = Some(self.store.sync(out));
         self.settled();
     }
 
-    /// The store is on disk up to some change.
+    /// Clears `settling` once that change is synced.
     pub(in crate::stream) fn settled(&mut self) {
         let store = &self.store;
         self.settling.take_if(|change| store.is_synced(*change));
     }
 
-    /// Takes out what is gone, if the record that was applied is the one that this waited for; whether
-    /// it was.
+    /// Leaves add-only mode and performs the deferred removals, if the applied record `index` is
+    /// the awaited one. Returns whether it did.
     pub(in crate::stream) fn leave_add_only_mode(
         &mut self,
         index: Index,
@@ -123,8 +122,8 @@ impl Contents {
         true
     }
 
-    /// Messages of a snapshot are asked for from now on. What a server said of an earlier catchup is not
-    /// remembered beside it: the end of this one tells it anew.
+    /// Persists a snapshot whose messages are about to be fetched. It replaces the persisted final
+    /// state of any earlier catchup, since this catchup will end with a new one.
     pub(in crate::stream) fn persist_snapshot(
         &mut self,
         out: &mut Outbox,
@@ -143,8 +142,8 @@ impl Contents {
         self.put(out, StoreChange::OnlyAdds(bytes.freeze()), 0);
     }
 
-    /// The change of the store that marks what it is now, and remembers until when it only adds. While messages of a
-    /// snapshot lack, that is what it remembers.
+    /// The store change that writes the current mark and any add-only state. While a snapshot's
+    /// messages are missing, the persisted snapshot stays in place.
     pub(in crate::stream) fn marking(&self) -> StoreChange {
         match &self.until {
             Some(until) if !self.snapshot_incomplete => StoreChange::OnlyAdds(until.to_bytes()),
@@ -152,7 +151,7 @@ impl Contents {
         }
     }
 
-    /// The messages of the snapshot are here, or cannot be had: the store forgets it, if it did not yet.
+    /// Drops the persisted snapshot, if any, once its messages have arrived or are unobtainable.
     pub(in crate::stream) fn complete_snapshot(&mut self, out: &mut Outbox, now: Time) {
         if core::mem::take(&mut self.snapshot_incomplete) {
             self.persist_schedules_now(out, now);
@@ -162,8 +161,8 @@ impl Contents {
         }
     }
 
-    /// A catchup has ended that makes it what the snapshot of record `index` says, but for what is gone
-    /// since; `messages` is what the snapshot counted, `until` what the server said.
+    /// Enters or leaves add-only mode after a catchup to the snapshot of record `index`. `messages`
+    /// is the snapshot's message count, and `until` the server's final state.
     pub(in crate::stream) fn caught_up(
         &mut self,
         index: Index,
@@ -180,7 +179,8 @@ impl Contents {
     }
 }
 
-/// Where a replica has fewer messages up to `last` than another one, in runs of some neighbours.
+/// The ranges up to `last` in which `index` is missing messages that `other` has, at the
+/// granularity of chunks.
 pub(in crate::stream) fn missing_ranges(
     index: &StreamIndex,
     other: &StreamState,
@@ -210,22 +210,22 @@ pub(in crate::stream) fn missing_ranges(
     missing_ranges.runs
 }
 
-/// Goes through what another replica has, and compares how many messages there are.
+/// Walks another replica's state and compares it with the index.
 struct MissingScan<'a> {
     index: &'a StreamIndex,
     last: Sequence,
-    /// The first sequence that was not looked at.
+    /// The first sequence not examined yet.
     next: Sequence,
     runs: Vec<(Sequence, Sequence)>,
 }
 
 impl MissingScan<'_> {
-    /// As many neighbours as a set of deletes has in one piece.
+    /// The number of sequences in one bitmap of a delete set.
     const PIECE: u64 = 2048;
-    /// How many runs are fetched anew: a peer may say anything. What is more is found by a comparison.
+    /// Maximum ranges to refetch, since the peer's state is untrusted. A scrub finds any others.
     const RUNS: usize = 1024;
 
-    /// The other one has everything in front of this sequence.
+    /// Compares the sequences before `end`, all of which the other replica has.
     fn look_before(&mut self, end: Sequence) {
         while self.next < end.min(self.last.next()) && self.runs.len() < Self::RUNS {
             let last = self.next.plus(Self::PIECE - 1).min(end.previous()).min(self.last);
@@ -236,8 +236,8 @@ impl MissingScan<'_> {
         }
     }
 
-    /// The other one has these neighbours but for those with a bit. Their number does not tell: what is gone
-    /// there may be here still.
+    /// Compares one chunk, which the other replica has except for the `deleted` bits. Counts are
+    /// not enough, because messages deleted there may still exist here.
     fn look(&mut self, base: Sequence, deleted: &Bits) {
         let last = base.plus(Self::PIECE - 1).min(self.last);
         if self.next <= last {
@@ -250,11 +250,11 @@ impl MissingScan<'_> {
 }
 
 impl Stream {
-    /// Ends the catchups that have sent all. One whose follower wants the state waits while that is
-    /// between two records; a batch that is not decided yet is no part of it, here as there.
+    /// Ends the catchups that have sent everything. One whose follower requested the state waits
+    /// while a record is partly applied. A staged batch is not part of the state on either side.
     ///
-    /// A replica that only adds tells what it waits for itself: it may be the only one with all messages,
-    /// and nobody could lead before others have them.
+    /// A replica in add-only mode sends the state that it is itself waiting for. It may be the only
+    /// one with all messages, and no member could lead before others have them.
     pub(in crate::stream) fn end_served(&mut self, context: &mut Context<'_>) {
         while let Some(served) = self.server.next_ending() {
             let state = match (served, &self.contents.until) {

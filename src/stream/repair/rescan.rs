@@ -1,9 +1,9 @@
-//! Messages that a running replica has, and that are others elsewhere, or that its store lost: fetched anew.
+//! Refetches messages of a running replica that differ from other replicas, or that its store lost.
 //!
-//! The replica reads its store again as at a start, and what it is not to believe is mended on the way
-//! (see `mend`): so that its index, too, is that of what it has then. Until then it neither applies nor
-//! serves nor leads. Each run is put in its place in one piece; after a crash in between the rest is as
-//! it was, and is found again by the next comparison.
+//! The replica reads its store again as at startup, and repairs the suspect ranges on the way (see
+//! `fetch`), so that the rebuilt index matches the store. Meanwhile it does not apply, serve or
+//! lead. Each range is replaced atomically. After a crash the remaining ranges are unchanged, and
+//! the next scrub finds them again.
 
 use alloc::collections::VecDeque;
 use alloc::format;
@@ -18,24 +18,24 @@ use crate::stream::index::StreamIndex;
 use crate::stream::restore::Restore;
 use crate::stream::{Notice, Phase, Stream};
 
-/// A run of messages that is not believed.
+/// A range of stored messages that must be replaced.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stream) struct SuspectRange {
     pub(in crate::stream) first: Sequence,
     pub(in crate::stream) last: Sequence,
-    /// The first message that the store has behind it; one behind its last if there is none.
+    /// The first stored message after the range, or the last sequence plus one if there is none.
     next_stored: Sequence,
-    /// Bytes of the messages that the store has in it.
+    /// Bytes of the stored messages in the range.
     pub(in crate::stream) bytes: u64,
 }
 
-/// What is left to be fetched anew, in order and apart.
+/// The ranges still to be replaced, ascending and disjoint.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct SuspectRanges(VecDeque<SuspectRange>);
 
 impl SuspectRanges {
-    /// Of these runs, each cut into what is mended in one piece, and what a server reads at once: behind that it may
-    /// wait for an acknowledgement that does not come before all of the piece is here.
+    /// Splits `runs` into ranges that a server covers in one read. After one read it may wait for
+    /// an ack, which a repair cannot send before the range is complete.
     fn new(index: &StreamIndex, runs: &[(Sequence, Sequence)], limits: &Limits) -> Self {
         let (messages, bytes) = (limits.read_messages.max(1), limits.load.get());
         let mut suspect = VecDeque::new();
@@ -53,12 +53,12 @@ impl SuspectRanges {
         Self(suspect)
     }
 
-    /// The next run, if there is one.
+    /// The next range, if any.
     pub(in crate::stream) fn next(&self) -> Option<SuspectRange> {
         self.0.front().copied()
     }
 
-    /// Everything in front of a sequence is taken in.
+    /// Drops everything before `next`, which is now indexed.
     pub(in crate::stream) fn reached(&mut self, next: Sequence) {
         while self.0.pop_front_if(|run| run.last < next).is_some() {}
         if let Some(run) = self.0.front_mut() {
@@ -75,13 +75,13 @@ fn bytes_between(index: &StreamIndex, first: Sequence, last: Sequence) -> u64 {
 }
 
 impl SuspectRange {
-    /// The stream's first sequence once the run is mended: the index has all that is in front of its
-    /// end.
+    /// The stream's first sequence once this range is repaired. `index` must hold everything up to
+    /// the range's end.
     pub(in crate::stream) fn first_with(&self, index: &StreamIndex) -> Sequence {
         if index.messages() > 0 { index.first() } else { self.next_stored }
     }
 
-    /// The same in the words of a store that lost it.
+    /// Describes the range as if the store had lost it.
     pub(in crate::stream) const fn as_lost(&self) -> LostMessages {
         let damage = Damage { file: String::new(), offset: None, what: String::new() };
         LostMessages { first: self.first, last: self.last, count: None, damage }
@@ -89,9 +89,8 @@ impl SuspectRange {
 }
 
 impl Stream {
-    /// Fetches runs of messages from other members, in order and apart, in the place of those that are
-    /// here; whether it was begun: not before it has all that it ever had, in the middle of a record or of a
-    /// batch, or without others.
+    /// Starts to replace the ascending, disjoint `runs` with messages from other members. Returns
+    /// false if the replica is not current, is in the middle of a record or batch, or has no peers.
     pub(in crate::stream) fn rescan(
         &mut self,
         context: &mut Context<'_>,
@@ -104,8 +103,8 @@ impl Stream {
         suspect.next().is_some() && self.read_again(context, suspect, why)
     }
 
-    /// The store lost messages: it is read again, and they are mended as at a start; whether it was
-    /// begun.
+    /// Starts to read the store again, which repairs lost messages as at startup. Returns whether
+    /// it started.
     pub(in crate::stream) fn rescan_lost(&mut self, context: &mut Context<'_>) -> bool {
         let why = "reads its store again, as it lost messages".into();
         self.read_again(context, SuspectRanges::default(), why)
@@ -117,11 +116,11 @@ impl Stream {
         suspect: SuspectRanges,
         why: String,
     ) -> bool {
-        // What a store is asked for, or a catchup brings, is not in the index yet: the mark would lack it.
+        // During a restore or catchup the index is incomplete, so the mark would omit messages.
         let current = self.is_current();
         let contents = &mut self.contents;
         let at_boundary = contents.staged.is_none() && contents.applied.entries == 0;
-        // Members of before may be gone for ever.
+        // Only current members count, since former ones may never return.
         if !current || !at_boundary || self.members.is_empty() {
             return false;
         }

@@ -1,8 +1,8 @@
-//! Removes what has ended while no messages come: the leader proposes it, so that every replica
-//! removes the same at the same place of the log.
+//! Removes expired messages while no new ones arrive. The leader proposes the removal, so that
+//! every replica removes the same messages at the same log position.
 //!
-//! Upstream does so where a stream leaves marks of deleted subjects, by one delete a message. A run from
-//! the front is one purge here; both are operations that upstream's servers know.
+//! nats-server does this only for streams with subject delete markers, with one delete per message.
+//! jetwake uses one purge for a run at the front. nats-server replicas understand both operations.
 
 use crate::context::Context;
 use crate::ids::Sequence;
@@ -12,9 +12,9 @@ use crate::stream::publish::inflight::{Leadership, Pending, PendingKind};
 use crate::time::{Duration, Time};
 use crate::wire::{MessageDelete, PurgeRequest, StreamPurge};
 
-/// Messages that are looked at in one step.
+/// Maximum messages examined in one step.
 const MAX_EXPIRED_PER_STEP: usize = 4096;
-/// Rest between two steps, in which messages that come make them needless.
+/// The pause between two steps. A message that arrives meanwhile makes the next step unnecessary.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
 
 impl Stream {
@@ -24,7 +24,7 @@ impl Stream {
         self.contents.schedules.reset_retries();
     }
 
-    /// When the leader has something to remove; not while what it found before waits for room in the log.
+    /// The time of the leader's next expiry step. `None` while earlier removals are still pending.
     pub(in crate::stream) fn expiry_deadline(&self) -> Option<Time> {
         let idle = |own: &&Leadership| own.expiring == 0 && own.ended.is_empty();
         let leadership = self.leadership.as_ref().filter(idle)?;
@@ -32,14 +32,14 @@ impl Stream {
         Some(next.max(leadership.expire_after))
     }
 
-    /// A moment of [`expiry_deadline`](Self::expiry_deadline) has come.
+    /// Handles an expired [`expiry_deadline`](Self::expiry_deadline).
     pub(in crate::stream) fn remove_ended(&mut self, context: &Context<'_>) {
         let due = self.expiry_deadline().is_some_and(|at| at <= context.now);
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
         leadership.expire_after = context.now + STEP_INTERVAL;
         let marked = self.contents.lifetimes.markers.enabled();
         if leadership.messages() > 0 && !marked {
-            // What is in flight takes with it what has ended by then.
+            // The messages in flight will remove whatever has expired by their timestamps.
             return;
         }
         let now = context.wall_time().as_timestamp();

@@ -1,25 +1,25 @@
-//! What a stream keeps at most, and what gives way: the part of its configuration that decides what an
-//! applied message takes out.
+//! A stream's retention limits, which determine the messages that an applied message evicts.
 //!
 //! Upstream: `enforceMsgLimit`, `enforceBytesLimit` and `enforceMsgPerSubjectLimit` in
-//! `server/filestore.go`. All of it follows from the messages, so every replica takes out the same.
+//! `server/filestore.go`. Evictions follow from the messages alone, so they are the same on every
+//! replica.
 
 use crate::ids::Sequence;
 use crate::stream::index::{Ranges, StreamIndex};
 use crate::wire::{DiscardPolicy, StorageType, StreamConfig};
 
-/// The bounds of one stream; each is none where the stream has no such bound.
+/// The limits of one stream. `None` means unlimited.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::stream) struct RetentionLimits {
-    /// Messages.
+    /// Maximum number of messages.
     pub(in crate::stream) messages: Option<u64>,
-    /// Bytes of all messages.
+    /// Maximum total bytes.
     pub(in crate::stream) bytes: Option<u64>,
-    /// Messages of one subject.
+    /// Maximum messages per subject.
     pub(in crate::stream) per_subject: Option<u64>,
-    /// What gives way.
+    /// Whether old or new messages are discarded at a limit.
     pub(in crate::stream) discard: DiscardPolicy,
-    /// How bytes are counted.
+    /// The storage type, which determines a message's size.
     pub(in crate::stream) storage: StorageType,
 }
 
@@ -35,7 +35,7 @@ impl RetentionLimits {
         }
     }
 
-    /// Takes out what there is no room for, now that the message of this sequence was added.
+    /// Removes the messages that exceed the limits after the message `added` was appended.
     pub(in crate::stream) fn enforce(
         &self,
         index: &mut StreamIndex,
@@ -52,11 +52,11 @@ impl RetentionLimits {
         self.enforce_totals(index, removed);
     }
 
-    /// Takes out what there is no room for, now that these are the bounds. Costs the number of
-    /// subjects, and of messages that go.
+    /// Removes the messages that exceed the limits after these have changed. The cost is linear in
+    /// the number of subjects and removed messages.
     ///
-    /// Upstream does the same but where messages of a subject had no bound before: there it waits for
-    /// the subject's next message.
+    /// nats-server does the same, unless there was no per-subject limit before. Then it waits for
+    /// each subject's next message.
     pub(in crate::stream) fn enforce_all(&self, index: &mut StreamIndex) -> Ranges {
         let mut removed = Ranges::default();
         self.enforce_totals(index, &mut removed);
@@ -68,7 +68,7 @@ impl RetentionLimits {
     }
 
     fn enforce_totals(&self, index: &mut StreamIndex, removed: &mut Ranges) {
-        // Where new messages are discarded, the leader has refused them.
+        // With `DiscardPolicy::New`, the leader has already rejected the excess.
         if self.discard != DiscardPolicy::Old {
             return;
         }
@@ -85,7 +85,7 @@ impl RetentionLimits {
     }
 }
 
-/// Takes one message out; whether it was there.
+/// Removes one message, and returns whether it existed.
 fn take(index: &mut StreamIndex, sequence: Sequence, removed: &mut Ranges) -> bool {
     let there = index.remove(sequence);
     if there {

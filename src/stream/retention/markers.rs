@@ -1,9 +1,8 @@
-//! What a stream leaves where the last message of a subject has ended: a marker, by which those who read the
-//! subject learn of it.
+//! Subject delete markers, which notify readers that a subject's last message has expired.
 //!
-//! In a stream that leaves markers no message ends by itself when another is applied. Each end is an entry of the
-//! log: a delete, or for the last message of its subject the marker, which rolls the subject up and has an end of
-//! its own, that leaves none.
+//! In a stream with markers, applying a message never expires others. Each expiry is a log entry: a
+//! delete or, for a subject's last message, the marker. The marker rolls up the subject and has its
+//! own TTL. It leaves no further marker when it expires.
 //!
 //! Upstream: `handleRemovalOrSdm` in `server/filestore.go` and `server/sdm.go`.
 
@@ -28,33 +27,34 @@ use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
 
-/// What a stream says of its markers.
+/// A stream's marker settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::stream) struct Markers {
-    /// Seconds that one lives; none where the stream leaves none.
+    /// A marker's TTL in seconds, or `None` if markers are disabled.
     ttl: Option<i64>,
-    /// Seconds that a message with a life of its own lives at least.
+    /// The minimum per-message TTL, in seconds.
     min_ttl: i64,
 }
 
-/// The subject whose last message has ended, and its newest message when that was found.
+/// A subject whose last message has expired, and its newest sequence at that time.
 pub(in crate::stream) type Ended = (Bytes, Sequence);
 
 impl Markers {
     pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
         let ttl = Some(config.subject_delete_marker_ttl / SECOND).filter(|ttl| *ttl > 0);
-        // With one message a subject, a marker is never among others that it could outlive.
+        // With one message per subject, a marker has no later message that it could outlive.
         let min_ttl = ttl.filter(|_| config.max_msgs_per_subject != 1).unwrap_or(0);
         Self { ttl, min_ttl }
     }
 
-    /// Whether the stream leaves any.
+    /// Whether the stream leaves markers.
     pub(in crate::stream) const fn enabled(&self) -> bool {
         self.ttl.is_some()
     }
 
-    /// A header whose message would end before a marker that is there already does: with the life of that, if
-    /// there is room for it.
+    /// Returns the header with its TTL raised to the marker TTL, so that the message cannot expire
+    /// before an existing marker. Returns `None` if that is unnecessary or the header would be too
+    /// long.
     pub(in crate::stream) fn lengthened(
         &self,
         header: &[u8],
@@ -72,13 +72,13 @@ impl Markers {
     }
 }
 
-/// Whether a message itself says that its subject has ended, as those do that purge a key.
+/// Whether a message is a delete marker or the purge of a key.
 pub(in crate::stream) fn is_marker(fields: &Fields<'_>) -> bool {
     fields.marker_reason.is_some() || fields.key_operation == Some(b"PURGE")
 }
 
 impl Stream {
-    /// Proposes the end of these messages, which are in order.
+    /// Proposes a delete or queues a marker for each of these expired messages, given in order.
     pub(in crate::stream) fn end_with_markers(&mut self, ended: &[Sequence]) {
         let mut ending = BTreeMap::new();
         for sequence in ended {
@@ -89,7 +89,7 @@ impl Stream {
             let before = ending.entry(subject.clone()).or_insert(0);
             *before += 1;
             let last = *before == messages;
-            // A counter has no message that says no sum.
+            // A counter stream gets no markers, because each of its messages must hold a sum.
             let none =
                 self.config.allow_msg_counter || self.contents.lifetimes.is_marker(*sequence);
             if !last || none || !self.takes(&subject) {
@@ -102,20 +102,20 @@ impl Stream {
         }
     }
 
-    /// Whether a marker on this subject would be stored under it.
+    /// Whether the subject transform would leave a marker's subject unchanged.
     fn takes(&self, subject: &Bytes) -> bool {
         let stored = self.stored_subject(&Staged::default(), subject);
         stored.is_ok_and(|stored| stored == *subject)
     }
 
-    /// The marker of the next subject that still has none. With another message on its way there, the last one is
-    /// no longer the last.
+    /// The proposal of the next queued marker. A subject is skipped if it has a newer message,
+    /// stored or in flight.
     pub(in crate::stream) fn next_marker(&mut self, context: &Context<'_>) -> Option<Proposal> {
         self.check_leading(context).ok()?;
         loop {
             let leadership = self.leadership.as_mut()?;
             let Some(ttl) = self.contents.lifetimes.markers.ttl else {
-                // It leaves none any more: what has ended is found again.
+                // Markers were disabled. The next expiry step finds these messages again.
                 leadership.ended.clear();
                 return None;
             };
@@ -137,7 +137,8 @@ impl Stream {
                 sequence: leadership.sequence,
                 subject: hash,
                 bytes: 0,
-                // Whoever expects the last sequence there has to wait.
+                // Rejects publishes that expect this subject's last sequence while the marker is in
+                // flight.
                 expected: Some(hash),
                 adds: false,
             };

@@ -1,10 +1,11 @@
-//! How long messages live: as long as the stream keeps any, or as their own headers say.
+//! Message expiry, by the stream's `max_age` or by a per-message TTL.
 //!
-//! Upstream: `expireMsgs` in `server/filestore.go`, where each replica asks its own clock. There, two
-//! replicas that apply a message around the end of another can disagree on what a bound takes out.
-//! Here the log is the clock: a message that is applied takes with it what has ended by its own time,
-//! on every replica alike, and while no messages come the leader proposes the removal of what has
-//! ended. What is known here follows from the messages, so no snapshot carries it.
+//! Upstream: `expireMsgs` in `server/filestore.go`, where each replica uses its own clock. Two
+//! replicas that apply a message just as another expires can then disagree on what a limit evicts.
+//!
+//! Here the log is the clock. Applying a message removes everything that has expired by its
+//! timestamp, identically on every replica. While no messages arrive, the leader proposes the
+//! removals. All state here follows from the messages, so snapshots do not carry it.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -17,25 +18,25 @@ use crate::stream::publish::header;
 use crate::wire::StreamConfig;
 
 const SECOND: i64 = 1_000_000_000;
-/// Entries of messages that are gone are kept up to here, whatever the stream holds.
+/// Entries of deleted messages are never pruned below this many entries.
 const PRUNE_THRESHOLD: usize = 1024;
 
-/// What a header says of a message's life.
+/// A per-message time to live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stream) enum Ttl {
-    /// The stream's age does not end it.
+    /// The message never expires, not even by `max_age`.
     Never,
-    /// It ends so many seconds after the message's time.
+    /// The message expires this many seconds after its timestamp.
     Seconds(i64),
 }
 
-/// A time to live that is none.
+/// A TTL header that cannot be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::stream) struct InvalidTtl;
 
 impl Ttl {
-    /// Reads a header's value: `never`, a duration of a second or more, or seconds; none for zero
-    /// seconds. Upstream: `parseMessageTTL`.
+    /// Parses `never`, a duration of at least a second, or a number of seconds. Zero seconds gives
+    /// `None`. Upstream: `parseMessageTTL`.
     pub(in crate::stream) fn parse(text: &[u8]) -> Result<Option<Self>, InvalidTtl> {
         if text.eq_ignore_ascii_case(b"never") {
             return Ok(Some(Self::Never));
@@ -49,30 +50,30 @@ impl Ttl {
     }
 }
 
-/// The ends of a stream's messages. What headers say is noted even where it is not heard, as the stream
-/// may hear it later.
+/// The expiry times of a stream's messages. TTL headers are tracked even while the stream ignores
+/// them, because it may enable them later.
 #[derive(Debug)]
 pub(in crate::stream) struct Lifetimes {
-    /// Nanoseconds that the stream keeps a message.
+    /// The stream's `max_age`, in nanoseconds.
     age: Option<i64>,
-    /// Whether headers are heard.
+    /// Whether TTL headers are honoured.
     allow_ttl: bool,
-    /// Ends of messages with one of their own; some may be gone already.
+    /// The expiry times of messages with a TTL. May include deleted messages.
     ends: BTreeSet<(i64, Sequence)>,
-    /// Messages that no age ends; some may be gone already.
+    /// Messages with the TTL `never`. May include deleted messages.
     forever: BTreeSet<Sequence>,
-    /// Messages that leave no marker; some may be gone already.
+    /// Delete markers, which leave no marker when they expire. May include deleted messages.
     marking: BTreeSet<Sequence>,
     pub(in crate::stream) markers: Markers,
-    /// Every message below lives for ever.
+    /// Every message below this sequence is exempt from `max_age`.
     cursor: Sequence,
-    /// No message ends before.
+    /// No message expires before this time.
     next: i64,
 }
 
 impl Lifetimes {
-    /// Of a stream that keeps messages for `age` nanoseconds (for ever if that is not above zero), and
-    /// hears their headers if `own`.
+    /// Expires messages after `age` nanoseconds if that is positive, and by their TTL headers if
+    /// `allow_ttl` is set.
     pub(in crate::stream) fn new(age: i64, allow_ttl: bool) -> Self {
         Self {
             age: if age > 0 { Some(age) } else { None },
@@ -86,7 +87,7 @@ impl Lifetimes {
         }
     }
 
-    /// Of a stream with this configuration.
+    /// Takes the settings from a stream's configuration.
     pub(in crate::stream) fn of(config: &StreamConfig) -> Self {
         let markers = Markers::of(config);
         Self { markers, ..Self::new(config.max_age, config.allow_msg_ttl) }
@@ -100,7 +101,7 @@ impl Lifetimes {
         (self.cursor, self.next) = (Sequence::ZERO, i64::MAX);
     }
 
-    /// Does what this configuration says from now on, for all that there are.
+    /// Applies a new configuration, also to existing messages.
     pub(in crate::stream) fn change(&mut self, config: &StreamConfig, index: &StreamIndex) {
         self.age = Some(config.max_age).filter(|age| *age > 0);
         (self.allow_ttl, self.markers) = (config.allow_msg_ttl, Markers::of(config));
@@ -108,12 +109,12 @@ impl Lifetimes {
         self.look_ahead(index);
     }
 
-    /// A moment before which no message ends; none if none ever does.
+    /// A lower bound on the next expiry time, or `None` if no message expires.
     pub(in crate::stream) const fn next(&self) -> Option<i64> {
         if self.next == i64::MAX { None } else { Some(self.next) }
     }
 
-    /// Whether a message ends by then without an entry of the log that says so.
+    /// Whether any message expires by `now` implicitly, without a log entry of its own.
     pub(in crate::stream) fn any_by(&mut self, index: &StreamIndex, now: i64) -> bool {
         if self.next == i64::MAX || self.markers.enabled() {
             return false;
@@ -122,7 +123,7 @@ impl Lifetimes {
         self.next <= now
     }
 
-    /// A message was added; `ttl` is what its header says of its life.
+    /// Tracks an added message. `ttl` is the value of its TTL header.
     pub(in crate::stream) fn added(
         &mut self,
         sequence: Sequence,
@@ -150,17 +151,18 @@ impl Lifetimes {
         }
     }
 
-    /// A message was added that is a marker.
+    /// Records that an added message is a delete marker.
     pub(in crate::stream) fn added_marker(&mut self, sequence: Sequence) {
         self.marking.insert(sequence);
     }
 
-    /// Whether a message leaves no marker when it ends.
+    /// Whether a message is a delete marker, which leaves no marker when it expires.
     pub(in crate::stream) fn is_marker(&self, sequence: Sequence) -> bool {
         self.marking.contains(&sequence)
     }
 
-    /// Takes a message whose end has come; it may be gone. Call until there is none.
+    /// Takes the next expired message, which may already be deleted. Call it until it returns
+    /// `None`.
     pub(in crate::stream) fn take_ended(
         &mut self,
         index: &StreamIndex,
@@ -179,9 +181,10 @@ impl Lifetimes {
         aged.map(|(_, sequence)| sequence)
     }
 
-    /// What a leader has to remove by proposals, `most` messages of each kind at most.
+    /// The expired messages whose removal the leader must propose: up to `max` by age and `max` by
+    /// TTL.
     pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, max: usize) -> Ended {
-        // Else what each step removes would be looked at by all that follow.
+        // Otherwise every later step would scan the entries that earlier steps removed.
         while self.ends.first().is_some_and(|(_, sequence)| index.get(*sequence).is_none()) {
             self.ends.pop_first();
         }
@@ -224,17 +227,17 @@ impl Lifetimes {
         ended
     }
 
-    /// Whether a message's own header keeps the age from ending it.
+    /// Whether a message's TTL header exempts it from `max_age`.
     fn is_exempt(&self, sequence: Sequence) -> bool {
         self.allow_ttl && self.forever.contains(&sequence)
     }
 
-    /// The first end that a message's own header sets.
+    /// The earliest expiry by a TTL header.
     fn first_end(&self) -> Option<(i64, Sequence)> {
         self.ends.first().copied().filter(|_| self.allow_ttl)
     }
 
-    /// The end of the first message that the stream's age can end.
+    /// The expiry time and sequence of the first message that `max_age` applies to.
     fn oldest_aging(&mut self, index: &StreamIndex) -> Option<(i64, Sequence)> {
         let age = self.age?;
         loop {
@@ -260,9 +263,10 @@ impl Lifetimes {
         }
     }
 
-    /// Keeps no more entries than twice the messages that there are.
+    /// Prunes the entries of deleted messages once there are over twice as many entries as
+    /// messages.
     pub(in crate::stream) fn prune(&mut self, index: &StreamIndex) {
-        // A marker has a life as well, and is no second message.
+        // A marker also has a TTL entry, and must not count twice.
         let entries = (self.ends.len() + self.forever.len()).max(self.marking.len());
         if entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages() {
             self.forget_gone(index);
@@ -270,12 +274,12 @@ impl Lifetimes {
     }
 }
 
-/// Messages whose end has come.
+/// A set of expired messages.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(in crate::stream) struct Ended {
-    /// Every message below.
+    /// Every message below this sequence.
     pub(in crate::stream) below: Option<Sequence>,
-    /// These besides, in order.
+    /// Further messages, in ascending order.
     pub(in crate::stream) single: Vec<Sequence>,
 }
 

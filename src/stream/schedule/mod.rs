@@ -1,9 +1,9 @@
-//! Messages that send others: once at a time, or again and again.
+//! Message schedules: stored messages that publish other messages, once or repeatedly.
 //!
-//! Upstream: `MsgScheduling` in `server/scheduler.go`. Every replica knows when each schedule sends next,
-//! from the messages as they are applied; the leader reads what is due, and proposes what it sends as if a client had
-//! published it. What a schedule has sent says when it sends again, or that it is done. A start begins with what the
-//! store remembers of that (see `schedule_memory`).
+//! Upstream: `MsgScheduling` in `server/scheduler.go`. Every replica derives each schedule's next
+//! firing time from the applied messages. The leader reads the schedules that are due, and proposes
+//! their messages as if a client had published them. Each produced message carries the next firing
+//! time, or marks the schedule as done. A restart begins from the persisted times (see `persist`).
 
 pub(super) mod persist;
 
@@ -30,31 +30,31 @@ use crate::time::{Duration, Time};
 use crate::wire::{ApiError, GoTime, StreamMessage, StreamMessageView};
 
 const SECOND: i64 = 1_000_000_000;
-/// Schedules that send in one step.
+/// Maximum schedules fired in one step.
 const MAX_FIRINGS_PER_STEP: usize = 256;
-/// Rest between two steps.
+/// The pause between two steps.
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
-/// Rest of a schedule whose message was refused.
+/// The delay before a schedule whose message was rejected is retried.
 const RETRY: Duration = Duration::from_secs(5);
-/// What servers newer than those of our table of errors say.
+/// An error from nats-server versions newer than the error table.
 const SCHEDULER_INVALID: ApiError =
     ApiError::new(400, 10_212, "message schedules invalid scheduler");
-/// Entries of messages that are gone are kept up to here, whatever the stream holds.
+/// Entries of deleted messages are never pruned below this many entries.
 const PRUNE_THRESHOLD: usize = 1024;
 
-/// When a schedule sends.
+/// A schedule's next firing time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct When {
     next: i64,
-    /// How long it waits each time; none if it sends once.
+    /// The interval in nanoseconds, or `None` if it fires once.
     every: Option<i64>,
 }
 
-/// What is wrong with a pattern.
+/// A schedule pattern that cannot be parsed.
 struct BadPattern;
 
-/// Reads a pattern, `@at` a time or `@every` so long: when a schedule sends that was written, or has
-/// sent, at `from`. Upstream: `parseMsgSchedule`.
+/// Parses `@at <time>` or `@every <duration>`, for a schedule that was stored or last fired at
+/// `from`. Upstream: `parseMsgSchedule`.
 fn parse(pattern: &[u8], from: i64, now: i64) -> Result<When, BadPattern> {
     let text = core::str::from_utf8(pattern).map_err(|_| BadPattern)?;
     if let Some(at) = text.strip_prefix("@at ") {
@@ -66,7 +66,7 @@ fn parse(pattern: &[u8], from: i64, now: i64) -> Result<When, BadPattern> {
     let every = every.ok_or(BadPattern)?;
     let mut next = rounded(from).saturating_add(every);
     if next < now {
-        // What was missed is sent once.
+        // Missed firings collapse into one.
         next = rounded(now).saturating_add(every);
     }
     Ok(When { next, every: Some(every) })
@@ -82,11 +82,11 @@ const fn rounded(nanos: i64) -> i64 {
 struct Schedule {
     sequence: Sequence,
     next: i64,
-    /// How long it waits each time, if nothing says that it has sent.
+    /// The interval, until a produced message has set the next firing time.
     interval: Option<i64>,
-    /// The subject whose last message it sends, if it is not its own.
+    /// The subject whose last message it publishes, instead of its own message.
     source: Option<Bytes>,
-    /// When it is tried here: then, or later if what it sends was refused.
+    /// The time of this node's next attempt: `next`, or later after a rejection.
     due: i64,
 }
 
@@ -96,37 +96,37 @@ pub(super) struct Schedules {
     on: bool,
     by_subject: BTreeMap<Bytes, Schedule>,
     by_time: BTreeSet<(i64, Bytes)>,
-    /// Those that send the last message of another subject, until it was seen that there is one.
+    /// Schedules with a source subject that has not yet been checked for a message.
     sourced: BTreeSet<(i64, Bytes)>,
-    /// Messages of schedules that send nothing any more, and may still be there: what ended them may be gone.
+    /// The messages of ended schedules. They may outlive the message that ended them.
     ended: BTreeSet<Sequence>,
-    /// What the store says of them, until its messages are read.
+    /// The persisted schedules, until the store has been read.
     persisted: Option<PersistedSchedules>,
     pub(super) persist_timer: PersistTimer,
 }
 
 impl Schedules {
-    /// Of a stream that hears them if `on`.
+    /// Creates an empty set, which tracks schedules only if `on`.
     pub(super) fn new(on: bool) -> Self {
         Self { on, ..Self::default() }
     }
 
-    /// What the store says of them, which holds for the messages up to where it was told.
+    /// Sets the persisted schedules, which are authoritative for messages up to their `last`.
     pub(super) fn restore(&mut self, persisted: Option<PersistedSchedules>) {
         self.persisted = persisted;
     }
 
-    /// When each sends next, by its message.
+    /// Each schedule's next firing time, by the sequence of its message.
     pub(super) fn times(&self) -> BTreeMap<Sequence, i64> {
         self.by_subject.values().map(|schedule| (schedule.sequence, schedule.next)).collect()
     }
 
-    /// Those that send nothing any more, though their messages are left; the newest first.
+    /// The ended schedules whose messages remain, newest first.
     pub(super) fn ended(&self, index: &StreamIndex) -> impl Iterator<Item = Sequence> {
         self.ended.iter().rev().copied().filter(|sequence| index.get(*sequence).is_some())
     }
 
-    /// Another replica says that these send nothing any more.
+    /// Ends the schedules that another replica's snapshot lists as ended.
     pub(super) fn end_all(&mut self, ended: &[Sequence]) {
         self.ended.extend(ended);
         let over = |schedule: &Schedule| self.ended.contains(&schedule.sequence);
@@ -136,12 +136,12 @@ impl Schedules {
         self.persist_timer.due |= !ended.is_empty();
     }
 
-    /// Hears schedules from now on, or not. None was taken while they were not heard.
+    /// Enables or disables schedules. The stream accepted none while they were disabled.
     pub(super) const fn set_enabled(&mut self, on: bool) {
         self.on = on;
     }
 
-    /// A message was added: it may be a schedule, take the place of one, or come from one.
+    /// Tracks an added message, which may be a schedule, replace one, or be produced by one.
     pub(super) fn added(
         &mut self,
         sequence: Sequence,
@@ -190,9 +190,10 @@ impl Schedules {
         self.by_subject.insert(subject.clone(), schedule);
     }
 
-    /// All messages that there are were taken in, and the last that ever came did so at this time. What a schedule has
-    /// sent by then may be gone, and with it when it sends next: it goes on in its rhythm, and does not send at once.
-    /// Upstream skips ahead too where its file of them does not say more.
+    /// Skips missed firings once all messages are indexed. `last` is the timestamp of the stream's
+    /// last message. A schedule's produced messages, and with them its next time, may have been
+    /// deleted. It then keeps its rhythm instead of firing at once. nats-server also skips ahead if
+    /// its schedule file has no later time.
     pub(super) fn keep_time(&mut self, last: i64) {
         self.persisted = None;
         let past = self.by_time.iter().take_while(|(due, _)| *due <= last);
@@ -206,8 +207,8 @@ impl Schedules {
         }
     }
 
-    /// Forgets those that had nothing to send when their time came, as a message shows that is applied now. Upstream's
-    /// servers do so by their clocks.
+    /// Ends the schedules whose source subject was empty when they were due. `now` is the timestamp
+    /// of the message being applied, whereas nats-server uses each replica's clock.
     pub(super) fn forget_idle(&mut self, index: &StreamIndex, now: i64) {
         while self.sourced.first().is_some_and(|(next, _)| *next <= now) {
             let Some((_, subject)) = self.sourced.pop_first() else { break };
@@ -228,14 +229,14 @@ impl Schedules {
         }
     }
 
-    /// Forgets a schedule, unless another message has taken its place.
+    /// Ends a schedule, unless another message has replaced it.
     fn end(&mut self, subject: &[u8], schedule: &Schedule) {
         if self.by_subject.get(subject) == Some(schedule) {
             self.remove(subject);
         }
     }
 
-    /// A schedule is tried again after a rest of its own.
+    /// Delays one schedule's next attempt by [`RETRY`].
     fn retry_later(&mut self, subject: &Bytes, now: Time) {
         if let Some(schedule) = self.by_subject.get_mut(subject) {
             self.by_time.remove(&(schedule.due, subject.clone()));
@@ -244,7 +245,8 @@ impl Schedules {
         }
     }
 
-    /// Makes refused schedules due again: their retry times came from a wall clock that has since been set.
+    /// Makes refused schedules due again: their retry times came from a wall clock that has since
+    /// been set.
     pub(super) fn reset_retries(&mut self) {
         for (subject, schedule) in &mut self.by_subject {
             if schedule.due != schedule.next {
@@ -255,14 +257,15 @@ impl Schedules {
         }
     }
 
-    /// Forgets all schedules that send, as their messages are read again.
+    /// Forgets all active schedules, before their messages are read again.
     pub(super) fn clear(&mut self) {
         self.by_subject.clear();
         self.by_time.clear();
         self.sourced.clear();
     }
 
-    /// Keeps no more entries than twice the messages that there are.
+    /// Prunes the entries of deleted messages once there are over twice as many entries as
+    /// messages.
     pub(super) fn prune(&mut self, index: &StreamIndex) {
         let too_many = |entries| entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages();
         if too_many(self.ended.len()) {
@@ -278,16 +281,16 @@ impl Schedules {
     }
 }
 
-/// A schedule that sends now.
+/// A schedule that is firing.
 #[derive(Debug)]
 struct Firing {
     subject: Bytes,
     schedule: Schedule,
-    /// What the schedule sends, once that is known: then its source is read.
+    /// The schedule's settings, once they are read. Set while its source message is being read.
     found: Option<Settings>,
 }
 
-/// What a schedule says of what it sends.
+/// The settings in a schedule's header.
 #[derive(Debug)]
 struct Settings {
     target: Bytes,
@@ -295,25 +298,25 @@ struct Settings {
     when: When,
 }
 
-/// The schedules that one leadership lets send.
+/// The schedules that are firing under one leadership.
 #[derive(Debug, Default)]
 pub(super) struct Firings {
     reads: BTreeMap<LoadId, Firing>,
-    /// Subjects of schedules whose message is read or in flight.
+    /// The subjects of schedules whose message is being read or is in flight.
     busy: BTreeSet<Bytes>,
     after: Time,
-    /// What they send, to be checked and proposed.
+    /// Produced messages that have yet to be checked and proposed.
     ready: VecDeque<(Bytes, Schedule, Published)>,
 }
 
 impl Firings {
-    /// The group had no room for what a schedule sends: all are tried again after a rest.
+    /// Delays all schedules after the group rejected one's proposal.
     pub(super) fn not_proposed(&mut self, subject: &[u8], now: Time) {
         self.busy.remove(subject);
         self.after = self.after.max(now + RETRY);
     }
 
-    /// What a schedule has sent was stored, or never will be.
+    /// Releases the schedule that produced a message, once that is stored or has failed.
     pub(super) fn applied(&mut self, fields: &Fields<'_>) {
         if let Some(scheduler) = fields.scheduler {
             self.busy.remove(scheduler);
@@ -322,7 +325,7 @@ impl Firings {
 }
 
 impl Stream {
-    /// When the next schedule sends.
+    /// The time at which the next schedule fires.
     pub(super) fn schedule_deadline(&self) -> Option<Time> {
         let firings = &self.leadership.as_ref()?.firings;
         let schedules = &self.contents.schedules;
@@ -331,7 +334,7 @@ impl Stream {
         Some(self.wall.reaches(*next).max(firings.after))
     }
 
-    /// A moment of [`schedule_deadline`](Self::schedule_deadline) has come.
+    /// Handles an expired [`schedule_deadline`](Self::schedule_deadline).
     pub(super) fn send_scheduled(&mut self, context: &mut Context<'_>) {
         let due = self.schedule_deadline().is_some_and(|at| at <= context.now);
         let Some(leadership) = self.leadership.as_mut().filter(|_| due) else { return };
@@ -358,7 +361,7 @@ impl Stream {
         }
     }
 
-    /// A message was read, perhaps a schedule's or what it sends.
+    /// Continues a firing, if `load` is the read of a schedule or of its source message.
     pub(super) fn schedule_read(
         &mut self,
         context: &mut Context<'_>,
@@ -373,7 +376,7 @@ impl Stream {
         let message =
             message.and_then(|found| StreamMessage::decode(&found.record, context.limits).ok());
         let Some(message) = message else {
-            // It is gone, or its source is; upstream forgets the schedule then.
+            // The schedule or its source was deleted. nats-server also drops the schedule then.
             firings.busy.remove(&subject);
             return self.contents.schedules.end(&subject, &schedule);
         };
@@ -389,7 +392,8 @@ impl Stream {
                     Some((found, Some(source))) => {
                         let Some(last) = self.contents.index.last_of(&source) else {
                             if in_flight {
-                                // It may be about to come, and then no other replica forgets the schedule.
+                                // The source message may be in flight, and then the other replicas
+                                // keep the schedule.
                                 return self.schedule_refused(context, &subject);
                             }
                             firings.busy.remove(&subject);
@@ -408,7 +412,7 @@ impl Stream {
         firings.ready.push_back((subject, schedule, sent));
     }
 
-    /// A read failed, perhaps a schedule's.
+    /// Retries a schedule later, if the failed `load` is its read.
     pub(super) fn schedule_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
         let Some(firings) = self.leadership.as_mut().map(|own| &mut own.firings) else { return };
         if let Some(Firing { subject, .. }) = firings.reads.remove(&load) {
@@ -416,8 +420,8 @@ impl Stream {
         }
     }
 
-    /// What a schedule sends was refused, or could not be read: it is tried again after a rest, and
-    /// others go on.
+    /// Retries a schedule later, because its message was rejected or unreadable. Other schedules
+    /// are not delayed.
     pub(super) fn schedule_refused(&mut self, context: &Context<'_>, subject: &Bytes) {
         if let Some(leadership) = &mut self.leadership {
             leadership.firings.busy.remove(subject);
@@ -425,8 +429,9 @@ impl Stream {
         self.contents.schedules.retry_later(subject, context.wall_time());
     }
 
-    /// What the next schedule sends, and its subject. It sends nothing once another message has taken its
-    /// place, or is about to: what it says of itself would stand behind that one in the log, and mean it.
+    /// The next produced message and its schedule's subject. Skips a schedule that was replaced, or
+    /// has a replacement in flight: the produced message would follow the replacement in the log,
+    /// and its headers would apply to that.
     pub(super) fn next_firing(&mut self) -> Option<(Bytes, Published)> {
         let leadership = self.leadership.as_mut()?;
         while let Some((subject, schedule, message)) = leadership.firings.ready.pop_front() {
@@ -439,8 +444,8 @@ impl Stream {
         None
     }
 
-    /// What is asked of a schedule that is published; the header with the rollup that keeps one
-    /// schedule a subject.
+    /// Validates a published schedule. If it has no rollup header, returns the header with one
+    /// added, which keeps one schedule per subject.
     pub(super) fn check_schedule(
         &self,
         context: &Context<'_>,
@@ -466,7 +471,7 @@ impl Stream {
         });
         let target = target.ok_or(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID)?;
         if self.stored_subject(&Staged::default(), &Bytes::copy_from_slice(target))? == subject {
-            // A schedule that is done would take with it what it has sent.
+            // Purging the finished schedule would also remove the message that it produced.
             return Err(ApiError::MESSAGE_SCHEDULES_TARGET_INVALID);
         }
         if let Some(source) = fields.schedule_source
@@ -489,8 +494,8 @@ impl Stream {
 }
 
 impl Stream {
-    /// What schedules say of themselves in what they send is not for publishers to say, but for one thing:
-    /// with a message, a schedule may be taken out.
+    /// Rejects the scheduler headers in a client's message, except for their use to remove a
+    /// schedule.
     pub(super) fn check_scheduler(
         &self,
         subject: &[u8],
@@ -519,7 +524,7 @@ impl Stream {
     }
 }
 
-/// What a stored schedule sends, and the subject whose last message that is.
+/// Reads a stored schedule's settings and its source subject, if any.
 fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<(Settings, Option<Bytes>)> {
     let fields = Fields::of(message.header());
     let share = |field: &[u8]| message.share(field);
@@ -532,10 +537,11 @@ fn read_schedule(message: &StreamMessage, due: i64, now: i64) -> Option<(Setting
     Some((Settings { target, ttl, when }, fields.schedule_source.map(share)))
 }
 
-/// What a schedule sends: the message's body and header, without what made it a schedule.
+/// Builds the message that a schedule produces: the payload and header of `message`, without the
+/// scheduling fields.
 fn sent(schedule: &Bytes, found: &Settings, message: &StreamMessage) -> Published {
     let gone = |name: &[u8]| {
-        // Also who sent the message that it sends on.
+        // The prefix also matches a source message's `Nats-Scheduler`.
         name.starts_with(header::SCHEDULE.as_bytes())
             || name.starts_with(b"Nats-Expected-")
             || [header::MESSAGE_ID, header::TTL, header::ROLLUP]

@@ -1,8 +1,8 @@
-//! What a store remembers of the stream's schedules: which there are, and when each sends next. The messages that
-//! said so may be gone, as what a schedule has sent, or what took its place.
+//! Persists a stream's schedules and their next firing times. The messages that determined them,
+//! such as produced messages and replacements, may have been deleted.
 //!
-//! Upstream: `encode` and `decode` of `MsgScheduling` in `server/scheduler.go`, whose file is written now and then too.
-//! What was said since is read from the messages that are left.
+//! Upstream: `encode` and `decode` of `MsgScheduling` in `server/scheduler.go`, whose file is also
+//! written only periodically. Later changes are recovered from the remaining messages.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -17,30 +17,30 @@ use crate::stream::Stream;
 use crate::stream::contents::Contents;
 use crate::time::{Duration, Time};
 
-/// Rest between two notes of the schedules, for each mebibyte of them.
+/// The minimum interval between two writes of the schedules, per MiB of their encoding.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(60);
 const MEBIBYTE: u64 = 1 << 20;
 
-/// The schedules that there were at some message.
+/// The schedules as of one message.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(in crate::stream) struct PersistedSchedules {
-    /// The last message of the stream then.
+    /// The stream's last sequence at that point.
     pub(in crate::stream) last: Sequence,
-    /// When each sends next, by the message that it is.
+    /// Each schedule's next firing time, by the sequence of its message.
     pub(in crate::stream) next: BTreeMap<Sequence, i64>,
 }
 
-/// When the store is told next.
+/// Determines when the schedules are next persisted.
 #[derive(Debug, Default)]
 pub(in crate::stream) struct PersistTimer {
-    /// Whether the schedules are others than it was told.
+    /// Whether the schedules have changed since they were last persisted.
     pub(in crate::stream) due: bool,
     after: Time,
 }
 
 impl Stream {
-    /// What the store remembers of the schedules; before [`open`](Self::open). If that cannot be read, the messages say
-    /// as much as they can.
+    /// Restores the persisted schedules. Call it before [`open`](Self::open). If they cannot be
+    /// decoded, they are recovered from the messages as far as possible.
     pub fn remember_schedules(&mut self, persisted: Option<&Bytes>) {
         let read = |bytes: &Bytes| postcard::from_bytes(bytes).ok();
         self.contents.schedules.restore(persisted.and_then(read));
@@ -48,14 +48,14 @@ impl Stream {
 }
 
 impl Contents {
-    /// Has the store remember the schedules, if they have changed: the messages alone do not say which have ended, and
-    /// the snapshot that did is forgotten.
+    /// Persists changed schedules immediately. This is needed before a snapshot is dropped, because
+    /// the messages alone do not show which schedules have ended.
     pub(in crate::stream) fn persist_schedules_now(&mut self, out: &mut Outbox, now: Time) {
         self.schedules.persist_timer.after = now;
         self.persist_schedules(out, now);
     }
 
-    /// Has the store remember the schedules, if they have changed and it is time for it.
+    /// Persists the schedules if they have changed and the interval has passed.
     pub(in crate::stream) fn persist_schedules(&mut self, out: &mut Outbox, now: Time) {
         let persist_timer = &mut self.schedules.persist_timer;
         if !persist_timer.due || now < persist_timer.after {

@@ -1,4 +1,4 @@
-//! A leader goes through its stream and compares it with the others'.
+//! The leader's side of a scrub: walks the stream and compares each range with the other members.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
@@ -19,72 +19,73 @@ use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
-/// What a question costs at least, as a part of a turn: a range of one message is not for nothing.
+/// Each read costs at least this fraction (1/n) of a time slot's bytes, however small its range.
 const MIN_COST_DIVISOR: u64 = 64;
 
-/// A leader's comparison.
+/// A leader's scrub.
 #[derive(Debug)]
 pub(super) struct LeaderScrub {
     step: Step,
-    /// The first sequence that is not compared yet, and the last of this round.
+    /// The first sequence not yet compared, and the last sequence of this round.
     next: Sequence,
     through: Sequence,
-    /// Messages of the next question at most.
+    /// Maximum messages in the next range.
     max: usize,
-    /// Bytes that are left of this turn.
+    /// Bytes left in this time slot.
     left: u64,
-    /// Who is asked in this round.
+    /// The members queried in this round.
     queried: Arc<[PeerId]>,
-    /// Who has ever answered: members of our own kind.
+    /// Members that have ever responded, and so are jetwake nodes.
     jetwake_peers: BTreeSet<PeerId>,
     differences: Vec<Difference>,
-    /// Where somebody may still answer who never did, and was too slow: a member of our own kind then.
+    /// The inbox of a timed-out query, kept open for members that have never responded. A late
+    /// response shows that one is a jetwake node.
     late: Option<Subject>,
-    /// What the stream had when the last round began.
+    /// The stream's fingerprint at the start of the last round.
     began: Option<Fingerprint>,
-    /// Whether that round left something open.
+    /// Whether that round left anything unresolved.
     open: bool,
 }
 
-/// What tells whether a stream has changed: its last sequence and how many messages it has.
+/// A stream's last sequence and message count, which show whether it has changed.
 type Fingerprint = (Sequence, u64);
 
 #[derive(Debug)]
 enum Step {
-    /// The round is over; the next one may begin then.
+    /// Between rounds. The next may start at `until`.
     Idle { until: Time },
-    /// It is the turn of other streams until then.
+    /// Waiting for a time slot, which the node's streams share.
     Waiting { until: Time },
-    /// Reads what is here.
+    /// Reading the local range.
     Reading(Reading),
-    /// Awaits what the others have.
+    /// Waiting for the other members' digests.
     Querying(Query),
 }
 
-/// A range that the others are asked about.
+/// A query for the digests of one range.
 #[derive(Debug)]
 struct Query {
     first: Sequence,
     last: Sequence,
-    /// What is here.
+    /// The local digest.
     own: RangeDigest,
     inbox: Subject,
     until: Time,
     answers: BTreeMap<PeerId, (RangeDigest, Index)>,
 }
 
-/// What the answers to a question say.
+/// The outcome of a query.
 enum Verdict {
-    /// All have the same.
+    /// All digests are equal.
     Same,
-    /// The range was not the same while it was asked about.
+    /// The range may have changed during the query.
     Moved,
-    /// They differ; these from the majority, if there is one.
+    /// The digests differ. Lists the members that differ from the majority, if there is one.
     Differs(Vec<PeerId>),
 }
 
 impl Query {
-    /// Judges by the majority of so many members, of which this is one.
+    /// Judges the responses by a majority of `members`, which includes this node.
     fn judge(&self, contents: &Contents, me: PeerId, members: usize) -> Verdict {
         let stayed = contents.index.count(self.first, self.last) == self.own.messages;
         let ahead = |(_, applied): &(_, Index)| *applied > contents.applied.index;
@@ -104,7 +105,7 @@ impl Query {
 }
 
 impl LeaderScrub {
-    /// Begins to compare then.
+    /// Creates a scrub whose first round starts at `until`.
     fn new(until: Time) -> Self {
         Self {
             step: Step::Idle { until },
@@ -121,7 +122,7 @@ impl LeaderScrub {
         }
     }
 
-    /// When it wants to be woken: never for a stream that is compared and has not changed.
+    /// The next deadline. There is none for a stream that is unchanged since a complete round.
     fn deadline(&self, contents: &Contents) -> Option<Time> {
         match &self.step {
             Step::Idle { until } => {
@@ -134,8 +135,9 @@ impl LeaderScrub {
         }
     }
 
-    /// Who did not answer is not asked again in this round. A member that ever did is, in the next; one that never
-    /// did when it answers after all, for it may be a nats-server.
+    /// Excludes members that did not respond from the rest of this round. A known jetwake node
+    /// causes another round. Any other member may be a nats-server, so it does so only by
+    /// responding late.
     fn leave_out_silent(&mut self, out: &mut Outbox) {
         let Step::Querying(Query { inbox, answers, .. }) = &self.step else { return };
         if answers.len() == self.queried.len() {
@@ -155,7 +157,7 @@ impl LeaderScrub {
         self.queried = answered.into();
     }
 
-    /// A member that was too slow has answered: it is to be asked again.
+    /// Handles a late response, which calls for another round.
     fn handle_late_response(&mut self, out: &mut Outbox, sender: PeerId) {
         self.jetwake_peers.insert(sender);
         self.open = true;
@@ -164,7 +166,8 @@ impl LeaderScrub {
         }
     }
 
-    /// Adds a message that differs; to the run before, if that ends in front of it and the same are wrong.
+    /// Records a differing range. Extends the previous one if it is adjacent and has the same wrong
+    /// replicas.
     fn differ(&mut self, (first, last): (Sequence, Sequence), wrong: Vec<PeerId>) {
         match self.differences.last_mut() {
             Some(run) if run.last.next() == first && run.wrong == wrong => run.last = last,
@@ -178,7 +181,7 @@ fn fingerprint(contents: &Contents) -> Fingerprint {
 }
 
 impl Stream {
-    /// A leadership begins, and rests first.
+    /// Schedules the first round of a new leadership.
     pub(in crate::stream) fn begin_scrub(&mut self, context: &Context<'_>) {
         let pause = context.timers.comparison_rest;
         let jetwake_peers = self.scrub.jetwake_peers.clone();
@@ -186,7 +189,7 @@ impl Stream {
             .then(|| LeaderScrub { jetwake_peers, ..LeaderScrub::new(context.now + pause) });
     }
 
-    /// The leadership is gone.
+    /// Stops the scrub when the leadership ends.
     pub(in crate::stream) fn stop_scrub(&mut self, context: &mut Context<'_>) {
         let Some(LeaderScrub { step, late, jetwake_peers, .. }) = self.scrub.leading.take() else {
             return;
@@ -200,7 +203,8 @@ impl Stream {
         }
     }
 
-    /// There are other members: a majority of those before is none of these, and who came was never asked.
+    /// Restarts the scrub after a membership change: the old majority is no longer valid, and new
+    /// members were never queried.
     pub(in crate::stream) fn restart_scrub(&mut self, context: &mut Context<'_>) {
         let Some(leading) = &mut self.scrub.leading else { return };
         let jetwake_peers = core::mem::take(&mut leading.jetwake_peers);
@@ -209,13 +213,13 @@ impl Stream {
         self.scrub.leading = Some(LeaderScrub { jetwake_peers, ..LeaderScrub::new(until) });
     }
 
-    /// When this replica wants to go on comparing.
+    /// The scrub's next deadline.
     pub(in crate::stream) fn scrub_deadline(&self) -> Option<Time> {
         let leading = self.scrub.leading.as_ref()?;
         leading.deadline(&self.contents).filter(|_| !self.members.is_empty())
     }
 
-    /// A moment of [`comparison_deadline`](Self::comparison_deadline) has come.
+    /// Handles an expired [`scrub_deadline`](Self::scrub_deadline).
     pub(in crate::stream) fn advance_scrub(&mut self, context: &mut Context<'_>) {
         if self.scrub_deadline().is_none_or(|at| at > context.now) {
             return;
@@ -227,7 +231,8 @@ impl Stream {
                 *until = context.now + context.timers.comparison_rest;
             }
             Step::Idle { .. } => {
-                // What is gone from the front here may be there elsewhere.
+                // Start at 1, because other replicas may still have messages before this one's
+                // first.
                 leading.next = Sequence::new(1);
                 leading.through = self.contents.index.last();
                 leading.queried = self.members.clone();
@@ -244,7 +249,7 @@ impl Stream {
         }
     }
 
-    /// Waits for the next turn that the node's streams leave.
+    /// Reserves the next time slot that the node's other streams leave free.
     fn take_turn(&mut self, context: &mut Context<'_>) {
         let Some(leading) = &mut self.scrub.leading else { return };
         let until = context.pace.turn(context.now, context.timers.comparison_turn);
@@ -268,7 +273,7 @@ impl Stream {
         leading.step = Step::Reading(reading);
     }
 
-    /// Messages for the comparison, if `load` is its read.
+    /// Continues the leader's scrub, if `load` is its read.
     pub(super) fn leader_scrub_read(
         &mut self,
         context: &mut Context<'_>,
@@ -318,7 +323,7 @@ impl Stream {
         leading.step = Step::Querying(Query { first, last, own, inbox, until, answers });
     }
 
-    /// A message reached an inbox of this stream's while it is current: perhaps an answer.
+    /// Handles a message on one of the stream's inboxes, if it is a scrub response.
     pub(in crate::stream) fn handle_digest_response(
         &mut self,
         context: &mut Context<'_>,
@@ -347,7 +352,7 @@ impl Stream {
         }
     }
 
-    /// All have answered, or were silent for too long: these are not asked again in this round.
+    /// Judges a range once all members have responded or timed out.
     fn judge_answers(&mut self, context: &mut Context<'_>) {
         let Some(leading) = &mut self.scrub.leading else { return };
         leading.leave_out_silent(context.out);
@@ -371,7 +376,7 @@ impl Stream {
         self.compare_next(context);
     }
 
-    /// Asks for half of a range. Where there is no half the message has gone.
+    /// Retries with half of a range's messages, or skips the range if it has become empty.
     fn halve_range(&mut self, context: &mut Context<'_>, range: (Sequence, Sequence)) {
         let messages = self.contents.index.count(range.0, range.1);
         let Some(leading) = &mut self.scrub.leading else { return };
@@ -382,7 +387,7 @@ impl Stream {
         self.compare_next(context);
     }
 
-    /// A read failed, perhaps one for the comparison: it begins anew after a while.
+    /// Restarts the round after a pause, if the failed `load` is the scrub's read.
     pub(super) fn leader_scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
         let Some(leading) = &mut self.scrub.leading else { return };
         if matches!(&leading.step, Step::Reading(reading) if reading.reads(load)) {
@@ -391,14 +396,14 @@ impl Stream {
         }
     }
 
-    /// Reports what differs, and has the wrong ones fetch it anew.
+    /// Reports the differences, and has the wrong replicas refetch those ranges.
     fn end_round(&mut self, context: &mut Context<'_>) {
         let Some(leading) = &mut self.scrub.leading else { return };
         let until = context.now + context.timers.comparison_rest;
         leading.step = Step::Idle { until };
         let differences = core::mem::take(&mut leading.differences);
         let wrong: BTreeSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
-        // Whether they have the same then is to be seen.
+        // Another round verifies the repair.
         leading.open |= !differences.is_empty();
         for Difference { first, last, wrong } in differences.iter().cloned() {
             context.out.report(self.group, Report::Differs { first, last, wrong });

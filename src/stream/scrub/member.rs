@@ -1,4 +1,4 @@
-//! A member answers what its leader asks, and hears where it is wrong.
+//! A member's side of a scrub: responds to the leader's queries, and repairs ranges found wrong.
 
 use alloc::sync::Arc;
 
@@ -14,19 +14,19 @@ use crate::stream::Stream;
 use crate::subject::Subject;
 use crate::wire::{Comparison, ComparisonMessage, RangeDigest};
 
-/// What a leader wants to know.
+/// A leader's request for the digest of a range.
 #[derive(Debug)]
 pub(super) struct DigestRequest {
     by: PeerId,
     inbox: Subject,
     range: (Sequence, Sequence),
-    /// What must be applied before.
+    /// The index to apply before responding.
     min_applied: Index,
     reading: Option<Reading>,
 }
 
 impl Stream {
-    /// Another member says something of the comparison of replicas.
+    /// Handles a scrub message from another member.
     pub fn handle_comparison(
         &mut self,
         context: &mut Context<'_>,
@@ -41,17 +41,17 @@ impl Stream {
                 return context.out.report(self.group, report);
             }
         };
-        // A NATS server tells nobody's name, and hands a message to its sender too.
+        // Over NATS the sender is unknown, and a node also receives its own messages.
         if sender == self.me || from.is_some_and(|from| from != sender) || first > last {
             return;
         }
         match (says, reply) {
             (ComparisonMessage::Asks { applied: min_applied }, Some(inbox)) => {
-                // It is waited for, should this member come to lead.
+                // If this member becomes the leader, it will expect responses from the sender.
                 if self.members.contains(&sender) {
                     self.scrub.jetwake_peers.insert(sender);
                 }
-                // One at a time: who asks again has given the question before up.
+                // A new request replaces the previous one, which the leader has given up.
                 let (by, range) = (sender, (first, last));
                 let request = DigestRequest { by, inbox, range, min_applied, reading: None };
                 self.scrub.request = Some(request);
@@ -66,7 +66,7 @@ impl Stream {
         }
     }
 
-    /// Begins to answer, once this replica has applied as much as the leader had.
+    /// Starts to read the requested range, once this replica has applied as much as the leader had.
     pub(in crate::stream) fn serve_digest_request(&mut self, context: &mut Context<'_>) {
         let exact = self.is_comparable();
         let Some(request) = &mut self.scrub.request else { return };
@@ -76,12 +76,12 @@ impl Stream {
         }
     }
 
-    /// Whether what this replica has is just what its log says.
+    /// Whether this replica's messages are exactly those that its applied log implies.
     pub(super) const fn is_comparable(&self) -> bool {
         self.is_current() && self.contents.is_settled() && self.contents.applied.entries == 0
     }
 
-    /// Messages for the answer, if `load` is its read.
+    /// Continues the scrub on either side, if `load` is its read.
     pub(in crate::stream) fn scrub_read(
         &mut self,
         context: &mut Context<'_>,
@@ -94,13 +94,13 @@ impl Stream {
         let Some(reading) = request.filter(|reading| reading.reads(load)) else { return };
         match reading.take(context, &self.contents, messages, next) {
             Read::Part => {}
-            // Some went since the leader asked: there, too, and it will see that.
+            // Messages were removed since the request. The leader will see the same removal.
             Read::Moved => self.send_digest(context, RangeDigest::default()),
             Read::All(digest) => self.send_digest(context, digest),
         }
     }
 
-    /// A read failed, perhaps one for a comparison.
+    /// Handles a failed `load`, if it is a scrub's read.
     pub(in crate::stream) fn scrub_read_failed(&mut self, context: &Context<'_>, load: LoadId) {
         self.leader_scrub_read_failed(context, load);
         let reads = |request: &mut DigestRequest| {
@@ -127,7 +127,7 @@ impl Stream {
         self.note_compared(context, last, None);
     }
 
-    /// The leader says that most members have the same in a range, and this one has not.
+    /// Handles the leader's report that this replica differs from the majority in a range.
     fn handle_difference(
         &mut self,
         context: &mut Context<'_>,
@@ -137,7 +137,7 @@ impl Stream {
         let wrong = &mut self.scrub.wrong;
         let behind = wrong.last().is_none_or(|(_, last)| *last < range.0);
         if !behind {
-            // The end of an earlier comparison was lost.
+            // The last report of an earlier round was lost.
             wrong.clear();
         }
         if wrong.len() < RUNS {
@@ -152,7 +152,7 @@ impl Stream {
         }
     }
 
-    /// Remembers how far the comparison is, and what differed.
+    /// Records the scrub's progress and any difference.
     pub(super) fn note_compared(
         &mut self,
         context: &Context<'_>,

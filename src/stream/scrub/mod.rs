@@ -1,17 +1,18 @@
-//! Replicas find out whether they have the same, in the background.
+//! Scrubbing: a background check that all replicas hold the same messages.
 //!
-//! The leader goes through the stream, range by range, and asks the other members of our own kind what
-//! their messages come to (see [`RangeDigest`](crate::wire::RangeDigest)). What is compared is what each
-//! reads from its store, and how many messages its index has there.
+//! The leader walks the stream range by range, and requests a
+//! [`RangeDigest`](crate::wire::RangeDigest) from the other jetwake members. The digest covers the
+//! messages that each reads from its store, and the count in its index.
 //!
-//! The rule: a range is judged only if the leader's index had the same messages in it from before the others
-//! read until after they answered, and had applied as much as they. As messages only ever go from a range
-//! that is whole, every replica must have had just these. Whatever is not so proven is asked again, for
-//! fewer messages; a range that differs, too, until it is a single message. Then the majority of all
-//! members says who is wrong. Who is, fetches the messages anew (see `renew`); without a majority nothing
-//! is changed. All of it is reported.
+//! Invariant: a range is judged only if the leader's index held the same messages in it from before
+//! the others read until after they responded, and the leader has applied as much as they have.
+//! Messages are only ever removed from a past range, so every replica must have had exactly these.
+//! Otherwise the leader retries with a smaller range. It also halves a range that differs, down to
+//! a single message. A majority of all members then determines which replicas are wrong, and those
+//! refetch the messages (see `repair::rescan`). Without a majority nothing is changed. Every
+//! difference is reported.
 //!
-//! What is asked, and all answers, go to subjects that no nats-server listens to.
+//! Requests and responses use subjects to which no nats-server subscribes.
 
 mod leader;
 mod member;
@@ -26,43 +27,44 @@ use crate::time::Time;
 use leader::LeaderScrub;
 use member::DigestRequest;
 
-/// Runs of messages that differ, of which a member keeps note at the same time. What is more is found by
-/// the next comparison.
+/// Maximum differing ranges that a member tracks at once. The next scrub finds any others.
 const RUNS: usize = 1024;
 
-/// How a replica compares with the others.
+/// A replica's scrub state.
 #[derive(Debug, Default)]
 pub(super) struct ScrubState {
-    /// What a leader does.
+    /// The scrub that this replica runs as the leader.
     leading: Option<LeaderScrub>,
-    /// What the leader wants to know.
+    /// The leader's pending request to this replica.
     request: Option<DigestRequest>,
-    /// Members of our own kind, as they have asked or answered since this process started.
+    /// Members known to be jetwake nodes, from their requests or responses since this process
+    /// started.
     jetwake_peers: BTreeSet<PeerId>,
-    /// Where this replica is wrong, as far as the leader has said.
+    /// The ranges that the leader has so far reported as wrong on this replica.
     wrong: Vec<(Sequence, Sequence)>,
-    /// How the last comparison went.
+    /// The result of the last scrub.
     pub(super) last: Option<Compared>,
 }
 
-/// What a replica knows of the comparison with others: a leader all, who follows its own part.
+/// The scrub status of a replica. The leader knows about all replicas, and a follower about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compared {
-    /// When messages were last compared.
+    /// The time of the last comparison.
     pub at: Time,
-    /// Up to which message the stream is compared, since that last began at its first.
+    /// The last sequence compared in the current or most recent round.
     pub through: Sequence,
-    /// The last messages that differed, if any did since this process started.
+    /// The most recent difference since this process started, if any.
     pub difference: Option<Difference>,
 }
 
-/// Messages that were not the same on all replicas.
+/// A range of messages that differed between replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The first of them.
+    /// The first sequence of the range.
     pub first: Sequence,
-    /// The last one.
+    /// The last sequence of the range.
     pub last: Sequence,
-    /// Who had others than the majority, and fetches them anew; nobody if there was no majority.
+    /// The replicas that differed from the majority and refetch the range. Empty without a
+    /// majority.
     pub wrong: Vec<PeerId>,
 }

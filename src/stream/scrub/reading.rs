@@ -1,4 +1,4 @@
-//! Reads a range of a replica's own store, and works out what its messages come to.
+//! Reads a range from the local store and computes its digest.
 
 use alloc::vec::Vec;
 
@@ -13,19 +13,19 @@ use crate::wire::{RangeDigest, StreamMessageView};
 pub(super) struct Reading {
     pub(super) first: Sequence,
     pub(super) last: Sequence,
-    /// Messages that the index had when it began.
+    /// The range's message count in the index when the read began.
     messages: u64,
     load: LoadId,
     sum: RangeDigest,
 }
 
-/// What comes of a part of a range.
+/// The result of one read within a range.
 pub(super) enum Read {
     /// There is more to read.
     Part,
-    /// What all of it comes to.
+    /// The digest of the entire range.
     All(RangeDigest),
-    /// Some messages went meanwhile.
+    /// Messages were removed during the read.
     Moved,
 }
 
@@ -40,13 +40,13 @@ impl Reading {
         Self { first, last, messages, load, sum: RangeDigest::default() }
     }
 
-    /// Whether this is its read.
+    /// Whether `load` is the current read.
     pub(super) fn reads(&self, load: LoadId) -> bool {
         self.load == load
     }
 
-    /// Takes in what the store gave. A message that cannot be read counts for nothing, as nobody could
-    /// be served it.
+    /// Adds the messages of one read to the digest. A message that cannot be decoded is left out,
+    /// since it could not be served either.
     pub(super) fn take(
         &mut self,
         context: &mut Context<'_>,
@@ -68,7 +68,7 @@ impl Reading {
                 self.load = load(context, contents, (next, self.last));
                 Read::Part
             }
-            // What the index has counts, too: a message that it lacks would not be served either.
+            // Use the index's count: a message missing from the index would not be served either.
             None => Read::All(RangeDigest { messages: self.messages, ..self.sum }),
         }
     }

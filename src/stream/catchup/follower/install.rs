@@ -1,4 +1,4 @@
-//! A stream's part in the catchup of its follower: when one begins, goes on, fails and ends.
+//! The stream's control of a follower catchup: start, progress, retry and completion.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -18,11 +18,12 @@ use crate::time::Time;
 use crate::wire::{CatchupState, RangeDigest, SyncRequest, WireError};
 
 impl Stream {
-    /// Takes on a snapshot of record `index`: what it deleted goes, and what is lacking is asked
-    /// for. Ignored if as much is applied, or asked for already. A catchup for an older snapshot ends.
+    /// Installs a snapshot of record `index`: applies its deletes and requests the missing
+    /// messages. Aborts a catchup to an older snapshot. Does nothing if the stream has already
+    /// applied that much, or is catching up to it.
     ///
     /// # Errors
-    /// [`WireError`] if the snapshot cannot be read; nothing has changed then.
+    /// [`WireError`] if the snapshot cannot be decoded. The stream is then unchanged.
     pub fn install(
         &mut self,
         context: &mut Context<'_>,
@@ -42,7 +43,7 @@ impl Stream {
         Ok(())
     }
 
-    /// A snapshot waits until the store is read; only the newest counts.
+    /// Holds a snapshot until the store has been read. Only the newest is kept.
     pub(in crate::stream) fn await_store(&mut self, position: Applied, snapshot: Snapshot) {
         let waiting = self.snapshot_waiting.as_ref().map(|(waiting, _)| waiting.index);
         if waiting < Some(position.index) {
@@ -58,7 +59,8 @@ impl Stream {
         Snapshot { state, configured, ended_schedules }: Snapshot,
     ) {
         let applied = self.contents.applied.index;
-        // Who stopped while it fetched the rest has applied as much as the snapshot.
+        // A replica that restarted during the final repair has already applied the snapshot's
+        // index.
         if position.index < applied
             || position.index == applied && !self.contents.snapshot_incomplete
         {
@@ -70,9 +72,9 @@ impl Stream {
             }
             follower.abort(context, &mut self.contents, "a newer snapshot has come");
         }
-        // What is gone now was there at the record that a follower would be told at the end.
+        // The snapshot's deletes would contradict the final state of any catchup being served.
         self.server.stop(context);
-        // What a batch lacks was behind the snapshot, or is covered by it.
+        // The staged batch is obsolete: its remaining entries precede the snapshot's index.
         self.contents.staged = None;
         self.contents.failed = state.failed;
         let served = RangeDigest::default();
@@ -108,20 +110,20 @@ impl Stream {
         }
     }
 
-    /// What the snapshot has and this replica lacks; none if nothing is. Upstream:
+    /// The request for the snapshot's messages that this replica is missing, if any. Upstream:
     /// `calculateSyncRequest`.
     pub fn sync_request(&self, snapshot_last: Sequence, index: Index) -> Option<SyncRequest> {
         sync_request(&self.contents, self.me, snapshot_last, index)
     }
 
-    /// Whether a snapshot is being caught up with, or was, and what is gone since is not taken out, on
-    /// disk too. Upstream: `isCatchingUp`.
+    /// Whether a catchup is in progress, or the removals deferred by one are not yet on disk.
+    /// Upstream: `isCatchingUp`.
     pub fn is_catching_up(&self) -> bool {
         matches!(self.phase, Phase::CatchingUp(_))
             || self.is_current() && !self.contents.is_settled()
     }
 
-    /// How far the catchup is, or how the last one went; none if there never was one.
+    /// The progress of the current catchup or the result of the last, if there was one.
     pub fn catchup(&self, now: Time) -> Option<CatchupProgress> {
         match &self.phase {
             Phase::CatchingUp(follower) => Some(follower.progress(&self.contents, now)),
@@ -129,7 +131,7 @@ impl Stream {
         }
     }
 
-    /// A message reached an inbox of this stream's.
+    /// Handles a message on one of the stream's inboxes.
     pub fn handle_catchup_message(
         &mut self,
         context: &mut Context<'_>,
@@ -147,7 +149,7 @@ impl Stream {
                 return stopped.handle_message(context, from, inbox, reply, payload);
             }
             Phase::Current => {
-                // Each knows its own inbox.
+                // Each handler ignores other inboxes.
                 self.handle_completeness_response(context, from, inbox, payload);
                 return self.handle_digest_response(context, from, inbox, payload);
             }
@@ -165,13 +167,13 @@ impl Stream {
         }
     }
 
-    /// The store is on disk up to some change, or a deadline has come.
+    /// Advances the catchup after a message, a completed sync or a deadline.
     pub(in crate::stream) fn catchup_went_on(&mut self, context: &mut Context<'_>) {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         follower.send_acks(context, &self.contents);
         let Step::Finishing { through } = follower.step else {
             follower.sync(context, &mut self.contents);
-            // Where nothing is to be written, nothing is waited for.
+            // If there was nothing to sync, the acks can be sent at once.
             return follower.send_acks(context, &self.contents);
         };
         if self.contents.store.is_synced(through) {
@@ -186,7 +188,8 @@ impl Stream {
             self.last_catchup = Some(progress);
             let differing = core::mem::take(&mut follower.differing);
             if follower.done > 0 && self.contents.last_message_id.is_none() {
-                // The last message was gone already; upstream's replicas too say that it has just come.
+                // The last message was already deleted. nats-server replicas also use the current
+                // time.
                 self.contents.last_time = context.wall_time().as_timestamp();
             }
             self.phase = Phase::Current;
@@ -201,7 +204,7 @@ impl Stream {
             {
                 return;
             }
-            // What lacks still, nobody can be asked for.
+            // Any messages still missing cannot be fetched from any member.
             self.contents.complete_snapshot(context.out, context.now);
             self.notices.push_back(Notice::CaughtUp);
             self.serve_waiting(context);
@@ -228,13 +231,13 @@ impl Stream {
                 context.now + context.timers.catchup_silence
             }
         };
-        // A deadline that has passed already is handled when it is asked for.
+        // A deadline in the past fires immediately.
         follower.step = Step::Backoff { until };
         let delay = until.since(context.now).as_millis();
         self.report(context, format!("{why}: asks again in {delay} ms"));
     }
 
-    /// A moment of [`deadline`](Stream::deadline) has come.
+    /// Handles an expired [`deadline`](Stream::deadline).
     pub(in crate::stream) fn catchup_deadline(&mut self, context: &mut Context<'_>) {
         let follower = match &mut self.phase {
             Phase::CatchingUp(follower) => follower,
@@ -246,7 +249,7 @@ impl Stream {
                 return self.catchup_failed(context, &CatchupError::Stalled);
             }
             Step::Backoff { until } if context.now >= until => {
-                // Who leads may be unable to read what another one has.
+                // The leader may be unable to read messages that another member has.
                 let last_try = follower.tries == TRIES - 1;
                 let other =
                     last_try.then(|| follower.next_in_turn(&self.others, self.leader)).flatten();
@@ -265,7 +268,7 @@ impl Stream {
         self.catchup_went_on(context);
     }
 
-    /// Another leads, or nobody does.
+    /// Reacts to a change of leader during a catchup.
     pub(in crate::stream) fn catchup_leader_changed(&mut self, context: &mut Context<'_>) {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         if self.leader == Some(self.me) {
@@ -278,7 +281,7 @@ impl Stream {
         }
         match &follower.step {
             Step::AwaitingLeader { .. } => {}
-            // The one that was asked may be gone; what it has sent is kept.
+            // The current server may be down. The messages it sent are kept.
             Step::Receiving { server, .. } if self.leader.is_some_and(|now| now != *server) => {
                 follower.abort(context, &mut self.contents, "another leads now");
             }
@@ -286,7 +289,8 @@ impl Stream {
         }
         follower.tries = 0;
         follower.send_request(context, &mut self.contents, self.me, self.leader);
-        // A nats-server hears requests once it has applied what it took over: the first may be lost.
+        // A new nats-server leader subscribes only after applying its backlog, so the first request
+        // may be lost.
         if let Step::Receiving { until, .. } = &mut follower.step {
             *until = context.now + context.timers.catchup_retry.min(context.timers.catchup_start);
         }

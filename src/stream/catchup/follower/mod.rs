@@ -1,15 +1,17 @@
-//! Installs a leader's snapshot: asks for the messages that this replica lacks, and receives them.
+//! The follower's side of a catchup: requests and receives the missing messages of a snapshot.
 //!
 //! Upstream: `processSnapshot`, `processSnapshotDeletes`, `calculateSyncRequest` and
-//! `processCatchupMsg` in `server/jetstream_cluster.go`. Applies are paused until the stream has all
-//! that the snapshot says, on disk. No ack leaves before what it acknowledges is on disk; one sync
-//! serves all acks that wait for it, and the next begins when that one ends, or when much waits for it.
+//! `processCatchupMsg` in `server/jetstream_cluster.go`. Applying is paused until all of the
+//! snapshot's messages are on disk. No ack is sent before its messages are on disk. One fsync
+//! covers all waiting acks, and the next starts when it completes, or earlier if many bytes are
+//! waiting.
 //!
-//! The leader is asked; while there is none, the other members are, since any replica that has
-//! applied enough can serve. A catchup that fails three times rests for the time of a silence and begins
-//! anew: without the messages there is nothing to go on with.
+//! The follower requests from the leader. While there is none it tries the other members, since any
+//! replica that has applied enough can serve. After three failures it waits for `catchup_silence`
+//! and starts again. It never gives up, because it cannot continue without the messages.
 //!
-//! `installing` is what the stream does with it; `probing` handles a catchup that is paused at the storage limit.
+//! `install` connects the catchup to the stream, and `probe` handles one that is paused at the
+//! storage limit.
 
 mod install;
 mod probe;
@@ -41,117 +43,119 @@ use crate::wire::{
     SyncRequest, WireError,
 };
 
-/// Tries before a longer rest.
+/// The number of attempts before a longer backoff.
 const TRIES: u32 = 3;
-/// Bytes of messages that go to the store in one piece.
+/// Bytes of messages per store write.
 const BLOCK: usize = 256 * 1024;
-/// Bytes received after which those acknowledged are synced at once.
+/// Unsynced bytes at which a sync starts immediately.
 const SYNC_BYTES: u64 = 4 * 1024 * 1024;
-/// The same while a sync is under way. A nats-server sends 64 MiB and gives up after ten seconds
-/// without an ack, so a slow disk must not have all that in one sync. Half of what ours have in flight.
+/// Like [`SYNC_BYTES`], while another sync is in progress. nats-server sends 64 MiB and gives up
+/// after ten seconds without an ack, so a slow disk must not get all that in one sync. This is half
+/// of a jetwake server's window.
 const NEXT_SYNC_BYTES: u64 = 8 * 1024 * 1024;
-/// How long an ack waits for more before its messages are synced.
+/// How long an ack waits for further messages before a sync starts.
 const SYNC_WAIT: Duration = Duration::from_millis(20);
 
-/// A catchup under way.
+/// A catchup in progress.
 #[derive(Debug)]
 pub(in crate::stream) struct Follower {
-    /// What the stream has applied once it has all of the snapshot.
+    /// The stream's applied position once the catchup completes.
     position: Applied,
-    /// What the snapshot says that there is.
+    /// The snapshot's state.
     state: StreamState,
     step: Step,
-    /// What came since it last asked, and the first sequence that it asked for.
+    /// The digest of the messages received for the current request, and its first sequence.
     digest: RangeDigest,
     requested_from: Sequence,
-    /// Messages that are not what the server sent, or that it has and this replica lacks.
+    /// Ranges that differ from what the server sent, or that the server has and this replica does
+    /// not.
     differing: Vec<(Sequence, Sequence)>,
     tries: u32,
-    /// How often a member was asked that does not lead.
+    /// The number of requests to members other than the leader.
     turns: usize,
     received: Received,
     began: Time,
-    /// Sequences received, deleted ones too, and the bytes of what carried them.
+    /// Sequences received, including deleted ones, and the bytes of their payloads.
     done: u64,
     bytes: u64,
-    /// Why it asked again, if it did.
+    /// The reason for the last retry, if any.
     retried: Option<String>,
     /// Set while the catchup is paused at the storage limit.
     pub(in crate::stream) no_space: Option<NoSpace>,
 }
 
-/// How far a catchup is, or how the last one went.
+/// The progress of a catchup, or the result of the last one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CatchupProgress {
-    /// What it is doing, in words; `done` at its end.
+    /// A description of the current step, or `done`.
     pub phase: String,
-    /// Sequences received, deleted ones too.
+    /// Sequences received, including deleted ones.
     pub done: u64,
-    /// Sequences still lacking.
+    /// Sequences still missing.
     pub left: u64,
-    /// Bytes of what was received.
+    /// Bytes received.
     pub bytes: u64,
-    /// From its beginning until now, or to its end.
+    /// The time from its start until now, or until it ended.
     pub elapsed: Duration,
-    /// Why it last asked again, if it did.
+    /// The reason for the last retry, if any.
     pub retried: Option<String>,
 }
 
-/// What a catchup is doing.
+/// The current step of a catchup.
 #[derive(Debug)]
 enum Step {
-    /// Nobody leads. After a while the other members are asked in turn: those that lack messages
-    /// may be the only ones that could be elected, and then nobody leads before they have them.
+    /// There is no leader. After a delay the other members are tried in turn: the members that are
+    /// missing messages may be the only electable ones, and then none leads until they have them.
     AwaitingLeader { until: Time },
-    /// Has asked, and receives.
+    /// Receiving the response to a request.
     Receiving { server: PeerId, inbox: Subject, wanted: Wanted, requested_at: Time, until: Time },
-    /// Waits before it asks again.
+    /// Waiting before a retry.
     Backoff { until: Time },
-    /// Has everything, and waits for the disk.
+    /// Everything has arrived, and the final sync is in progress.
     Finishing { through: StoreId },
 }
 
-/// What a server is asked for.
+/// The purpose of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Wanted {
-    /// The messages that are lacking, and the state that says what is gone.
+    /// The missing messages, and the state that shows later deletes.
     Messages,
-    /// That state alone: the end of an earlier catchup, which told it, was lost. The last message is
-    /// asked for again, as a request names one.
+    /// Only that state, because an earlier end marker was lost. A request must name a message, so
+    /// the last one is requested again.
     State,
     /// The next message and the state, while the catchup is paused at the storage limit.
     Probe,
 }
 
-/// What was received and did not reach the disk yet.
+/// Received data that is not on disk yet.
 #[derive(Debug, Default)]
 struct Received {
     block: BytesMut,
     places: Vec<Place>,
     /// Bytes since the last sync.
     bytes: u64,
-    /// Acks that wait for the next sync, and since when the first of them does.
+    /// Acks that wait for the next sync, and the arrival time of the first.
     queued_acks: Vec<Ack>,
     since: Option<Time>,
-    /// Whether more came behind the first of them.
+    /// Whether more messages arrived after the first of those acks.
     more: bool,
-    /// Whether the last sync waited in vain: a server that sends nothing more before it has its ack is not
-    /// kept waiting again.
+    /// Whether waiting before the last sync gained nothing. A server that sends no more until it
+    /// has its ack is not kept waiting again.
     wait_was_useless: bool,
-    /// Acks that leave when the change beside them is on disk, oldest first.
+    /// Acks to send once the paired change is on disk, oldest first.
     syncing: VecDeque<(StoreId, Ack)>,
-    /// Where the server can be told to stop.
+    /// The latest reply subject, at which the server can be stopped.
     last_ack: Option<Ack>,
 }
 
-/// Where a server awaits an answer.
+/// The address at which a server awaits an ack.
 #[derive(Clone, Debug)]
 pub(super) struct Ack {
     pub(super) to: Destination,
     pub(super) subject: Subject,
 }
 
-/// Why a catchup cannot go on as it is.
+/// The reason why a catchup attempt failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 enum CatchupError {
     #[error("bad catchup message: {0}")]
@@ -196,7 +200,7 @@ fn sync_request(
 }
 
 impl Follower {
-    /// One that has asked for nothing yet, of what this snapshot says.
+    /// Creates a catchup to this snapshot that has sent no request yet.
     fn new(position: Applied, state: StreamState, now: Time) -> Self {
         Self {
             position,
@@ -216,7 +220,7 @@ impl Follower {
         }
     }
 
-    /// When it wants to be woken.
+    /// The next timeout or sync time.
     pub(in crate::stream) fn deadline(&self, contents: &Contents) -> Option<Time> {
         let step = match self.step {
             Step::Receiving { until, .. }
@@ -256,8 +260,8 @@ impl Follower {
         }
     }
 
-    /// The member to ask that does not lead: each in its turn, for only those that have applied
-    /// enough answer.
+    /// The next member to try, other than the leader. Members are tried in turn, because only those
+    /// that have applied enough respond.
     fn next_in_turn(&mut self, others: &[PeerId], leader: Option<PeerId>) -> Option<PeerId> {
         let first = self.turns.checked_rem(others.len())?;
         self.turns = self.turns.wrapping_add(1);
@@ -265,7 +269,7 @@ impl Follower {
         in_turn.copied().find(|peer| Some(*peer) != leader)
     }
 
-    /// What is to be asked for; nothing if all is here that the snapshot counted.
+    /// The next request, or `None` if the replica has every message that the snapshot counted.
     fn request(&self, contents: &Contents, me: PeerId) -> Option<(SyncRequest, Wanted)> {
         let (last, index) = (self.state.last, self.position.index);
         if let Some(request) = sync_request(contents, me, last, index) {
@@ -277,7 +281,7 @@ impl Follower {
         if contents.index.last() > last || contents.index.messages() == self.state.messages {
             return None;
         }
-        // No request can name message zero, whatever a snapshot counts.
+        // A request cannot name sequence zero, whatever the snapshot counts.
         let request = SyncRequest {
             peer: Some(me),
             first: last,
@@ -289,9 +293,9 @@ impl Follower {
         (last > Sequence::ZERO).then_some((request, Wanted::State))
     }
 
-    /// Takes out what the snapshot deleted: what was here already, and what a server sent that has too much
-    /// itself. Only then as many messages as the snapshot counted are those that it had. Upstream:
-    /// `processSnapshotDeletes`.
+    /// Removes the snapshot's deleted sequences, both from existing messages and from those sent by
+    /// a server that has extra ones. Only then does an equal message count imply equal messages.
+    /// Upstream: `processSnapshotDeletes`.
     fn remove_deleted(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         self.received.flush(context, contents);
         let removed = remove_deleted(&mut contents.index, &self.state);
@@ -300,7 +304,7 @@ impl Follower {
         }
     }
 
-    /// Asks the server for what is lacking; with nothing lacking it is done but for the disk.
+    /// Requests the missing messages from `server`. If none are missing, starts the final sync.
     fn send_request(
         &mut self,
         context: &mut Context<'_>,
@@ -333,7 +337,7 @@ impl Follower {
         self.step = Step::Receiving { server, inbox, wanted, requested_at: context.now, until };
     }
 
-    /// Whether this is the inbox that it listens at, and the sender the one it asked.
+    /// Whether a message's inbox and sender match the current request.
     fn awaits(&self, from: Option<PeerId>, at: &Subject) -> bool {
         match &self.step {
             Step::Receiving { server, inbox, .. } => {
@@ -369,7 +373,7 @@ impl Follower {
         }
         if CatchupState::is_one(payload) {
             let final_state = CatchupState::decode(payload, context.limits)?;
-            // An end that was lost on the way is asked for again, and says nothing of the rest.
+            // If only the lost end marker was requested again, its digest does not cover the rest.
             let all = contents.index.last() >= self.state.last;
             let differs = wanted == Wanted::Messages && final_state.served != self.digest;
             if all && (differs || contents.index.messages() != self.state.messages) {
@@ -381,12 +385,12 @@ impl Follower {
             }
             return self.end(context, contents, Some(final_state));
         }
-        // What is here already is not taken twice.
+        // A message requested only to get the state is already stored.
         if wanted == Wanted::Messages {
             self.process(context, contents, payload)?;
         }
         self.received.queue_ack(context, ack)?;
-        // A server sends one read at least, however little it may have in flight.
+        // A server sends at least one read, however small its window is.
         let limits = context.limits;
         let limit = limits.stream_catchups_in_flight.max(limits.load).get().saturating_mul(2);
         if contents.store.bytes() > limit {
@@ -395,7 +399,7 @@ impl Follower {
         Ok(())
     }
 
-    /// One message, or the place of some that are no more. Upstream: `processCatchupMsg`.
+    /// Handles one message, skip or delete range. Upstream: `processCatchupMsg`.
     fn process(
         &mut self,
         context: &mut Context<'_>,
@@ -415,7 +419,8 @@ impl Follower {
                 }
                 self.digest.add(message.sequence, &message);
                 let fields = Fields::of(message.header);
-                // Before the message counts: a mark must not tell of one that is not in the store.
+                // Flush before indexing the message: a mark must not cover a message that is not
+                // stored.
                 if self.received.block.len() >= BLOCK {
                     self.received.flush(context, contents);
                 }
@@ -448,8 +453,8 @@ impl Follower {
         let StreamMessageView { subject, header, payload, sequence, .. } = *message;
         let size = message_size(contents.retention.storage, subject, header, payload);
         let size = size.ok_or(CatchupError::TooLarge)?;
-        // A leader accepts a message while it is below the limit. Without the same rule for the last message, a
-        // follower could never catch up with a full leader that has the same limit.
+        // A leader accepts a message while it is below the limit. Without the same rule for the
+        // last message, a follower could never catch up with a full leader that has the same limit.
         let last =
             sequence == self.state.last && context.stored.node < context.limits.stored_bytes.get();
         Ok(NoSpace::check(context, if last { 1 } else { size.into() })?)
@@ -479,8 +484,8 @@ impl Follower {
         Ok(())
     }
 
-    /// The end of what the server has, which members of our own kind tell by their state; it counts
-    /// once all of the snapshot is there.
+    /// Handles the end marker, which a jetwake node sends as its state. It is an error before the
+    /// snapshot's last sequence has arrived.
     fn end(
         &mut self,
         context: &mut Context<'_>,
@@ -495,7 +500,7 @@ impl Follower {
         Ok(())
     }
 
-    /// Has everything: the stream's store has to be on disk before that counts. Upstream:
+    /// Starts the final sync. The catchup is complete only once the store is on disk. Upstream:
     /// `flushAllPending`.
     fn finish(
         &mut self,
@@ -507,7 +512,7 @@ impl Follower {
         self.received.flush(context, contents);
         contents.applied = self.position;
         contents.caught_up(self.position.index, self.state.messages, final_state);
-        // What the end showed to be lacking is fetched next.
+        // Ranges that the final state showed to be missing are fetched next.
         contents.snapshot_incomplete &= !self.differing.is_empty();
         if !contents.snapshot_incomplete {
             contents.persist_schedules_now(context.out, context.now);
@@ -518,7 +523,7 @@ impl Follower {
         self.step = Step::Finishing { through: contents.store.last() };
     }
 
-    /// Syncs what acks wait for, if it is time.
+    /// Starts a sync for the waiting acks, if one is due.
     fn sync(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         let received = &self.received;
         let due = if contents.store.syncing() {
@@ -540,7 +545,7 @@ impl Follower {
         }
     }
 
-    /// Tells the server to stop, and keeps what it has sent so far.
+    /// Asks the server to stop, and keeps the messages received so far.
     pub(in crate::stream) fn abort(
         &mut self,
         context: &mut Context<'_>,
@@ -555,8 +560,8 @@ impl Follower {
         }
     }
 
-    /// Tells the server to stop: nothing of what it sends can be kept. It is left if it cannot be
-    /// told yet.
+    /// Asks the server to stop, and drops the messages not yet written. Returns a pending
+    /// cancellation if there is no reply subject yet.
     pub(super) fn cancel(&mut self, context: &mut Context<'_>, why: &str) -> Option<PendingCancel> {
         let received = core::mem::take(&mut self.received);
         let Step::Receiving { server, inbox, until, .. } = &self.step else { return None };
@@ -576,13 +581,13 @@ impl Follower {
 }
 
 impl Received {
-    /// Adds a message to those that go to the store together.
+    /// Adds a message to the next store write.
     fn add(&mut self, sequence: Sequence, payload: &Bytes) -> Result<(), CatchupError> {
         let length = u32::try_from(payload.len()).map_err(|_| CatchupError::TooLarge)?;
         if self.block.capacity() == 0 {
             self.block.reserve(BLOCK + payload.len());
         }
-        // A block ends once it has reached its size, and a message has less than 4 GiB.
+        // A block is flushed once it reaches `BLOCK`, and a message is smaller than 4 GiB.
         let offset = self.block.len() as u32;
         self.block.extend_from_slice(payload);
         self.places.push(Place { sequence, offset, length });
@@ -590,7 +595,7 @@ impl Received {
         Ok(())
     }
 
-    /// Keeps an ack until what it acknowledges is on disk.
+    /// Holds an ack until its messages are on disk.
     fn queue_ack(&mut self, context: &Context<'_>, ack: Option<Ack>) -> Result<(), CatchupError> {
         self.more |= !self.queued_acks.is_empty();
         let Some(ack) = ack else { return Ok(()) };
@@ -603,13 +608,13 @@ impl Received {
         Ok(())
     }
 
-    /// When the acks that wait have waited long enough.
+    /// The time at which to sync for the waiting acks.
     fn sync_at(&self) -> Option<Time> {
         let wait = if self.wait_was_useless { Duration::ZERO } else { SYNC_WAIT };
         self.since.map(|since| since + wait)
     }
 
-    /// Hands what was received to the store.
+    /// Passes the received messages to the store.
     fn flush(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         if self.places.is_empty() {
             return;
@@ -621,7 +626,7 @@ impl Received {
         contents.put(context.out, StoreChange::Messages { block, places }, bytes);
     }
 
-    /// Begins a sync for all that was received.
+    /// Starts a sync of everything received.
     fn sync_all(&mut self, context: &mut Context<'_>, contents: &mut Contents) {
         self.flush(context, contents);
         let through = contents.store.sync(context.out);

@@ -1,11 +1,12 @@
 //! A catchup that is paused at the node's storage limit.
 //!
-//! The follower keeps what it has and periodically probes: it requests only the next message, and the server's state.
-//! The catchup resumes when that message fits or has been deleted.
+//! The follower keeps what it has and periodically probes: it requests only the next message, and
+//! the server's state. The catchup resumes when that message fits or has been deleted.
 //!
-//! The follower applies no records meanwhile, so purges and expiry cannot free its space through the log. Instead it
-//! removes what the server's state no longer has. Those removals are committed, and the result is the same as if a
-//! server that is ahead had never sent the messages (see `exact`).
+//! The follower applies no records meanwhile, so purges and expiry cannot free its space through
+//! the log. Instead it removes what the server's state no longer has. Those removals are committed,
+//! and the result is the same as if a server that is ahead had never sent the messages (see
+//! `repair::incomplete`).
 
 use alloc::format;
 use alloc::string::ToString;
@@ -23,8 +24,8 @@ use crate::stream::state::remove_deleted;
 use crate::wire::{CatchupNote, CatchupState, StreamState};
 
 impl Follower {
-    /// Stops the transfer and probes at once. The new request also ends the transfer on a server that has not yet sent
-    /// a reply subject at which the follower could stop it.
+    /// Stops the transfer and probes at once. The new request also ends the transfer on a server
+    /// that has not yet sent a reply subject at which the follower could stop it.
     pub(super) fn pause(
         &mut self,
         context: &mut Context<'_>,
@@ -39,7 +40,8 @@ impl Follower {
         context.out.report(contents.group, Report::Catchup(self.describe(contents)));
     }
 
-    /// Handles one message of the response to a probe. The server needs no acknowledgement to finish it.
+    /// Handles one message of the response to a probe. The server needs no acknowledgement to
+    /// finish it.
     pub(super) fn receive_probe(
         &mut self,
         context: &mut Context<'_>,
@@ -73,7 +75,8 @@ impl Follower {
     }
 }
 
-/// Removes the messages that `state` no longer has, without moving the last sequence. Returns whether there were any.
+/// Removes the messages that `state` no longer has, without moving the last sequence. Returns
+/// whether there were any.
 fn remove_gone(context: &mut Context<'_>, contents: &mut Contents, state: &StreamState) -> bool {
     let index = &mut contents.index;
     let (first, keep) = (index.first(), state.first.min(index.last().next()));
