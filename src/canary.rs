@@ -11,7 +11,7 @@
 ///
 /// Deleting the statement must leave the correct code, so never use it inside a real condition or
 /// as a match arm. Put a longer body in an `injected.rs` behind the feature. Without the feature
-/// `canaries`, the statement expands to nothing.
+/// `canaries`, the statement does nothing.
 #[cfg(feature = "canaries")]
 macro_rules! inject_bug {
     ($source:expr, $canary:ident, $binding:ident = $value:expr $(,)?) => {
@@ -25,7 +25,10 @@ macro_rules! inject_bug {
 
 #[cfg(not(feature = "canaries"))]
 macro_rules! inject_bug {
-    ($($ignored:tt)*) => {};
+    ($source:expr, $($ignored:tt)*) => {
+        // A parameter that only serves as the source must not count as unused.
+        let _ = &$source;
+    };
 }
 
 pub(crate) use inject_bug;

@@ -30,7 +30,7 @@ use super::publish::header_edit;
 use super::publish::{refusal, refused};
 use super::staging::StagedMessage;
 use super::{Notice, Phase, Stream, check_config};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Answer, Exchange, Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::context::Context;
@@ -122,11 +122,15 @@ impl Stream {
         }
         // A record with no entry for the stream, such as a new leader's first, also abandons the
         // batch.
-        if !handed_over
-            && !context.limits.planted(Canary::LeftBatchGoesOn)
-            && let Err(error) = self.abandon_batch(context, &mut changes, record)
-        {
-            return self.stop(context, format!("log record {index}: {error}"));
+        let ends_batch = !handed_over;
+        inject_bug!(context.limits, LeftBatchGoesOn, ends_batch = false);
+        if ends_batch {
+            inject_bug!(context.limits, HalfBatchSurvives, {
+                if let Err(error) = self.apply_batch(context, &mut changes, record) {
+                    return self.stop(context, format!("log record {index}: {error}"));
+                }
+            });
+            self.contents.abandon_batch();
         }
         self.finish_record(
             context,
@@ -176,7 +180,11 @@ impl Stream {
         if matches!(op, Op::Batch | Op::BatchCommit) {
             return self.apply_batch_message(context, changes, record, data);
         }
-        self.abandon_batch(context, changes, record)?;
+        inject_bug!(context.limits, HalfBatchSurvives, {
+            self.apply_batch(context, changes, record)?
+        });
+        // Any other entry abandons the staged batch.
+        self.contents.abandon_batch();
         match op {
             Op::Message | Op::CompressedMessage => {
                 let mut unpacked = Vec::new();
@@ -252,20 +260,6 @@ impl Stream {
         Ok(())
     }
 
-    /// Abandons the staged batch, because an entry that does not belong to it follows.
-    fn abandon_batch(
-        &mut self,
-        context: &mut Context<'_>,
-        changes: &mut Changes,
-        record: &Bytes,
-    ) -> Result<(), ApplyError> {
-        if context.limits.planted(Canary::HalfBatchSurvives) {
-            self.apply_batch(context, changes, record)?;
-        }
-        self.contents.abandon_batch();
-        Ok(())
-    }
-
     fn apply_message(
         &mut self,
         context: &mut Context<'_>,
@@ -308,10 +302,8 @@ impl Stream {
                 changes.copy(record, &message)?
             }
         };
-        let now = match context.limits.planted(Canary::EndsByOwnClock) {
-            true => context.wall_time().as_timestamp(),
-            false => message.timestamp,
-        };
+        let now = message.timestamp;
+        inject_bug!(context.limits, EndsByOwnClock, now = context.wall_time().as_timestamp());
         if !self.contents.only_adds() {
             self.contents.schedules.forget_idle(&self.contents.index, message.timestamp);
         }

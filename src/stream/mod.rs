@@ -55,7 +55,7 @@ use alloc::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::config::ConfigError;
 use crate::context::Context;
 use crate::event::{Damage, LostMessages, StoredMessage};
@@ -436,7 +436,9 @@ impl Stream {
     /// Starts a leadership. Every record of earlier leaders must have been applied.
     pub fn leadership_gained(&mut self, context: &mut Context<'_>) {
         self.leadership_lost(context);
-        if !self.is_current() && !context.limits.planted(Canary::HalfCaughtUpLeads) {
+        let current = self.is_current();
+        inject_bug!(context.limits, HalfCaughtUpLeads, current = true);
+        if !current {
             return self.notices.push_back(Notice::StepDown("the stream is not current".into()));
         }
         let staged = self.contents.staged.as_ref().map_or(0, |staged| staged.count());
@@ -453,11 +455,10 @@ impl Stream {
     pub fn leadership_lost(&mut self, context: &mut Context<'_>) {
         if let Some(leadership) = self.leadership.take() {
             leadership.lost(&self.acks, self.config.no_ack, context.out);
-            if !context.limits.planted(Canary::IdsOutliveLeadership) {
-                self.contents.dedupe.drop_in_flight();
-            }
             self.proposals.clear();
             self.completeness.forget(context.out);
+            inject_bug!(context.limits, IdsOutliveLeadership, { return self.stop_scrub(context) });
+            self.contents.dedupe.drop_in_flight();
         }
         self.stop_scrub(context);
     }

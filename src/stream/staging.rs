@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 use bytes::{Bytes, BytesMut};
 
 use super::contents::{Applied, Contents};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::limits::Limits;
 use crate::wire::{BatchMessage, StreamMessage};
 
@@ -74,10 +74,9 @@ impl Contents {
         let (batch_id, message) = (part.batch_id().clone(), part.message().clone());
         let batch_sequence = part.view().batch_sequence;
         let other = self.staged.as_ref().is_some_and(|staged| staged.id != batch_id);
-        let goes_on = !other && limits.planted(Canary::LeftBatchGoesOn);
-        if goes_on && self.staged.is_some() {
-            // Whatever was left of an earlier one.
-        } else if other || batch_sequence == 1 {
+        let starts_batch = other || batch_sequence == 1;
+        inject_bug!(limits, LeftBatchGoesOn, starts_batch = other);
+        if starts_batch {
             self.abandon_batch();
         }
         let start = self.applied;
@@ -87,7 +86,9 @@ impl Contents {
             messages: Vec::new(),
         });
         staged.messages.push(StagedMessage { record: record.clone(), data, message });
-        if batch_sequence != staged.count() && !goes_on {
+        let in_order = batch_sequence == staged.count();
+        inject_bug!(limits, LeftBatchGoesOn, in_order = in_order || !other);
+        if !in_order {
             self.abandon_batch();
             return false;
         }

@@ -18,7 +18,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::peers::CatchupPeers;
 use crate::budget::Charge;
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Report};
 use crate::context::Context;
 use crate::event::StoredMessage;
@@ -170,15 +170,19 @@ impl Server {
     /// Starts the catchups that waited for the stream to apply more.
     pub fn applied(&mut self, context: &mut Context<'_>, reach: Reach) -> Verdict {
         let mut verdict = Verdict::Serving;
-        let behind = context.limits.planted(Canary::ServesBehindApplies);
-        let waits = |serving: &Serving| match serving.phase {
-            Phase::Waiting(min) => min <= reach.applied || behind && serving.last <= reach.last,
-            _ => false,
+        let can_start = |serving: &Serving| {
+            let Phase::Waiting(min) = serving.phase else { return false };
+            inject_bug!(context.limits, ServesBehindApplies, {
+                if serving.last <= reach.last {
+                    return true;
+                }
+            });
+            min <= reach.applied
         };
         let ready: VecDeque<Token> = self
             .serving
             .iter()
-            .filter(|(_, serving)| waits(serving))
+            .filter(|(_, serving)| can_start(serving))
             .map(|(token, _)| *token)
             .collect();
         for token in ready {
@@ -306,8 +310,8 @@ impl Server {
         }
         let limits = context.limits;
         let (bytes, in_flight) = (limits.load, serving.charge.bytes());
-        let whole = limits.planted(Canary::CatchupTakesWholeBudget);
-        let share = if whole { u64::MAX } else { limits.stream_catchup_bytes.get() };
+        let share = limits.stream_catchup_bytes.get();
+        inject_bug!(limits, CatchupTakesWholeBudget, share = u64::MAX);
         let full = in_flight > 0 && in_flight.saturating_add(bytes.get()) > share
             || serving.messages >= limits.stream_catchup_messages;
         if full || !context.budget.try_add((self.group, token), &mut serving.charge, bytes.get()) {
@@ -388,13 +392,17 @@ impl Serving {
     ) -> Result<(), WireError> {
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
         let buffer = BytesMut::with_capacity(bytes);
-        let planted = context.limits.planted(Canary::PastTheRange);
         let skips = context.limits.read_messages as u64;
         let mut sending = Sending { context, buffer, token, unacked: (0, 0), held: None, skips };
         if self.send_messages(&mut sending, messages)? {
             let reached = next.map_or(self.last.next(), |next| next.max(self.next));
-            let past = u64::from(next.is_none() && planted);
-            self.send_deleted(&mut sending, reached.min(self.last.next()).plus(past))?;
+            let until = reached.min(self.last.next());
+            inject_bug!(
+                sending.context.limits,
+                PastTheRange,
+                until = until.plus(u64::from(next.is_none()))
+            );
+            self.send_deleted(&mut sending, until)?;
         }
         self.send_held(&mut sending, true);
         Ok(())

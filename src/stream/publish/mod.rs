@@ -23,7 +23,7 @@ use self::header::Trace;
 use self::inflight::{Flight, Pending, PendingKind};
 use super::Stream;
 use super::reconfigure::longest_json;
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
@@ -450,12 +450,13 @@ impl Stream {
         if matches!(proposal.pending.kind, PendingKind::Configuration) {
             return self.not_configured(context.now);
         }
-        if context.limits.planted(Canary::RefusedProposalCounts)
-            && matches!(proposal.pending.kind, PendingKind::Message(_))
-            && let Some(own) = &mut self.leadership
-        {
-            own.sequence = own.sequence.next();
-        }
+        inject_bug!(context.limits, RefusedProposalCounts, {
+            if matches!(proposal.pending.kind, PendingKind::Message(_))
+                && let Some(own) = &mut self.leadership
+            {
+                own.sequence = own.sequence.next();
+            }
+        });
         let Some(request) = proposal.pending.request else { return };
         if proposal.traced {
             context.out.report(self.group, Report::Traced { request, sequence: None });

@@ -28,6 +28,7 @@ use alloc::vec::Vec;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::canary::inject_bug;
 use crate::command::StoreChange;
 use crate::context::Context;
 use crate::event::StoreMark;
@@ -126,11 +127,12 @@ impl Contents {
     /// state of any earlier catchup, since this catchup will end with a new one.
     pub(in crate::stream) fn persist_snapshot(
         &mut self,
-        out: &mut Outbox,
+        context: &mut Context<'_>,
         term: Term,
         configured: Option<(&ConfigureStream, &[Sequence])>,
         snapshot: &CatchupState,
     ) {
+        inject_bug!(context.limits, SnapshotForgotten, { return });
         let mut bytes = BytesMut::with_capacity(9 + snapshot.encoded_len());
         bytes.put_u8(SNAPSHOT);
         bytes.put_u64_le(term.get());
@@ -139,7 +141,7 @@ impl Contents {
         }
         snapshot.encode(&mut bytes);
         self.snapshot_incomplete = true;
-        self.put(out, StoreChange::OnlyAdds(bytes.freeze()), 0);
+        self.put(context.out, StoreChange::OnlyAdds(bytes.freeze()), 0);
     }
 
     /// The store change that writes the current mark and any add-only state. While a snapshot's

@@ -6,7 +6,7 @@ use alloc::string::{String, ToString};
 use bytes::Bytes;
 
 use super::{CatchupError, CatchupProgress, Follower, Step, TRIES, sync_request};
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::Report;
 use crate::context::Context;
 use crate::ids::{Index, PeerId, Sequence, Term};
@@ -79,10 +79,8 @@ impl Stream {
         self.contents.failed = state.failed;
         let served = RangeDigest::default();
         let snapshot = CatchupState { applied: position.index, served, state };
-        if !context.limits.planted(Canary::SnapshotForgotten) {
-            let configured = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));
-            self.contents.persist_snapshot(context.out, position.term, configured, &snapshot);
-        }
+        let settings = configured.as_deref().map(|entry| (entry, &ended_schedules[..]));
+        self.contents.persist_snapshot(context, position.term, settings, &snapshot);
         self.contents.schedules.end_all(&ended_schedules);
         if let Some(configured) = configured {
             self.contents.persist_configuration(context.out, *configured);
@@ -220,16 +218,14 @@ impl Stream {
         };
         follower.abort(context, &mut self.contents, &why);
         follower.retried = Some(why.clone());
-        let until = match follower.tries {
-            tries if tries < TRIES => requested_at + context.timers.catchup_retry,
-            _ => {
-                follower.tries = 0;
-                #[cfg(feature = "canaries")]
-                if context.limits.planted(Canary::GivesLogUp) {
-                    return self.notices.push_back(Notice::LogGivenUp);
-                }
-                context.now + context.timers.catchup_silence
-            }
+        let until = if follower.tries < TRIES {
+            requested_at + context.timers.catchup_retry
+        } else {
+            follower.tries = 0;
+            inject_bug!(context.limits, GivesLogUp, {
+                return self.notices.push_back(Notice::LogGivenUp);
+            });
+            context.now + context.timers.catchup_silence
         };
         // A deadline in the past fires immediately.
         follower.step = Step::Backoff { until };
@@ -272,10 +268,10 @@ impl Stream {
     pub(in crate::stream) fn catchup_leader_changed(&mut self, context: &mut Context<'_>) {
         let Phase::CatchingUp(follower) = &mut self.phase else { return };
         if self.leader == Some(self.me) {
-            if context.limits.planted(Canary::HalfCaughtUpLeads) {
+            inject_bug!(context.limits, HalfCaughtUpLeads, {
                 follower.abort(context, &mut self.contents, "this node leads");
                 return follower.finish(context, &mut self.contents, None);
-            }
+            });
             let why = "a snapshot has to be caught up with";
             return self.notices.push_back(Notice::StepDown(why.into()));
         }

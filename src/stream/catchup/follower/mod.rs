@@ -26,7 +26,7 @@ use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
 use super::cancel::PendingCancel;
-use crate::canary::Canary;
+use crate::canary::inject_bug;
 use crate::command::{Command, Destination, Place, StoreChange};
 use crate::context::Context;
 use crate::ids::{Index, PeerId, Sequence, StoreId};
@@ -361,7 +361,8 @@ impl Follower {
             return self.receive_probe(context, contents, payload);
         }
         let ends = CatchupNote::is_done(payload) || CatchupState::is_one(payload);
-        if ends && !context.limits.planted(Canary::ServesBehindApplies) {
+        inject_bug!(context.limits, ServesBehindApplies, ends = false);
+        if ends {
             self.remove_deleted(context, contents);
         }
         if CatchupNote::is_done(payload) {
@@ -473,12 +474,12 @@ impl Follower {
         last: Sequence,
     ) -> Result<(), CatchupError> {
         let expected = contents.index.last().next();
-        let past = context.limits.planted(Canary::PastTheRange);
-        let skips = first > expected && context.limits.planted(Canary::SkipOutOfOrder);
-        if first != expected && !skips {
+        inject_bug!(context.limits, SkipOutOfOrder, expected = expected.max(first));
+        if first != expected {
             return Err(CatchupError::Sequence { expected, found: first });
         }
-        if last > self.state.last && !past {
+        inject_bug!(context.limits, PastTheRange, { return Ok(()) });
+        if last > self.state.last {
             return Err(CatchupError::Beyond { last: self.state.last, found: last });
         }
         Ok(())
@@ -493,7 +494,8 @@ impl Follower {
         final_state: Option<CatchupState>,
     ) -> Result<(), CatchupError> {
         let found = contents.index.last();
-        if found < self.state.last && !context.limits.planted(Canary::EarlyEndAccepted) {
+        inject_bug!(context.limits, EarlyEndAccepted, found = self.state.last);
+        if found < self.state.last {
             return Err(CatchupError::TooEarly { last: self.state.last, found });
         }
         self.finish(context, contents, final_state);
