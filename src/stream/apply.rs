@@ -49,13 +49,13 @@ const ANSWERS: usize = 16 * 1024;
 enum ApplyError {
     #[error(transparent)]
     Wire(#[from] WireError),
-    #[error("op {0} is none of a stream's, or of a newer server")]
+    #[error("op {0} is not a stream op, or comes from a newer server")]
     Op(u8),
-    #[error("proposed behind sequence {found}, but the stream is at {expected}")]
+    #[error("proposed after sequence {found}, but the stream is at {expected}")]
     Sequence { expected: u64, found: u64 },
     #[error("a message of 4 GiB or more")]
     TooLarge,
-    #[error("the entry is no part of the record")]
+    #[error("the entry is not part of the record")]
     Apart,
     #[error(transparent)]
     Subject(#[from] TooLong),

@@ -215,11 +215,11 @@ pub fn check_config(config: &StreamConfig) -> Result<(), ConfigError> {
     if config.discard_new_per_subject {
         let error = |field: &str, why: &str| ConfigError { field: field.into(), why: why.into() };
         if config.discard != DiscardPolicy::New {
-            let why = "discarding new messages of each subject needs `new`";
+            let why = "discard_new_per_subject requires the discard policy `new`";
             return Err(error("discard", why));
         }
         if config.max_msgs_per_subject <= 0 {
-            let why = "discarding new messages of each subject needs a bound above zero";
+            let why = "discard_new_per_subject requires a limit above zero";
             return Err(error("max_msgs_per_subject", why));
         }
     }
@@ -228,13 +228,14 @@ pub fn check_config(config: &StreamConfig) -> Result<(), ConfigError> {
         return Err(ConfigError { field: "first_seq".into(), why });
     }
     if !matches!(config.subject_delete_marker_ttl, 0 | 1_000_000_000..) {
-        let (field, why) = ("subject_delete_marker_ttl".into(), "a second or more, or none".into());
+        let (field, why) =
+            ("subject_delete_marker_ttl".into(), "must be zero or at least one second".into());
         return Err(ConfigError { field, why });
     }
     check_transform(config)?;
     for subject in &config.subjects {
         if !crate::subject::is_valid_filter(subject.as_bytes()) {
-            let why = format!("{subject:?} is no subject");
+            let why = format!("{subject:?} is not a valid subject");
             return Err(ConfigError { field: "subjects".into(), why });
         }
     }
@@ -247,7 +248,7 @@ fn check_transform(config: &StreamConfig) -> Result<(), ConfigError> {
         Err(error) => error.to_string(),
         // The leader must know a message's stored subject in advance, to add to that subject's sum.
         Ok(Some(transform)) if transform.is_random() && config.allow_msg_counter => {
-            "a counter needs subjects that are not random".into()
+            "a counter stream cannot use a random subject transform".into()
         }
         Ok(_) => return Ok(()),
     };
@@ -551,8 +552,10 @@ impl Stream {
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
             return self.begin_repair(context, lost);
         }
-        let why =
-            format!("messages {} to {} are lost here: {}", lost.first, lost.last, lost.damage);
+        let why = format!(
+            "messages {} to {} are lost on this replica: {}",
+            lost.first, lost.last, lost.damage
+        );
         self.handle_read_failed(context, load, &why);
         if !self.rescan_lost(context) {
             self.notices.push_back(Notice::StoreDamaged(lost.damage));
@@ -680,7 +683,7 @@ impl Stream {
 
     fn judge(&mut self, verdict: Verdict) {
         if verdict == Verdict::Behind && self.leadership.is_some() {
-            let why = "a follower knows of messages that this node lacks";
+            let why = "a follower knows of messages that this node is missing";
             self.notices.push_back(Notice::StepDown(why.into()));
         }
     }

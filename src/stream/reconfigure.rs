@@ -55,7 +55,7 @@ pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<
     let max = longest_json(limits);
     match entry.encoded_len() as u64 > max {
         true => Err(format!(
-            "it takes more than {max} bytes to describe, by limits.json and limits.peer_message"
+            "the configuration exceeds the {max} bytes that limits.json and limits.peer_message allow"
         )),
         false => Ok(()),
     }

@@ -202,7 +202,10 @@ impl Stream {
         let next = next.or_else(|| restore.suspect.next().map(|run| run.first));
         match next.filter(|next| *next <= mark.last) {
             Some(next) if next <= first => {
-                self.stop(context, format!("the store does not read on from message {next}"));
+                self.stop(
+                    context,
+                    format!("reading the store makes no progress at message {next}"),
+                );
             }
             Some(next) => {
                 restore.suspect.reached(next);
@@ -254,9 +257,13 @@ impl Stream {
             match added {
                 Ok(true) => {}
                 Ok(false) => {
-                    return Err(format!("the store has message {sequence} where it cannot be"));
+                    return Err(format!(
+                        "the store returned message {sequence} out of order or out of range"
+                    ));
                 }
-                Err(error) => return Err(format!("the store's message {sequence}: {error}")),
+                Err(error) => {
+                    return Err(format!("cannot decode stored message {sequence}: {error}"));
+                }
             }
         }
         // Ids arrive in message order, so the oldest expire first.
@@ -285,7 +292,8 @@ impl Stream {
             self.contents.store.sync(context.out);
         }
         if first != mark.first && !(later && first > mark.first) {
-            let why = format!("the store begins at message {first}, its mark says {}", mark.first);
+            let why =
+                format!("the store begins at message {first}, but its mark at {}", mark.first);
             return self.stop(context, why);
         }
         self.ready(context);

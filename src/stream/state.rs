@@ -60,8 +60,10 @@ pub fn decode_snapshot(data: &Bytes, limits: &Limits) -> Result<Snapshot, WireEr
         false => decode_legacy(&data, limits)?,
     };
     if state.first > state.last.next() {
-        let fault =
-            Fault::Value { expected: "one behind the last at most", found: state.first.get() };
+        let fault = Fault::Value {
+            expected: "at most the last sequence plus one",
+            found: state.first.get(),
+        };
         return Err(WireError { format: "stream_state", field: "first", offset: 0, fault });
     }
     Snapshot::new(entry.as_ref(), state, limits)
@@ -134,7 +136,7 @@ fn delete_blocks(index: &StreamIndex) -> DeleteBlocks {
     let close = |blocks: &mut DeleteBlocksBuilder, set: &mut SequenceSet| {
         if !set.is_empty() {
             let set = core::mem::take(set);
-            blocks.push_set(&set).expect("a set of less than 2^32 sequences can be said");
+            blocks.push_set(&set).expect("a set of fewer than 2^32 sequences can be encoded");
         }
     };
     for part in index.deleted_parts() {

@@ -105,7 +105,7 @@ impl Stream {
         let pending_cancel = follower.cancel(context, &why);
         progress.phase.clone_from(&why);
         self.last_catchup = Some(progress);
-        self.report(context, alloc::format!("ends: {why}"));
+        self.report(context, alloc::format!("cancelled: {why}"));
         self.phase = Phase::Stopped(Stopped { why, pending_cancel });
     }
 }

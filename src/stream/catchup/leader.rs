@@ -163,7 +163,11 @@ impl Server {
             self.peers.set(peer, request.last.since(request.first).saturating_add(1));
         }
         self.serving.insert(token, serving);
-        self.report(context, peer, format!("is served {}..={}", request.first, request.last));
+        self.report(
+            context,
+            peer,
+            format!("requested messages {}..={}", request.first, request.last),
+        );
         self.applied(context, reach)
     }
 
@@ -189,7 +193,7 @@ impl Server {
             let Some(serving) = self.serving.get_mut(&token) else { continue };
             if serving.last > reach.last {
                 verdict = Verdict::Behind;
-                self.end(context, token, "asked for more than there is");
+                self.end(context, token, "requested messages beyond the last sequence");
                 continue;
             }
             serving.phase = Phase::Paused;
@@ -246,7 +250,7 @@ impl Server {
         let Some(serving) = self.serving.get_mut(&token) else { return };
         if let CatchupNote::Stop(why) = CatchupNote::decode(payload) {
             let reason = String::from_utf8_lossy(&why[..why.len().min(256)]);
-            return self.end(context, token, &format!("was aborted there: {reason}"));
+            return self.end(context, token, &format!("aborted the catchup: {reason}"));
         }
         // An ack whose byte count matches nothing that was sent is invalid, and frees nothing.
         let Some(place) = serving.sent.iter().position(|(sent, _)| *sent == bytes) else { return };
@@ -277,14 +281,14 @@ impl Server {
             .map(|(token, _)| *token)
             .collect();
         for token in tokens {
-            self.end(context, token, "was silent for too long");
+            self.end(context, token, "timed out");
         }
     }
 
     /// Ends all catchups: the node no longer serves the stream.
     pub fn stop(&mut self, context: &mut Context<'_>) {
         while let Some((token, _)) = self.serving.first_key_value() {
-            self.end(context, *token, "ended: this node serves no longer");
+            self.end(context, *token, "was dropped: this node stopped serving");
         }
         self.peers.clear_all();
     }
@@ -294,7 +298,7 @@ impl Server {
         let same = |serving: &Serving| peer.is_some() && serving.peer == peer;
         let earlier = self.serving.iter().find(|(_, serving)| same(serving));
         if let Some(token) = earlier.map(|(token, _)| *token) {
-            self.end(context, token, "asked again");
+            self.end(context, token, "sent a new request");
         }
     }
 
@@ -339,7 +343,7 @@ impl Server {
         let Some((token, serving)) = self.ending() else { return };
         let token = *token;
         serving.push(context, None, state.unwrap_or_else(|| CatchupNote::Done.to_bytes()));
-        self.end(context, token, "has all that was asked for");
+        self.end(context, token, "was sent all requested messages");
     }
 
     fn end(&mut self, context: &mut Context<'_>, token: Token, why: &str) {

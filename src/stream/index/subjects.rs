@@ -80,8 +80,8 @@ impl Subjects {
                 number
             }
             None => {
-                let number = u32::try_from(self.subjects.len())
-                    .expect("four thousand million subjects do not fit the memory");
+                let number =
+                    u32::try_from(self.subjects.len()).expect("2^32 subjects do not fit in memory");
                 self.subjects.push(subject);
                 number
             }

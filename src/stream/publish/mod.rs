@@ -132,7 +132,7 @@ impl Proposal {
                 message
                     .view(*sequence, *timestamp)
                     .encode(buffer)
-                    .expect("its lengths were checked when it was decided on");
+                    .expect("the lengths were checked when the proposal was prepared");
             }
             (None, Entry::Encoded(data)) => buffer.extend_from_slice(data),
         }

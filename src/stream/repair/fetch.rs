@@ -85,19 +85,19 @@ enum RepairError {
     Wire(#[from] WireError),
     #[error("bad message: op {0}")]
     Op(u8),
-    #[error("a range of no deleted messages")]
+    #[error("empty delete range")]
     Nothing,
-    #[error("expected sequence {expected} of those up to {last}, found {found}")]
+    #[error("expected sequence {expected} (range ends at {last}), found {found}")]
     Sequence { expected: Sequence, last: Sequence, found: Sequence },
-    #[error("the end came before sequence {expected}")]
+    #[error("the response ended before sequence {expected}")]
     TooEarly { expected: Sequence },
-    #[error("more than {limit} bytes came")]
+    #[error("the response exceeds {limit} bytes")]
     TooMuch { limit: u64 },
-    #[error("silent for too long")]
+    #[error("timed out")]
     Silent,
-    #[error("some are gone, and the state that says so did not come")]
+    #[error("messages were deleted, but the server's state did not arrive")]
     NoState,
-    #[error("what came is not what was sent")]
+    #[error("the received messages do not match the digest")]
     Differs,
 }
 
@@ -135,10 +135,12 @@ impl Repair {
     pub(in crate::stream) fn describe(&self) -> String {
         let LostMessages { first, last, .. } = self.lost;
         let doing = match &self.step {
-            Step::Receiving { server, .. } => format!("asks {server}, try {}", self.turns),
-            Step::Backoff { .. } => "rests".to_string(),
+            Step::Receiving { server, .. } => {
+                format!("requesting from {server}, attempt {}", self.turns)
+            }
+            Step::Backoff { .. } => "waiting to retry".to_string(),
         };
-        format!("messages {first} to {last} are not good here: {doing}")
+        format!("repairing messages {first} to {last}: {doing}")
     }
 
     /// Handles one message of the response. Returns whether it ends the piece.
@@ -293,7 +295,7 @@ impl Stream {
         if taken_in || lost.last < lost.first.max(from) || lost.first > mark.last {
             let (first, last) = (lost.first, lost.last);
             let why = format!(
-                "the store lost messages {first} to {last}, but gave some, or was not asked"
+                "the store reported messages {first} to {last} as lost, which contradicts the read"
             );
             return self.stop(context, why);
         }
@@ -473,7 +475,7 @@ impl Stream {
         // The store keeps the persisted snapshot until all of its messages have arrived.
         let persist = restore.takes_from(ahead).filter(|_| !snapshot_incomplete);
         let LostMessages { first, last, .. } = lost;
-        let what = format!("messages {first} to {last} are mended: {} came", places.len());
+        let what = format!("repaired messages {first} to {last}: {} received", places.len());
         let record = |place: &Place| {
             let (start, length) = (place.offset as usize, place.length as usize);
             StoredMessage { sequence: place.sequence, record: block.slice(start..start + length) }

@@ -99,14 +99,14 @@ impl Stream {
     ) -> bool {
         let suspect = SuspectRanges::new(&self.contents.index, runs, context.limits);
         let runs: Vec<_> = runs.iter().map(|(first, last)| format!("{first} to {last}")).collect();
-        let why = format!("fetches messages {} anew: {why}", runs.join(", "));
+        let why = format!("refetching messages {}: {why}", runs.join(", "));
         suspect.next().is_some() && self.read_again(context, suspect, why)
     }
 
     /// Starts to read the store again, which repairs lost messages as at startup. Returns whether
     /// it started.
     pub(in crate::stream) fn rescan_lost(&mut self, context: &mut Context<'_>) -> bool {
-        let why = "reads its store again, as it lost messages".into();
+        let why = "rescanning the store, which lost messages".into();
         self.read_again(context, SuspectRanges::default(), why)
     }
 

@@ -421,7 +421,7 @@ impl Stream {
         if wrong.contains(&self.me) {
             let own = differences.iter().filter(|run| run.wrong.contains(&self.me));
             let runs: Vec<_> = own.map(|run| (run.first, run.last)).collect();
-            self.rescan(context, &runs, "most members have others");
+            self.rescan(context, &runs, "they differ from the majority");
         }
     }
 

@@ -148,7 +148,7 @@ impl Stream {
             let (first, last) = range;
             let difference = Difference { first, last, wrong: [self.me].into() };
             self.note_compared(context, last, Some(difference));
-            self.rescan(context, &runs, "most members have others");
+            self.rescan(context, &runs, "they differ from the majority");
         }
     }
 

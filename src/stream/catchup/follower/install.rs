@@ -93,7 +93,8 @@ impl Stream {
         self.phase = Phase::CatchingUp(follower);
         if self.leadership.is_some() {
             self.leadership_lost(context);
-            self.notices.push_back(Notice::StepDown("a snapshot has to be caught up with".into()));
+            self.notices
+                .push_back(Notice::StepDown("the stream must catch up to a snapshot".into()));
         }
     }
 
@@ -176,7 +177,7 @@ impl Stream {
         };
         if self.contents.store.is_synced(through) {
             let what = format!(
-                "has all of the snapshot of record {}: {} sequences in {} ms",
+                "caught up to the snapshot of record {}: {} sequences in {} ms",
                 follower.position.index,
                 follower.done,
                 context.now.since(follower.began).as_millis()
@@ -194,11 +195,7 @@ impl Stream {
             self.contents.schedules.keep_time(self.contents.last_time);
             self.report(context, what);
             if !differing.is_empty()
-                && self.rescan(
-                    context,
-                    &differing,
-                    "what is here is not what was sent, or not all of it",
-                )
+                && self.rescan(context, &differing, "they are missing or do not match the server's")
             {
                 return;
             }
@@ -230,7 +227,7 @@ impl Stream {
         // A deadline in the past fires immediately.
         follower.step = Step::Backoff { until };
         let delay = until.since(context.now).as_millis();
-        self.report(context, format!("{why}: asks again in {delay} ms"));
+        self.report(context, format!("{why}: retrying in {delay} ms"));
     }
 
     /// Handles an expired [`deadline`](Stream::deadline).
@@ -272,7 +269,7 @@ impl Stream {
                 follower.abort(context, &mut self.contents, "this node leads");
                 return follower.finish(context, &mut self.contents, None);
             });
-            let why = "a snapshot has to be caught up with";
+            let why = "the stream must catch up to a snapshot";
             return self.notices.push_back(Notice::StepDown(why.into()));
         }
         match &follower.step {

@@ -242,10 +242,12 @@ impl Follower {
             return why.to_string();
         }
         match &self.step {
-            Step::AwaitingLeader { .. } => "waits for a leader".to_string(),
-            Step::Receiving { server, .. } => format!("asks {server}, try {}", self.tries),
-            Step::Backoff { .. } => "rests".to_string(),
-            Step::Finishing { .. } => "waits for the disk".to_string(),
+            Step::AwaitingLeader { .. } => "waiting for a leader".to_string(),
+            Step::Receiving { server, .. } => {
+                format!("requesting from {server}, attempt {}", self.tries)
+            }
+            Step::Backoff { .. } => "waiting to retry".to_string(),
+            Step::Finishing { .. } => "waiting for the disk".to_string(),
         }
     }
 
