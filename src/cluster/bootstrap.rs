@@ -5,7 +5,7 @@
 //! So if the disk has lost nothing since some record, a group created by a later record was never
 //! here. Group names are not reused, so the first record that names a group creates it. A group
 //! that was named earlier, or that is known only from a later update, may have been here, and
-//! recovers from its peers as usual. `docs/decisions.md` describes what depends on this.
+//! recovers from its peers as usual. `docs/design/meta-group.md` describes what depends on this.
 //!
 //! Upstream: `initializing` in `server/raft.go`. nats-server treats every group that it does not
 //! find on disk as new.

@@ -1,5 +1,5 @@
 //! What a damaged, an empty and an old disk may promise: one real node, message by message. The
-//! reasons stand in `docs/decisions.md`, in the order of these tests.
+//! reasons stand in `docs/design/recovery.md`, in the order of these tests.
 
 use bytes::Bytes;
 use jetwake::command::Report;
