@@ -225,12 +225,6 @@ impl Limits {
     pub(crate) fn planted(&self, canary: crate::canary::Canary) -> bool {
         self.canary == Some(canary)
     }
-
-    /// Always false without the feature `canaries`.
-    #[cfg(not(feature = "canaries"))]
-    pub(crate) const fn planted(&self, _: crate::canary::Canary) -> bool {
-        false
-    }
 }
 
 /// The timeouts and intervals of a node's groups. The defaults are nats-server's, where it has the

@@ -1,11 +1,11 @@
 //! The node-wide state that a group may use while it handles one event.
 
 use crate::budget::Budget;
+use crate::internal::open_batches::OpenBatches;
 use crate::limits::{Limits, Timers};
 use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::random::Random;
-use crate::stream::OpenBatches;
 use crate::time::Time;
 use crate::usage::Stored;
 
