@@ -345,7 +345,7 @@ fn a_quorum_of_impaired_members_waits_for_one_that_is_whole() {
     for follower in &followers {
         let node = cluster.process(*follower).node.as_ref().expect("its process runs");
         let status = node.status(GROUP).expect("it has the group");
-        assert!(status.repair.is_some_and(|waits| waits.contains("waits for a leader")));
+        assert!(status.repair.is_some_and(|waits| waits.contains("waiting for a leader")));
     }
     // One vote is no quorum either: forgetting is not a way out.
     cluster.restart(leader);

@@ -683,7 +683,7 @@ fn nobody_is_removed_who_would_leave_a_group_without_a_majority() {
     cluster.run_for(milliseconds(500));
     let refused = cluster.ask(N1, GROUP, Request::RemovePeer { peer: peer(N3) });
     let Some(Told::Refused { text, .. }) = cluster.told(refused) else { panic!("it was begun") };
-    assert!(text.contains("no majority"), "{text}");
+    assert!(text.contains("a quorum of the remaining members"), "{text}");
     // The dead one can go.
     cluster.change_members(GROUP, Change::Remove(N2));
     assert_members(&cluster, &[N1, N3]);

@@ -55,7 +55,7 @@ fn what_needs_no_acknowledgement_has_none_to_wait_for() {
     apply(&mut consumer, &[acks(1, 100)]);
     assert_eq!(standing(&consumer), ([5, 130, 5, 130], vec![]));
     let again = consumer.apply(&delivered(6, 131, 2).to_bytes(), false).expect_err("it cannot be");
-    let why = "message 131 is delivered again, though nothing has to be acknowledged";
+    let why = "message 131 is redelivered although the ack policy is none";
     assert_eq!(again.to_string(), why);
 }
 

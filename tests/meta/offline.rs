@@ -278,7 +278,7 @@ fn a_stream_that_its_log_could_not_describe_is_kept_offline() {
     let assign = stream.encode_assign();
     let assign = std::str::from_utf8(&assign).expect("text").replace("\\u0026", "&");
     servers.propose(assign.into());
-    let why = "stopped - it takes more than 8388608 bytes to describe, by limits.json and limits.peer_message";
+    let why = "stopped - the configuration exceeds the 8388608 bytes that limits.json and limits.peer_message allow";
     expect_offline(&mut servers, STREAM, why);
     stream.config.description.truncate(7);
     servers.propose(stream.encode_update());

@@ -157,7 +157,7 @@ fn health_names_what_is_wrong() {
     node.hear(&Append::by("n2", 1).commit(1).entry("a"));
     assert_eq!(node.health(), Health::Healthy);
     node.wait(Duration::from_millis(2_500));
-    assert_eq!(node.health().to_string(), "the leader is silent for 2 s");
+    assert_eq!(node.health().to_string(), "no contact with the leader for 2 s");
     node.wait(seconds(20));
     let Health::NoLeader { silent } = node.health() else { panic!("{}", node.health()) };
     assert_eq!(silent, Duration::from_millis(22_500), "since it was last heard");

@@ -43,7 +43,7 @@ fn a_term_that_cannot_be_is_not_believed() {
         );
         node.hear(&Append::by("n3", term).after(1, 2));
         let told = refusals(&mut node);
-        assert!(told.len() == 1 && told[0].contains("cannot be"), "{told:?}");
+        assert!(told.len() == 1 && told[0].contains("implausibly far ahead"), "{told:?}");
         let status = node.status();
         // Nobody is reached who is as far ahead as that: it is as if nothing had been heard.
         let (term, leader) =

@@ -214,7 +214,7 @@ fn a_run_of_deleted_messages_that_does_not_follow_stops_the_stream() {
     log.push_raw(EntryKind::Normal, &range.to_bytes());
     log.commit_to(&mut [&mut one]);
     let why = one.stream.stopped().expect("stopped");
-    assert!(why.contains("proposed behind sequence 4, but the stream is at 3"), "{why}");
+    assert!(why.contains("proposed after sequence 4, but the stream is at 3"), "{why}");
 }
 
 /// A leader of ours proposes none; a nats-server takes the one for no bound.

@@ -464,7 +464,7 @@ fn a_restart_in_the_middle_begins_where_the_store_ends() {
     let last = two.stream.state().last.get();
     // It had the first twenty before.
     assert_eq!((seen.done, seen.left, seen.retried.is_some()), (last - 20, 3000 - last, false));
-    assert!(seen.bytes > 10 * seen.done && seen.phase.starts_with("asks "), "{seen:?}");
+    assert!(seen.bytes > 10 * seen.done && seen.phase.starts_with("requesting from "), "{seen:?}");
     two.wait();
     let had = two.stream.state().last;
     let mut two = two.restart();

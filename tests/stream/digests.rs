@@ -48,7 +48,7 @@ fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
     let sent = one.sent.iter_mut().filter(is_message).nth(1000).expect("a message");
     sent.payload = spoilt(&sent.payload);
     carry(&mut one, &mut two);
-    assert!(two.reports.iter().any(|what| what.contains("is not what was sent")));
+    assert!(two.reports.iter().any(|what| what.contains("do not match the server's")));
     assert_eq!(two.notices, [Notice::Renewing, Notice::Ready], "{:?}", two.reports);
     assert_same(&one, &two);
     log.delete(&mut one, 700);
@@ -321,7 +321,7 @@ fn what_a_store_loses_while_it_runs_is_mended_without_a_restart() {
             let range = (1000, ByteCount::new(1 << 20));
             let id = RequestId::new(1 << 40);
             all[damaged].with_stream(|stream, cx| stream.read(cx, id, Sequence::new(41), range));
-            assert!(all[damaged].answer(1 << 40).contains("are lost here"));
+            assert!(all[damaged].answer(1 << 40).contains("are lost on this replica"));
             carry_all(&mut all);
         } else {
             compare(&mut all);

@@ -145,7 +145,7 @@ fn a_transform_that_cannot_be_applied_is_refused() {
     assert_eq!(check_config(&random), Ok(()));
     let counter = StreamConfig { allow_msg_counter: true, ..random };
     let why = check_config(&counter).expect_err("a random sum").to_string();
-    assert_eq!(why, "subject_transform: a counter needs subjects that are not random");
+    assert_eq!(why, "subject_transform: a counter stream cannot use a random subject transform");
 }
 
 #[test]

@@ -39,7 +39,7 @@ fn a_server_joins_when_the_others_were_started_again_with_it_among_their_peers()
     assert_eq!(alarms, None, "it is new, and nothing is wrong");
 
     let again = cluster.output(&add, None).expect_err("it is there");
-    assert!(again.contains("n4 is a member already"), "{again}");
+    assert!(again.contains("n4 is already a member"), "{again}");
     assert!(again.ends_with("error: n4 is not added\n"), "{again}");
     cluster.kill(joiner);
     let removed = cluster.output(&["peer", "remove", "ORDERS", JOINER], None);

@@ -307,7 +307,7 @@ async fn a_real_follower_is_served_to_the_end_when_ours_hands_over() {
     served.ours.ask(&Request::StepDown { to: None }).await.expect("it hands over");
     bed.leader(&served.group).await;
     assert_ne!(served.ours.info().await["cluster"]["leader"], name(served.place));
-    let ended = "has all that was asked for";
+    let ended = "was sent all requested messages";
     assert!(!served.ours.log().contains(ended), "it was over before");
     served.gate.open();
     served.is_served_on(&mut bed).await;
@@ -344,7 +344,7 @@ async fn messages_of_ours_are_lost(release: Release) {
     let served = serving(&mut bed, &folder, "$JSC.R.", Fate::Lost(3)).await;
     served.is_served_on(&mut bed).await;
     served.requests.met_the_middle();
-    assert!(served.ours.log().contains("was aborted there"), "ours is told");
+    assert!(served.ours.log().contains("aborted the catchup"), "ours is told");
 }
 
 #[tokio::test]

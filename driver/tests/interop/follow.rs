@@ -64,7 +64,7 @@ async fn new_follower(release: Release) {
     log.same_as(&client).await;
     publish_some(&client, 100, 150).await;
     log.same_as(&client).await;
-    assert!(!log.log().contains("try 1"), "all of it was in the log");
+    assert!(!log.log().contains("attempt 1"), "all of it was in the log");
     drop(log);
     // With the log gone there is only the snapshot, and the stream's catchup.
     for server in (0..3).filter(|server| *server != down) {
@@ -73,7 +73,7 @@ async fn new_follower(release: Release) {
     }
     let snapshot = Ours::adopt(&bed, down, "ORDERS", folder.path().join("by-snapshot"));
     snapshot.same_as(&client).await;
-    assert!(snapshot.log().contains("try 1"), "the stream's catchup brought it");
+    assert!(snapshot.log().contains("attempt 1"), "the stream's catchup brought it");
     remove_some(&client, [6, 8, 9, 19, 91]).await;
     publish_some(&client, 150, 180).await;
     snapshot.same_as(&client).await;

@@ -98,7 +98,7 @@ async fn real_followers(release: Release) {
     ours.ask(&Request::Snapshot).await.expect("a snapshot");
     bed.run(real).await;
     follows(&mut bed, real, &ours).await;
-    assert!(ours.log().contains("is served"), "ours brought it the messages");
+    assert!(ours.log().contains("requested messages"), "ours brought it the messages");
     // One is away, and finds what it lacks in the log.
     bed.kill(real);
     publish_to_ours(&ours, 120, 140).await;

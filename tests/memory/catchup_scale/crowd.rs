@@ -125,7 +125,7 @@ impl Server {
                 None
             }
             Command::Report { report: Report::Catchup(what), .. }
-                if what.contains("asks again") =>
+                if what.contains("retrying in") =>
             {
                 self.retries.push(what);
                 None

@@ -220,7 +220,7 @@ fn an_interrupted_load_goes_on_where_it_was() {
     assert_ne!(node.inbox(), before, "a catchup of its own");
     node.sent();
     offer(&mut node, N2, &snapshot);
-    assert!(told(&mut node, "the snapshot of 9 goes on at byte 80 of 262"));
+    assert!(told(&mut node, "resuming snapshot 9 at byte 80 of 262"));
     let parts = serve(&mut node, N2, &snapshot, usize::MAX);
     assert_eq!(parts, snapshot.file.len().div_ceil(PART) - 5, "none of them twice");
     assert_eq!(on_disk(&node), Some((9, state(5))));
@@ -257,7 +257,7 @@ fn a_damaged_part_is_not_installed() {
         let reports = node.reports();
         let why = |told: &Report| match told {
             Report::Refused { why, .. } => why.contains("raft_snapshot"),
-            Report::Catchup(what) => what.contains("is not what was offered"),
+            Report::Catchup(what) => what.contains("does not match the offer"),
             _ => false,
         };
         assert!(reports.iter().any(why), "byte {at}: {reports:?}");
@@ -303,7 +303,7 @@ fn a_newer_snapshot_amid_a_load_begins_anew() {
     offer(&mut node, N2, &older);
     serve(&mut node, N2, &older, 5);
     offer(&mut node, N2, &newer);
-    assert!(told(&mut node, "the snapshot of 9 is given up at byte 80 of 262"));
+    assert!(told(&mut node, "abandoned snapshot 9 at byte 80 of 262"));
     say(&mut node, N2, older.id, part(&older, (80, 16)));
     serve(&mut node, N2, &newer, usize::MAX);
     assert_eq!((on_disk(&node), taken(&node)), (Some((12, state(6))), vec![(12, state(6))]));
@@ -320,7 +320,7 @@ fn a_new_leader_amid_a_load_ends_it_and_may_go_on_with_it() {
         serve(&mut node, N2, &first, 5);
         let inbox = node.inbox().expect("a catchup is under way");
         node.hear(&Append::by("n3", 2).after(1, 9).commit(9));
-        let cancelled = "the log's catchup is given up at 0 of 7: term 2 began";
+        let cancelled = "log catchup cancelled at 0 of 7: term 2 began";
         assert!(told(&mut node, cancelled));
         node.sent();
         say_at(&mut node, &inbox, N2, first.id, part(&first, (80, 16)));

@@ -245,7 +245,7 @@ fn a_server_of_another_kind_gets_what_fits_into_one_message() {
         node.ask_catchup("n3", (0, 0), &WHOLE);
         let sent = node.appends();
         assert_eq!(sent.first().is_some_and(|append| append.entries.len() == 2), fits);
-        let words = "takes no parts";
+        let words = "does not support chunks";
         let says = |told: &Report| matches!(told, Report::Catchup(what) if what.contains(words));
         assert_eq!(node.reports().iter().any(says), !fits);
         // One of this kind is given it all the same.

@@ -140,7 +140,7 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
     assert!(aside.contains("the lone disk does not write"), "{aside}");
     let said = node.reports();
     assert!(said.iter().any(|report| matches!(report, Report::StoodAside(_))), "{said:?}");
-    assert!(node.health().to_string().starts_with("stands aside: a write failed"));
+    assert!(node.health().to_string().starts_with("halted: a write failed"));
     node.hear(&replacement);
     node.ask_vote("n3", 3, 2, 2);
     assert_eq!(node.sent(), [], "it promises nothing any more");

@@ -328,15 +328,15 @@ impl Cluster {
             Report::Role { .. } => "changes of role",
             Report::Refused { .. } => "messages refused",
             Report::Catchup(phase) => match phase {
-                _ if phase.starts_with("the log asks") => "catchups of logs",
-                _ if phase.starts_with("the log waits for its own disk") => {
+                _ if phase.starts_with("requested the records after") => "catchups of logs",
+                _ if phase.starts_with("log catchup is waiting for the local disk") => {
                     "catchups of logs that waited for their own disk"
                 }
-                _ if phase.contains("asks again") => "catchups of streams that asked again",
-                _ if phase.starts_with("has all of the snapshot") => "catchups of streams",
-                _ if phase.contains("comes in parts") => "snapshots that came in parts",
-                _ if phase.contains("goes on at byte") => "snapshots in parts that went on",
-                _ if phase.contains("is given up at byte") => "snapshots in parts cut short",
+                _ if phase.contains("retrying in") => "catchups of streams that asked again",
+                _ if phase.starts_with("caught up to the snapshot") => "catchups of streams",
+                _ if phase.contains("in chunks of") => "snapshots that came in parts",
+                _ if phase.contains("resuming snapshot") => "snapshots in parts that went on",
+                _ if phase.contains("abandoned snapshot") => "snapshots in parts cut short",
                 _ => "other phases of catchups",
             },
             Report::Snapshot { installed: true, .. } => "snapshots installed",

@@ -144,7 +144,7 @@ fn line(happening: &Happening) -> Option<Line> {
         | Kind::Asked(_) => return None,
         Kind::Reported(what) if what.starts_with("reads an empty") => return None,
         Kind::Reported(what) if what.starts_with("frees ") => return None,
-        Kind::Catchup(phase) if phase.starts_with("the log asks ") => return None,
+        Kind::Catchup(phase) if phase.starts_with("requested the records after ") => return None,
         Kind::Sent { to: machine, said, arrivals } => {
             to.push(*machine);
             let lost = if arrivals.is_empty() { "  -- lost, the link is cut" } else { "" };
