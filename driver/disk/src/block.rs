@@ -9,7 +9,7 @@ use jetwake::ids::Sequence;
 use super::engine::{seal, unseal};
 
 /// Bytes of one block; larger ones are cut where a message begins.
-const BLOCK: usize = 256 << 10;
+const MAX_BLOCK_BYTES: usize = 256 << 10;
 /// Checksum and length of the bytes, count of places.
 const HEAD: usize = 12;
 /// Sequence less the block's first, offset, length.
@@ -53,7 +53,7 @@ pub(super) fn cut(
         before = place.sequence;
         let (wider_start, wider_end) = (start.min(begin), end.max(begin + length));
         let far = places[from].sequence.plus(u64::from(u32::MAX)) < place.sequence;
-        if at > from && (wider_end - wider_start > BLOCK || far) {
+        if at > from && (wider_end - wider_start > MAX_BLOCK_BYTES || far) {
             blocks.push(Block::of(bytes.slice(start..end), start, &places[from..at]));
             (from, start, end) = (at, begin, begin + length);
         } else {
@@ -148,8 +148,8 @@ impl Table {
 
     /// Puts table and bytes together; none if the bytes are not those of the table.
     pub(super) fn join(self, bytes: Bytes) -> Option<Block> {
-        let whole = bytes.len() == self.length as usize && crc32c::crc32c(&bytes) == self.sum;
-        whole.then_some(Block { bytes, places: self.places })
+        let intact = bytes.len() == self.length as usize && crc32c::crc32c(&bytes) == self.sum;
+        intact.then_some(Block { bytes, places: self.places })
     }
 }
 

@@ -19,19 +19,19 @@ const VERSION: &str = "jetwake disk 2\n";
 
 /// A data folder that nobody else holds while this lives.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct DataDir {
     path: PathBuf,
     /// Its lock goes when it is closed, also by a SIGKILL.
     _lock: File,
 }
 
-impl Folder {
+impl DataDir {
     /// Takes the folder, and makes it if it is not there.
     pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
-        make_folder(path).map_err(|error| DiskError::io(path, error))?;
+        make_dir(path).map_err(|error| DiskError::io(path, error))?;
         let lock = lock(path)?;
         check_format(path)?;
-        sync_folder(path).map_err(|error| DiskError::io(path, error))?;
+        sync_dir(path).map_err(|error| DiskError::io(path, error))?;
         Ok(Self { path: path.to_owned(), _lock: lock })
     }
 
@@ -41,16 +41,16 @@ impl Folder {
 
     /// A folder inside, made if it is not there. The names in it survive a power cut: a process that was killed may
     /// have renamed a file and not synced that, and what is done now rests on it.
-    pub(super) fn inside(&self, name: &str) -> Result<PathBuf, DiskError> {
+    pub(super) fn subdir(&self, name: &str) -> Result<PathBuf, DiskError> {
         let path = self.path.join(name);
-        let synced = make_folder(&path).and_then(|()| sync_folder(&path));
+        let synced = make_dir(&path).and_then(|()| sync_dir(&path));
         synced.map_err(|error| DiskError::io(&path, error))?;
         Ok(path)
     }
 }
 
-fn lock(folder: &Path) -> Result<File, DiskError> {
-    let path = folder.join(LOCK);
+fn lock(dir: &Path) -> Result<File, DiskError> {
+    let path = dir.join(LOCK);
     let opened = private_file().read(true).open(&path);
     let mut lock = opened.map_err(|error| DiskError::io(&path, error))?;
     match lock.try_lock() {
@@ -59,7 +59,7 @@ fn lock(folder: &Path) -> Result<File, DiskError> {
             let mut holder = String::new();
             // Best effort: the error below stands without the number too.
             let _ = (&lock).take(20).read_to_string(&mut holder);
-            return Err(DiskError::InUse { folder: folder.to_owned(), pid: holder.trim().into() });
+            return Err(DiskError::InUse { folder: dir.to_owned(), pid: holder.trim().into() });
         }
         Err(TryLockError::Error(error)) => return Err(DiskError::io(&path, error)),
     }
@@ -69,8 +69,8 @@ fn lock(folder: &Path) -> Result<File, DiskError> {
     Ok(lock)
 }
 
-fn check_format(folder: &Path) -> Result<(), DiskError> {
-    let path = folder.join(FORMAT);
+fn check_format(dir: &Path) -> Result<(), DiskError> {
+    let path = dir.join(FORMAT);
     match fs::read(&path) {
         Ok(found) if found == VERSION.as_bytes() => Ok(()),
         Ok(found) => Err(DiskError::Format {
@@ -79,14 +79,14 @@ fn check_format(folder: &Path) -> Result<(), DiskError> {
             expected: VERSION,
         }),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            let entries = fs::read_dir(folder).map_err(|error| DiskError::io(folder, error))?;
+            let entries = fs::read_dir(dir).map_err(|error| DiskError::io(dir, error))?;
             let temporary = temporary(&path);
-            let ours = [Path::new(LOCK), Path::new(LOST_AND_FOUND)].map(|name| folder.join(name));
+            let allowed = [Path::new(LOCK), Path::new(LOST_AND_FOUND)].map(|name| dir.join(name));
             for entry in entries {
-                let entry = entry.map_err(|error| DiskError::io(folder, error))?;
-                if !ours.contains(&entry.path()) && entry.path() != temporary {
+                let entry = entry.map_err(|error| DiskError::io(dir, error))?;
+                if !allowed.contains(&entry.path()) && entry.path() != temporary {
                     return Err(DiskError::Foreign {
-                        folder: folder.to_owned(),
+                        folder: dir.to_owned(),
                         file: entry.file_name().to_string_lossy().into_owned(),
                     });
                 }
@@ -109,25 +109,25 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&temporary, path)?;
-    path.parent().map_or(Ok(()), sync_folder)
+    path.parent().map_or(Ok(()), sync_dir)
 }
 
 /// Makes a folder that is not there, and those that it lies in; their names survive a power cut.
-pub(super) fn make_folder(path: &Path) -> io::Result<()> {
-    let Some(above) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
-    let above = if above.as_os_str().is_empty() { Path::new(".") } else { above };
-    make_folder(above)?;
+pub(super) fn make_dir(path: &Path) -> io::Result<()> {
+    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
+    make_dir(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
         // Somebody else was faster.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
         made => made?,
     }
-    sync_folder(above)
+    sync_dir(parent)
 }
 
 /// Makes the names in a folder survive a power cut.
-pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
-    File::open(folder)?.sync_all()
+pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
 }
 
 /// The name of a group's own file or folder: the group's, if that can stand as a file name, else

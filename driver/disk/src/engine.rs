@@ -32,7 +32,7 @@ const CACHE: u64 = 8 << 20;
 const JOURNALS: u64 = 64 << 20;
 /// Values from this size on are written to files of their own once, and not again when the
 /// engine merges its tables.
-const SEPARATE: u32 = 1024;
+const BLOB_THRESHOLD: u32 = 1024;
 
 /// Threads that write tables. One that begins a memtable for a keyspace waits for room in the queue that all of
 /// them read, and commits keep that full under load: one more than there are keyspaces, so that one still reads.
@@ -40,25 +40,25 @@ const THREADS: usize = 3;
 
 /// Memtables that may wait to be written, and runs of tables to be merged, when a commit begins. The engine waits in
 /// the middle of one with four and thirty, and each commit may add two.
-const WAITING: (usize, usize) = (1, 26);
+const MAX_BACKLOG: (usize, usize) = (1, 26);
 /// Between two looks whether there is room.
-const ROOM: Duration = Duration::from_millis(5);
+const BACKLOG_POLL: Duration = Duration::from_millis(5);
 /// Looks after which this thread merges tables itself.
-const LOOKS: u32 = 400;
+const POLLS_PER_COMPACTION: u32 = 400;
 
 /// Bytes of the file that names the engine's format.
-const VERSION: u64 = 4;
+const VERSION_BYTES: u64 = 4;
 
 /// The key, in the small keyspace, of what a batch says of the syncs before it.
-pub(super) const SYNCS: &[u8] = b"s";
+pub(super) const SYNC_COUNTER: &[u8] = b"s";
 
 /// What every batch says of the syncs before it, see [`journal`].
 #[derive(Clone, Copy)]
-pub(super) struct Syncs {
+pub(super) struct SyncCounter {
     /// How many there were.
     pub(super) number: u64,
     /// The database's own mark, drawn when it was made; earlier versions wrote none.
-    pub(super) mark: Option<[u8; 8]>,
+    pub(super) id: Option<[u8; 8]>,
 }
 
 /// Receives the latency of each of a database's fsyncs, once the node is monitored.
@@ -66,14 +66,14 @@ pub(super) type FsyncHook = Arc<OnceLock<Box<dyn Fn(std::time::Duration) + Send 
 
 /// One database: large values in one keyspace, small ones in another.
 pub(super) struct Engine {
-    folder: PathBuf,
+    dir: PathBuf,
     database: Database,
     /// Records or blocks.
     pub(super) large: Keyspace,
     /// Bounds, tables and marks.
     pub(super) small: Keyspace,
     syncs: Cell<u64>,
-    mark: [u8; 8],
+    id: [u8; 8],
     unsynced: Cell<bool>,
     pub(super) fsyncs: FsyncHook,
 }
@@ -83,24 +83,25 @@ impl Engine {
     ///
     /// What it holds is on disk when this returns: a process that was killed may have left what
     /// the system had not yet written.
-    pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
+    pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
         // The engine writes it last when it makes a database.
-        let version = fs::metadata(folder.join("version"));
-        match version.is_ok_and(|found| found.len() >= VERSION) {
-            true => journal::check(folder)?,
-            false => journal::clear_unfinished(folder)?,
+        let version = fs::metadata(dir.join("version"));
+        match version.is_ok_and(|found| found.len() >= VERSION_BYTES) {
+            true => journal::check(dir)?,
+            false => journal::clear_unfinished(dir)?,
         }
-        let (database, large, small) = guarded(folder, || {
-            Self::databases(folder).map_err(|error| from_engine(folder, &error))
-        })?;
-        let folder = folder.to_owned();
+        let (database, large, small) =
+            catch_panic(dir, || Self::databases(dir).map_err(|error| from_engine(dir, &error)))?;
+        let dir = dir.to_owned();
         let (syncs, unsynced) = (Cell::new(0), Cell::new(true));
-        let (mark, fsyncs) = ([0; 8], FsyncHook::default());
-        let mut this = Self { folder, database, large, small, syncs, mark, unsynced, fsyncs };
-        let before = this.get(&this.small, SYNCS)?.and_then(|value| read_syncs(SYNCS, value));
+        let (id, fsyncs) = ([0; 8], FsyncHook::default());
+        let mut this = Self { dir, database, large, small, syncs, id, unsynced, fsyncs };
+        let before = this
+            .get(&this.small, SYNC_COUNTER)?
+            .and_then(|value| read_sync_counter(SYNC_COUNTER, value));
         this.syncs.set(before.map_or(0, |before| before.number + 1));
-        let mark = before.and_then(|before| before.mark);
-        this.mark = mark.unwrap_or_else(|| {
+        let id = before.and_then(|before| before.id);
+        this.id = id.unwrap_or_else(|| {
             // A system without randomness still has a clock.
             let nanos = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
             getrandom::u64().unwrap_or(nanos as u64).to_le_bytes()
@@ -109,8 +110,8 @@ impl Engine {
         Ok(this)
     }
 
-    fn databases(folder: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
-        let database = Database::builder(folder)
+    fn databases(dir: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
+        let database = Database::builder(dir)
             .cache_size(CACHE)
             .max_cached_files(Some(MAX_OPEN_TABLES))
             .worker_threads(THREADS)
@@ -120,7 +121,7 @@ impl Engine {
         let large = database.keyspace("large", || {
             let separate = KvSeparationOptions::default()
                 .compression(CompressionType::None)
-                .separation_threshold(SEPARATE);
+                .separation_threshold(BLOB_THRESHOLD);
             options(MEMTABLE).with_kv_separation(Some(separate))
         })?;
         let small = database.keyspace("small", || options(SMALL_MEMTABLE))?;
@@ -142,29 +143,34 @@ impl Engine {
 
     /// Performs a batch; reads see it, a power cut may take it.
     pub(super) fn commit(&self, mut batch: OwnedWriteBatch) -> Result<(), Failure> {
-        self.await_room()?;
-        batch.insert(&self.small, SYNCS, seal(SYNCS, &self.syncs.get().to_be_bytes(), &self.mark));
+        self.await_backlog()?;
+        batch.insert(
+            &self.small,
+            SYNC_COUNTER,
+            seal(SYNC_COUNTER, &self.syncs.get().to_be_bytes(), &self.id),
+        );
         self.unsynced.set(true);
         batch.commit().map_err(|error| self.failure(&error))
     }
 
     /// Waits while the engine's threads are behind. In a commit it waits for them itself, and for ever if they have met
     /// an error, as they do on a full disk.
-    fn await_room(&self) -> Result<(), Failure> {
-        let (memtables, runs) = WAITING;
-        let behind = |keyspace: &Keyspace| {
+    fn await_backlog(&self) -> Result<(), Failure> {
+        let (memtables, runs) = MAX_BACKLOG;
+        let is_backlogged = |keyspace: &Keyspace| {
             keyspace.tree.sealed_memtable_count() > memtables || keyspace.tree.l0_run_count() > runs
         };
-        for look in 1_u32.. {
-            let Some(keyspace) = [&self.large, &self.small].into_iter().find(|one| behind(one))
+        for poll in 1_u32.. {
+            let Some(keyspace) =
+                [&self.large, &self.small].into_iter().find(|one| is_backlogged(one))
             else {
                 break;
             };
             // It says what they met.
             let alive = self.database.persist(PersistMode::Buffer);
             alive.map_err(|error| self.failure(&error))?;
-            std::thread::sleep(ROOM);
-            if look.is_multiple_of(LOOKS) {
+            std::thread::sleep(BACKLOG_POLL);
+            if poll.is_multiple_of(POLLS_PER_COMPACTION) {
                 // They merge only when a table was written. Of those that were while they merged others, none may be
                 // left to remind them.
                 let merged = keyspace.tree.compact(Arc::new(Leveled::default()), 0);
@@ -232,7 +238,7 @@ impl Engine {
         range: std::ops::RangeInclusive<&[u8]>,
     ) -> Result<u64, Failure> {
         let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
-        guarded(&self.folder, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
+        catch_panic(&self.dir, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
     }
 
     /// Reads every table of a keyspace, but not the values in files of their own.
@@ -243,24 +249,24 @@ impl Engine {
     }
 
     fn failure(&self, error: &fjall::Error) -> Failure {
-        from_engine(&self.folder, error)
+        from_engine(&self.dir, error)
     }
 
     /// Where it lies.
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
 /// Does something with what lies in a folder: the engine asserts what a damaged file may break.
-pub(super) fn guarded<T>(
-    folder: &Path,
+pub(super) fn catch_panic<T>(
+    dir: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
     // Whoever gets the failure relies on nothing that the work may have left half done.
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         let what = "the engine gave up on its files; it says more on standard error";
-        Err(Failure::Damaged(damage(folder, None, what)))
+        Err(Failure::Damaged(damage(dir, None, what)))
     })
 }
 
@@ -289,13 +295,13 @@ pub(super) fn unseal(key: &[u8], value: &Bytes) -> Option<Bytes> {
 }
 
 /// What a batch says of the syncs before it, if this is the item that does.
-pub(super) fn read_syncs(key: &[u8], value: impl Into<Bytes>) -> Option<Syncs> {
-    if key != SYNCS {
+pub(super) fn read_sync_counter(key: &[u8], value: impl Into<Bytes>) -> Option<SyncCounter> {
+    if key != SYNC_COUNTER {
         return None;
     }
     let body = unseal(key, &value.into())?;
-    let (number, mark) = body.split_first_chunk()?;
-    Some(Syncs { number: u64::from_be_bytes(*number), mark: mark.first_chunk().copied() })
+    let (number, id) = body.split_first_chunk()?;
+    Some(SyncCounter { number: u64::from_be_bytes(*number), id: id.first_chunk().copied() })
 }
 
 #[cfg(test)]
@@ -307,8 +313,8 @@ mod tests {
     /// Red when a commit waits for threads that met an error: the engine looks at nothing but their work then.
     #[test]
     fn a_commit_does_not_wait_for_threads_that_are_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = Engine::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path()).unwrap();
         let large = engine.large.clone();
         // As long as it is held no table is written.
         let held = large.tree.get_flush_lock();
@@ -326,7 +332,7 @@ mod tests {
         });
         // It goes on until there is no room left in memory.
         while committed.recv_timeout(Duration::from_secs(2)).is_ok() {}
-        fs::remove_dir_all(folder.path().join("keyspaces")).unwrap();
+        fs::remove_dir_all(dir.path().join("keyspaces")).unwrap();
         drop(held);
         assert_eq!(committed.recv_timeout(Duration::from_secs(30)), Ok(false));
     }
@@ -334,24 +340,24 @@ mod tests {
     /// Red when it counts as damage: the first batch of a start tells of two syncs more than the last before it.
     #[test]
     fn a_torn_first_batch_of_a_start_is_cut_off() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            drop(Engine::open(folder.path()).unwrap());
+            drop(Engine::open(dir.path()).unwrap());
         }
-        let journal = folder.path().join("0.jnl");
+        let journal = dir.path().join("0.jnl");
         let mut bytes = fs::read(&journal).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         bytes[end - 5..=end].fill(0);
         fs::write(&journal, bytes).unwrap();
-        Engine::open(folder.path()).unwrap();
+        Engine::open(dir.path()).unwrap();
     }
 
     /// Red when the engine's threads wait for each other: while they write out tables, every commit asks
     /// them for more than they can take.
     #[test]
     fn the_engine_goes_on_writing_tables_under_load() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = Engine::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path()).unwrap();
         let large = vec![0xAB; 256 << 10];
         let commit = |key: u32, value: &[u8]| {
             let mut batch = engine.batch();

@@ -9,7 +9,7 @@ use rustix::io::Errno;
 use super::DiskError;
 
 /// The space below which an engine that stopped counts as stopped for want of space.
-const FULL: u64 = 1 << 20;
+const MIN_FREE_BYTES: u64 = 1 << 20;
 
 /// Names a file and what is wrong with it.
 pub(super) fn damage(file: &Path, offset: Option<u64>, what: impl Into<String>) -> Damage {
@@ -50,29 +50,29 @@ pub(super) fn from_io(file: &Path, error: &io::Error) -> Failure {
 }
 
 /// The engine refused something in this folder.
-pub(super) fn from_engine(folder: &Path, error: &fjall::Error) -> Failure {
+pub(super) fn from_engine(dir: &Path, error: &fjall::Error) -> Failure {
     use fjall::{Error, LsmError};
     match error {
         Error::Io(error) | Error::Storage(LsmError::Io(error)) => match error.kind() {
             // Its own files are there and as long as it made them, unless they are damaged.
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
-                Failure::Damaged(damage(folder, None, error.to_string()))
+                Failure::Damaged(damage(dir, None, error.to_string()))
             }
-            _ => from_io(folder, error),
+            _ => from_io(dir, error),
         },
         // It stopped because of something that happened in its own threads.
-        Error::Poisoned if space_left(folder) < FULL => {
-            Failure::Full(damage(folder, None, "the engine stopped: no space left"))
+        Error::Poisoned if space_left(dir) < MIN_FREE_BYTES => {
+            Failure::Full(damage(dir, None, "the engine stopped: no space left"))
         }
-        Error::Poisoned => Failure::Io(damage(folder, None, "the engine stopped after an error")),
+        Error::Poisoned => Failure::Io(damage(dir, None, "the engine stopped after an error")),
         Error::JournalRecovery(_)
         | Error::InvalidVersion(_)
         | Error::Decompress(_)
         | Error::InvalidTrailer
         | Error::InvalidTag(_)
         | Error::Unrecoverable
-        | Error::Storage(_) => Failure::Damaged(damage(folder, None, error.to_string())),
-        _ => Failure::Io(damage(folder, None, error.to_string())),
+        | Error::Storage(_) => Failure::Damaged(damage(dir, None, error.to_string())),
+        _ => Failure::Io(damage(dir, None, error.to_string())),
     }
 }
 
@@ -86,7 +86,6 @@ pub(super) fn into_damage(failure: Failure) -> Damage {
 }
 
 /// Bytes that may still be written; all if the system does not say.
-fn space_left(folder: &Path) -> u64 {
-    rustix::fs::statvfs(folder)
-        .map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
+fn space_left(dir: &Path) -> u64 {
+    rustix::fs::statvfs(dir).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }

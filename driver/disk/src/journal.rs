@@ -22,7 +22,7 @@ use bytes::Bytes;
 use jetwake::event::Failure;
 use twox_hash::XxHash3_64;
 
-use super::engine::{SYNCS, Syncs, read_syncs};
+use super::engine::{SYNC_COUNTER, SyncCounter, read_sync_counter};
 use super::failure::{damage, from_io};
 
 const MAGIC: &[u8; 4] = b"FJL\x03";
@@ -32,7 +32,7 @@ const END: u8 = 3;
 const CLEAR: u8 = 4;
 static ZEROS: [u8; 4096] = [0; 4096];
 /// Bytes of what a batch says of the syncs before it, with the database's mark and without.
-const SYNCS_BYTES: [u8; 2] = [20, 12];
+const COUNTER_BYTES: [u8; 2] = [20, 12];
 /// Bytes read at once.
 const READ: usize = 256 << 10;
 
@@ -40,8 +40,8 @@ const READ: usize = 256 << 10;
 ///
 /// # Errors
 /// [`Failure::Damaged`] with the file and offset of the first bad batch.
-pub(super) fn check(folder: &Path) -> Result<(), Failure> {
-    let mut journals = journals(folder).map_err(|error| from_io(folder, &error))?;
+pub(super) fn check(dir: &Path) -> Result<(), Failure> {
+    let mut journals = journals(dir).map_err(|error| from_io(dir, &error))?;
     let mut newest = journals.pop();
     // When there is no room for a batch the engine may still begin a journal behind it, and writes nothing more.
     while let Some(journal) = newest.as_ref().filter(|_| !journals.is_empty())
@@ -61,12 +61,12 @@ pub(super) fn check(folder: &Path) -> Result<(), Failure> {
     let Some(journal) = newest else { return Ok(()) };
     let end = walk(&journal, before).map_err(|error| from_io(&journal, &error))?;
     let Some(bad) = end.bad else { return Ok(()) };
-    let mark = end.last.and_then(|last| last.syncs.mark);
-    let later = later_syncs(&journal, bad, mark).map_err(|error| from_io(&journal, &error))?;
-    if let Some(Told { own, least, most }) = later {
+    let id = end.last.and_then(|last| last.syncs.id);
+    let later = later_counters(&journal, bad, id).map_err(|error| from_io(&journal, &error))?;
+    if let Some(Counters { own, min, max }) = later {
         // A batch has one more than that before it at most; the first of a start has two, and says so at a fixed place.
-        let from_before = || end.last.map_or(least, |last| least.min(last.syncs.number + 1));
-        if most > own.unwrap_or_else(from_before) {
+        let from_before = || end.last.map_or(min, |last| min.min(last.syncs.number + 1));
+        if max > own.unwrap_or_else(from_before) {
             let what = "no whole batch, although there was a sync before one behind it";
             return Err(Failure::Damaged(damage(&journal, Some(bad), what)));
         }
@@ -79,19 +79,19 @@ pub(super) fn check(folder: &Path) -> Result<(), Failure> {
 ///
 /// # Errors
 /// [`Failure::Damaged`] if there is more.
-pub(super) fn clear_unfinished(folder: &Path) -> Result<(), Failure> {
-    let io = |error| from_io(folder, &error);
-    let journals = match journals(folder) {
+pub(super) fn clear_unfinished(dir: &Path) -> Result<(), Failure> {
+    let io = |error| from_io(dir, &error);
+    let journals = match journals(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         found => found.map_err(io)?,
     };
-    let tables = folder.join("keyspaces");
+    let tables = dir.join("keyspaces");
     let mut used = tables.exists() && fs::read_dir(&tables).map_err(io)?.next().is_some();
     for journal in &journals {
         let end = walk(journal, None).map_err(io)?;
         used |= end.last.is_some() || end.bad.is_some();
     }
-    let version = folder.join("version");
+    let version = dir.join("version");
     if used {
         return Err(Failure::Damaged(damage(&version, None, "missing or incomplete")));
     }
@@ -101,9 +101,9 @@ pub(super) fn clear_unfinished(folder: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-fn journals(folder: &Path) -> io::Result<Vec<PathBuf>> {
+fn journals(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let path = entry?.path();
         let number = path
             .file_name()
@@ -124,7 +124,7 @@ fn cut(journal: &Path, at: u64) -> io::Result<()> {
 #[derive(Clone, Copy)]
 struct Batch {
     sequence_number: u64,
-    syncs: Syncs,
+    syncs: SyncCounter,
 }
 
 /// Where a journal ends.
@@ -141,9 +141,9 @@ fn walk(journal: &Path, mut last: Option<Batch>) -> io::Result<Ending> {
     let mut batches = Batches { reader: BufReader::with_capacity(READ, file), left: length };
     loop {
         let at = length - batches.left;
-        let rises =
+        let increases =
             |next: &Batch| last.is_none_or(|last| last.sequence_number < next.sequence_number);
-        match batches.next()?.filter(rises) {
+        match batches.next()?.filter(increases) {
             Some(next) => last = Some(next),
             None => {
                 batches.reader.seek(SeekFrom::Start(at))?;
@@ -174,11 +174,11 @@ fn only_zeros(reader: &mut impl io::BufRead) -> io::Result<bool> {
 }
 
 /// What a bad batch and those behind it say of the syncs before them.
-struct Told {
+struct Counters {
     /// What the bad one says itself, if it holds nothing else.
     own: Option<u64>,
-    least: u64,
-    most: u64,
+    min: u64,
+    max: u64,
 }
 
 /// What stands before the lengths of the first item of a batch: its start, and the item's kind, compression and
@@ -189,30 +189,31 @@ const BEFORE_LENGTHS: usize = 13 + 11;
 ///
 /// Each has a checksum of its own, and is found without its batch: whoever reads on from whatever looks like a batch
 /// reads as much as a client wants.
-fn later_syncs(journal: &Path, bad: u64, mark: Option<[u8; 8]>) -> io::Result<Option<Told>> {
+fn later_counters(journal: &Path, bad: u64, id: Option<[u8; 8]>) -> io::Result<Option<Counters>> {
     let mut file = File::open(journal)?;
     file.seek(SeekFrom::Start(bad))?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
-    let mut told: Option<Told> = None;
-    for length in SYNCS_BYTES {
+    let mut counters: Option<Counters> = None;
+    for length in COUNTER_BYTES {
         // How an item ends that has such a value: lengths of key and value, the latter twice, and the key.
-        let head = [&[1, 0, length, 0, 0, 0, length, 0, 0, 0][..], SYNCS].concat();
+        let head = [&[1, 0, length, 0, 0, 0, length, 0, 0, 0][..], SYNC_COUNTER].concat();
         for at in memchr::memmem::find_iter(&bytes, &head) {
             let value = bytes[at + head.len()..].iter().copied().take(length.into());
-            if let Some(syncs) = read_syncs(SYNCS, value.collect::<Bytes>())
-                && (mark.is_none() || syncs.mark == mark)
+            if let Some(syncs) = read_sync_counter(SYNC_COUNTER, value.collect::<Bytes>())
+                && (id.is_none() || syncs.id == id)
             {
                 let number = syncs.number;
-                let told = told.get_or_insert(Told { own: None, least: number, most: number });
-                (told.least, told.most) = (told.least.min(number), told.most.max(number));
+                let counters =
+                    counters.get_or_insert(Counters { own: None, min: number, max: number });
+                (counters.min, counters.max) = (counters.min.min(number), counters.max.max(number));
                 if at == BEFORE_LENGTHS {
-                    told.own = Some(number);
+                    counters.own = Some(number);
                 }
             }
         }
     }
-    Ok(told)
+    Ok(counters)
 }
 
 /// Reads batches one after the other.
@@ -253,12 +254,12 @@ impl Batches {
         let [END] = self.take()? else { return Ok(None) };
         let sum = u64::from_le_bytes(self.take()?);
         let magic: [u8; 4] = self.take()?;
-        let whole = sum == hash.finish() && magic == *MAGIC;
+        let intact = sum == hash.finish() && magic == *MAGIC;
         // Every batch that the driver writes has the number of syncs in it.
-        Ok(syncs.filter(|_| whole).map(|syncs| Batch { sequence_number, syncs }))
+        Ok(syncs.filter(|_| intact).map(|syncs| Batch { sequence_number, syncs }))
     }
 
-    fn item(&mut self, hash: &mut XxHash3_64) -> io::Result<Option<Syncs>> {
+    fn item(&mut self, hash: &mut XxHash3_64) -> io::Result<Option<SyncCounter>> {
         // Kind and compression, keyspace, lengths of key, value, and value as it lies here.
         let head: [u8; 20] = self.take()?;
         hash.write(&head);
@@ -268,7 +269,7 @@ impl Batches {
         hash.write(&key);
         let value = self.bytes(u64::from(value))?;
         hash.write(&value);
-        Ok(read_syncs(&key, value))
+        Ok(read_sync_counter(&key, value))
     }
 
     fn take<const N: usize>(&mut self) -> io::Result<[u8; N]> {

@@ -47,13 +47,13 @@ use jetwake::command::Command;
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::GroupName;
 
-use self::data_dir::Folder;
+use self::data_dir::DataDir;
 use self::engine::FsyncHook;
 use self::failure::damage;
 #[doc(hidden)]
 pub use self::files::{Usage, create_private, usage};
 use self::log::Logs;
-use self::log_thread::{Beside, LogThread};
+use self::log_thread::{GroupFiles, LogThread};
 use self::start::Found;
 use self::store::Stores;
 use self::store_thread::StoreThread;
@@ -123,12 +123,12 @@ pub struct Disk {
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
-    _folder: Folder,
+    _dir: DataDir,
 }
 
 impl std::fmt::Debug for Disk {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Disk").field("folder", &self._folder.path()).finish_non_exhaustive()
+        f.debug_struct("Disk").field("folder", &self._dir.path()).finish_non_exhaustive()
     }
 }
 
@@ -152,7 +152,7 @@ impl Worker {
     }
 
     /// Gives the command back if the thread is gone.
-    fn ask(&self, command: Command) -> Option<Command> {
+    fn submit(&self, command: Command) -> Option<Command> {
         match &self.queue {
             Some(queue) => queue.send(command).err().map(|refused| refused.0),
             None => Some(command),
@@ -192,25 +192,25 @@ impl Disk {
     /// [`DiskError`] if the folder is in use, is not of this format, or cannot be made. Damage in
     /// it is no error, but [`Opened::damage`].
     pub fn open(
-        folder: &Path,
+        dir: &Path,
         groups: &[GroupName],
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
-        let folder = Folder::open(folder)?;
-        let found = start::look(&folder, groups)?;
-        files::restrict_all(folder.path());
-        unclaimed::warn(folder.path(), &found, groups);
-        let Found { logs, stores, besides, opened } = found;
-        let disk = Self::start(folder, Arc::new(report), logs, stores, besides)?;
+        let dir = DataDir::open(dir)?;
+        let found = start::scan(&dir, groups)?;
+        files::restrict_all(dir.path());
+        unclaimed::warn(dir.path(), &found, groups);
+        let Found { logs, stores, group_files, opened } = found;
+        let disk = Self::start(dir, Arc::new(report), logs, stores, group_files)?;
         Ok((disk, opened))
     }
 
     fn start(
-        folder: Folder,
+        dir: DataDir,
         report: Report,
         logs: Result<Logs, Failure>,
         stores: Result<Stores, Failure>,
-        groups: Vec<Beside>,
+        groups: Vec<GroupFiles>,
     ) -> Result<Self, DiskError> {
         let log_fsyncs = logs.as_ref().map(Logs::fsync_hook).unwrap_or_default();
         let store_fsyncs = stores.as_ref().map(Stores::fsync_hook).unwrap_or_default();
@@ -232,7 +232,7 @@ impl Disk {
             report,
             log_fsyncs,
             store_fsyncs,
-            _folder: folder,
+            _dir: dir,
         })
     }
 
@@ -252,23 +252,23 @@ impl Disk {
     pub fn perform(&self, command: Command) -> Option<Command> {
         let refused = match &command {
             Command::Write { .. } | Command::Load { .. } | Command::LoadSnapshot { .. } => {
-                self.log.ask(command)
+                self.log.submit(command)
             }
             Command::Store { .. } | Command::SyncStore { .. } | Command::Read { .. } => {
-                self.store.ask(command)
+                self.store.submit(command)
             }
             _ => return Some(command),
         };
         if let Some(command) = refused {
-            self.refuse(command);
+            self.report_failed(command);
         }
         None
     }
 
     /// A thread of the disk ended by a panic: nothing is written any more, and that is said.
-    fn refuse(&self, command: Command) {
+    fn report_failed(&self, command: Command) {
         let what = "the thread of the disk ended unexpectedly";
-        let failure = Failure::Io(damage(self._folder.path(), None, what));
+        let failure = Failure::Io(damage(self._dir.path(), None, what));
         (self.report)(match command {
             Command::Write { id, group, .. } => Event::WriteFailed { group, write: id, failure },
             Command::Load { id, .. }
@@ -300,8 +300,8 @@ mod tests {
 
     #[test]
     fn a_disk_says_that_a_thread_of_it_is_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut disk, _) = Disk::open(folder.path(), &[], |_| {}).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (mut disk, _) = Disk::open(dir.path(), &[], |_| {}).unwrap();
         assert!(!disk.has_ended());
         disk.store = Worker::start("disk-store", drop).unwrap();
         for _ in 0..1000 {

@@ -12,13 +12,13 @@ use fjall::OwnedWriteBatch;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, GroupName, Index};
 
-use super::engine::{Engine, FsyncHook, guarded, seal, unseal};
+use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
 use super::failure::damage;
 
 /// Keys removed in one batch.
-const REMOVE_AT_ONCE: u64 = 4096;
+const MAX_DELETES_PER_BATCH: u64 = 4096;
 /// Damages named for one group; more of them help nobody.
-const DAMAGES: usize = 16;
+const MAX_FINDINGS: usize = 16;
 /// First byte of the keys of small values.
 const BOUNDS: u8 = b'b';
 const GROUP: u8 = b'g';
@@ -55,12 +55,12 @@ impl Logs {
     /// Opens the database, and gives numbers to groups that it has not seen: those `elsewhere`, or
     /// free ones. They are written by [`register`](Self::register).
     pub(super) fn open(
-        folder: PathBuf,
+        dir: PathBuf,
         groups: &[GroupName],
         elsewhere: &Numbers,
     ) -> Result<Self, Failure> {
-        let engine = Engine::open(&folder)?;
-        let own = guarded(&folder, || read_numbers(&engine))?;
+        let engine = Engine::open(&dir)?;
+        let own = catch_panic(&dir, || read_numbers(&engine))?;
         let known = elsewhere.clone().into_iter().chain(own.clone()).collect();
         let log = |(name, number): (&GroupName, u32)| Log {
             number,
@@ -115,8 +115,8 @@ impl Logs {
     /// If the database itself cannot be relied on.
     pub(super) fn check(&mut self, group: usize) -> Result<LogFound, Failure> {
         let mut found = Vec::new();
-        let folder = self.engine.folder().to_owned();
-        guarded(&folder, || self.check_records(group, &mut found))?;
+        let dir = self.engine.dir().to_owned();
+        catch_panic(&dir, || self.check_records(group, &mut found))?;
         let log = &self.logs[group];
         Ok(((log.before < log.last).then(|| (log.before.next(), log.last)), found))
     }
@@ -128,13 +128,13 @@ impl Logs {
         }
         let log = &self.logs[group];
         let (number, first, last) = (log.number, log.before.next(), log.last);
-        let (mut next, mut stray) = (first, Vec::new());
+        let (mut next, mut leftover) = (first, Vec::new());
         let (from, to) = (record_key(number, Index::ZERO), record_key(number, Index::MAX));
         for entry in self.engine.range_with_gaps(&self.engine.large, &from[..]..=&to[..]) {
             let (key, value) = entry?;
             let Some(index) = index_of(&key) else { continue };
             if index < first || index > last {
-                stray.push(index);
+                leftover.push(index);
                 continue;
             }
             if index != next {
@@ -144,7 +144,7 @@ impl Logs {
                 found.push(self.broken(group, index));
             }
             next = index.next();
-            if found.len() >= DAMAGES {
+            if found.len() >= MAX_FINDINGS {
                 return Ok(());
             }
         }
@@ -152,7 +152,7 @@ impl Logs {
             found.push(self.missing(group, next, last));
         }
         // What a crash left of a removal. A damaged log stays as it is.
-        if found.is_empty() { self.remove_each(number, stray) } else { Ok(()) }
+        if found.is_empty() { self.remove_each(number, leftover) } else { Ok(()) }
     }
 
     /// Takes on a log's bounds, or says what is wrong with them.
@@ -166,7 +166,7 @@ impl Logs {
         let Some((before, last)) = bounds.filter(|(before, last)| before <= last) else {
             let what =
                 format!("the bounds of the log of {}: wrong checksum", self.logs[group].name);
-            return Ok(Some(damage(self.engine.folder(), None, what)));
+            return Ok(Some(damage(self.engine.dir(), None, what)));
         };
         self.logs[group].before = Index::new(before);
         self.logs[group].last = Index::new(last);
@@ -183,7 +183,7 @@ impl Logs {
         let log = &mut self.logs[group];
         if index != log.last.next() || index == log.last {
             let what = format!("record {index} for {}: expected {}", log.name, log.last.next());
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         log.last = index;
         log.changed = true;
@@ -202,14 +202,14 @@ impl Logs {
                 "truncation of {} to {last}: the log begins behind {}",
                 log.name, log.before
             );
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
-        let (number, before, behind) = (log.number, log.before, log.last);
-        if last >= behind {
+        let (number, before, old_last) = (log.number, log.before, log.last);
+        if last >= old_last {
             return Ok(());
         }
         self.set_bounds(group, before, last)?;
-        self.remove(number, last.next(), behind)
+        self.remove(number, last.next(), old_last)
     }
 
     /// Removes every record up to this one, or all if there are fewer.
@@ -227,12 +227,12 @@ impl Logs {
     /// Removes every record; the next one has the place behind `last`.
     pub(super) fn reset(&mut self, group: usize, last: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
-        let (number, first, behind) = (log.number, log.before.next(), log.last);
+        let (number, first, old_last) = (log.number, log.before.next(), log.last);
         self.set_bounds(group, last, last)?;
-        if first > behind {
+        if first > old_last {
             return Ok(());
         }
-        self.remove(number, first, behind)
+        self.remove(number, first, old_last)
     }
 
     /// Records `first..=last`, as many as have room in `bytes` but at least one.
@@ -244,8 +244,8 @@ impl Logs {
         bytes: ByteCount,
     ) -> Result<Vec<Bytes>, Failure> {
         self.flush()?;
-        let folder = self.engine.folder();
-        guarded(folder, || self.read_records(group, first, last, bytes))
+        let dir = self.engine.dir();
+        catch_panic(dir, || self.read_records(group, first, last, bytes))
     }
 
     fn read_records(
@@ -261,10 +261,10 @@ impl Logs {
                 "records {first} to {last} of {}: the log has those behind {} up to {}",
                 log.name, log.before, log.last
             );
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         let (from, to) = (record_key(log.number, first), record_key(log.number, last));
-        let (mut records, mut room, mut next) = (Vec::new(), bytes.get(), first);
+        let (mut records, mut budget, mut next) = (Vec::new(), bytes.get(), first);
         for entry in self.engine.range_with_gaps(&self.engine.large, &from[..]..=&to[..]) {
             let (key, value) = entry?;
             if key[..] != record_key(log.number, next) {
@@ -276,16 +276,16 @@ impl Logs {
                 return if records.is_empty() { Err(broken) } else { Ok(records) };
             };
             let size = record.len() as u64;
-            if size > room && !records.is_empty() {
+            if size > budget && !records.is_empty() {
                 return Ok(records);
             }
-            room = room.saturating_sub(size);
+            budget = budget.saturating_sub(size);
             records.push(record);
             next = next.next();
         }
         if next <= last && records.is_empty() {
             let what = format!("record {next} of {} is missing", log.name);
-            return Err(Failure::Damaged(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Damaged(damage(self.engine.dir(), None, what)));
         }
         Ok(records)
     }
@@ -342,7 +342,7 @@ impl Logs {
         let mut indexes = indexes.into_iter().peekable();
         while indexes.peek().is_some() {
             let mut batch = self.engine.batch();
-            for index in indexes.by_ref().take(REMOVE_AT_ONCE as usize) {
+            for index in indexes.by_ref().take(MAX_DELETES_PER_BATCH as usize) {
                 batch.remove(&self.engine.large, record_key(number, index));
             }
             self.engine.commit(batch)?;
@@ -352,12 +352,12 @@ impl Logs {
 
     fn missing(&self, group: usize, first: Index, last: Index) -> Damage {
         let what = format!("records {first} to {last} of {} are missing", self.logs[group].name);
-        damage(self.engine.folder(), None, what)
+        damage(self.engine.dir(), None, what)
     }
 
     fn broken(&self, group: usize, index: Index) -> Damage {
         let what = format!("record {index} of {}: wrong checksum", self.logs[group].name);
-        damage(self.engine.folder(), None, what)
+        damage(self.engine.dir(), None, what)
     }
 }
 
@@ -370,7 +370,7 @@ pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
             unseal(&key, &value).and_then(|body| Some(u32::from_be_bytes(*body.first_chunk()?)));
         let Some(number) = number else {
             let what = format!("the number of group {}: wrong checksum", key[1..].escape_ascii());
-            return Err(Failure::Damaged(damage(engine.folder(), None, what)));
+            return Err(Failure::Damaged(damage(engine.dir(), None, what)));
         };
         known.insert(key[1..].to_vec(), number);
     }

@@ -15,20 +15,20 @@ use jetwake::ids::{GroupId, WriteId};
 use super::Report;
 use super::failure::{damage, from_io};
 use super::log::Logs;
-use super::recovery_state::StandingFile;
+use super::recovery_state::RecoveryFile;
 use super::snapshot::Snapshots;
 use super::vote::VoteFile;
 
 /// Bytes of records in one sync; what waits beyond them goes with the next.
 const SYNC_BYTES: usize = 8 << 20;
 /// Loads before what is written meanwhile is synced: each that is answered may bring the next one.
-const LOADS: u32 = 16;
+const MAX_LOADS_PER_SYNC: u32 = 16;
 
 /// What the thread owns.
 pub(super) struct LogThread {
     /// None if the database could not be opened: every write and load fails with this.
     pub(super) logs: Result<Logs, Failure>,
-    pub(super) groups: Vec<Beside>,
+    pub(super) groups: Vec<GroupFiles>,
     pub(super) report: Report,
     /// The last write performed and not yet synced.
     pub(super) through: Option<WriteId>,
@@ -39,10 +39,10 @@ pub(super) struct LogThread {
 }
 
 /// What lies beside a group's log.
-pub(super) struct Beside {
+pub(super) struct GroupFiles {
     pub(super) vote: VoteFile,
     pub(super) snapshots: Snapshots,
-    pub(super) standing: StandingFile,
+    pub(super) recovery: RecoveryFile,
     /// Why nothing more is written for the group: a write failed, and what came later must not
     /// stand without it.
     pub(super) failed: Option<Failure>,
@@ -52,16 +52,16 @@ impl LogThread {
     /// Works until the queue's other end is gone.
     pub(super) fn run(mut self, queue: &Receiver<Command>) {
         while let Ok(command) = queue.recv() {
-            self.take(command);
+            self.execute(command);
             let mut loads = 0;
             while self.pending_bytes() < SYNC_BYTES
-                && loads < LOADS
+                && loads < MAX_LOADS_PER_SYNC
                 && let Ok(command) = queue.try_recv()
             {
                 loads += u32::from(!matches!(command, Command::Write { .. }));
-                self.take(command);
+                self.execute(command);
             }
-            self.settle();
+            self.sync_and_report();
         }
         if let Ok(logs) = &mut self.logs {
             // All that was asked is reported; a failure now says nothing about it.
@@ -73,7 +73,7 @@ impl LogThread {
         self.logs.as_ref().map_or(0, Logs::pending_bytes)
     }
 
-    fn take(&mut self, command: Command) {
+    fn execute(&mut self, command: Command) {
         match command {
             Command::Write { id, group, change } => match self.write(group, change) {
                 Ok(()) => {
@@ -97,7 +97,7 @@ impl LogThread {
                 let loaded = self.known(group).and_then(|()| {
                     let snapshots = &self.groups[group.0 as usize].snapshots;
                     let loaded = snapshots.load(file, offset, bytes.get());
-                    loaded.map_err(|error| from_io(snapshots.folder(), &error))
+                    loaded.map_err(|error| from_io(snapshots.dir(), &error))
                 });
                 (self.report)(match loaded {
                     Ok(part) => Event::SnapshotLoaded { load: id, part },
@@ -120,18 +120,18 @@ impl LogThread {
     fn write(&mut self, group: GroupId, change: LogChange) -> Result<(), Failure> {
         self.known(group)?;
         let at = group.0 as usize;
-        let beside_the_log = matches!(
+        let has_own_file = matches!(
             change,
             LogChange::TermAndVote(_)
                 | LogChange::Snapshot { .. }
                 | LogChange::PlaceSnapshot { .. }
                 | LogChange::Standing(_)
         );
-        if beside_the_log {
-            self.settle();
+        if has_own_file {
+            self.sync_and_report();
         }
-        let beside = &mut self.groups[at];
-        if let Some(failure) = &beside.failed {
+        let files = &mut self.groups[at];
+        if let Some(failure) = &files.failed {
             return Err(failure.clone());
         }
         let logs = self.logs.as_mut().map_err(|failure| failure.clone())?;
@@ -141,31 +141,30 @@ impl LogThread {
             LogChange::Compact { through } => logs.compact(at, through),
             LogChange::Reset { last } => logs.reset(at, last),
             LogChange::TermAndVote(vote) => {
-                beside.vote.write(&vote).map_err(|error| from_io(beside.vote.path(), &error))
+                files.vote.write(&vote).map_err(|error| from_io(files.vote.path(), &error))
             }
-            LogChange::Snapshot { index, term, file } => beside
+            LogChange::Snapshot { index, term, file } => files
                 .snapshots
                 .write(index, term, &file)
-                .map_err(|error| from_io(beside.snapshots.folder(), &error)),
+                .map_err(|error| from_io(files.snapshots.dir(), &error)),
             LogChange::SnapshotPart { offset, part } => {
                 self.unsynced_parts.insert(group);
-                beside
+                files
                     .snapshots
                     .write_part(offset, &part)
-                    .map_err(|error| from_io(beside.snapshots.folder(), &error))
+                    .map_err(|error| from_io(files.snapshots.dir(), &error))
             }
-            LogChange::PlaceSnapshot { index, term, length } => beside
+            LogChange::PlaceSnapshot { index, term, length } => files
                 .snapshots
                 .place(index, term, length)
-                .map_err(|error| from_io(beside.snapshots.folder(), &error)),
-            LogChange::DropSnapshotParts => beside
-                .snapshots
-                .drop_parts()
-                .map_err(|error| from_io(beside.snapshots.folder(), &error)),
-            LogChange::Standing(standing) => beside
-                .standing
-                .write(&standing)
-                .map_err(|error| from_io(beside.standing.path(), &error)),
+                .map_err(|error| from_io(files.snapshots.dir(), &error)),
+            LogChange::DropSnapshotParts => {
+                files.snapshots.drop_parts().map_err(|error| from_io(files.snapshots.dir(), &error))
+            }
+            LogChange::Standing(recovery) => files
+                .recovery
+                .write(&recovery)
+                .map_err(|error| from_io(files.recovery.path(), &error)),
             other => {
                 let what = format!("a change that this disk does not know: {other:?}");
                 Err(Failure::Io(damage("".as_ref(), None, what)))
@@ -174,7 +173,7 @@ impl LogThread {
     }
 
     /// Syncs what was performed, and reports it.
-    fn settle(&mut self) {
+    fn sync_and_report(&mut self) {
         let Some(through) = self.through.take() else { return };
         let unsynced = std::mem::take(&mut self.unsynced);
         self.sync_parts(&unsynced);
@@ -194,9 +193,9 @@ impl LogThread {
     /// Syncs the snapshots that are written in parts. One that fails is its group's affair alone.
     fn sync_parts(&mut self, unsynced: &BTreeMap<GroupId, WriteId>) {
         for group in std::mem::take(&mut self.unsynced_parts) {
-            let Some(beside) = self.groups.get_mut(group.0 as usize) else { continue };
-            let synced = beside.snapshots.sync_parts();
-            let failure = synced.map_err(|error| from_io(beside.snapshots.folder(), &error));
+            let Some(files) = self.groups.get_mut(group.0 as usize) else { continue };
+            let synced = files.snapshots.sync_parts();
+            let failure = synced.map_err(|error| from_io(files.snapshots.dir(), &error));
             if let (Err(failure), Some(write)) = (failure, unsynced.get(&group)) {
                 self.fail(group, *write, failure);
             }
@@ -204,8 +203,8 @@ impl LogThread {
     }
 
     fn fail(&mut self, group: GroupId, write: WriteId, failure: Failure) {
-        if let Some(beside) = self.groups.get_mut(group.0 as usize) {
-            beside.failed.get_or_insert_with(|| failure.clone());
+        if let Some(files) = self.groups.get_mut(group.0 as usize) {
+            files.failed.get_or_insert_with(|| failure.clone());
         }
         (self.report)(Event::WriteFailed { group, write, failure });
     }
@@ -220,7 +219,7 @@ mod tests {
     use jetwake::ids::{ByteCount, GroupName, Index, LoadId};
 
     use super::*;
-    use crate::data_dir::Folder;
+    use crate::data_dir::DataDir;
     use crate::start;
 
     const GROUP: GroupId = GroupId(0);
@@ -233,9 +232,9 @@ mod tests {
     /// Red when loads keep a write from being synced: each that is answered may bring the next one.
     #[test]
     fn a_sync_does_not_wait_until_nobody_loads() {
-        let folder = tempfile::tempdir().unwrap();
-        let held = Folder::open(folder.path()).unwrap();
-        let found = start::look(&held, &[GroupName::new("S").unwrap()]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let held = DataDir::open(dir.path()).unwrap();
+        let found = start::scan(&held, &[GroupName::new("S").unwrap()]).unwrap();
         let (queue, commands) = channel();
         let change = LogChange::Append { index: Index::new(1), record: Bytes::from_static(b"one") };
         queue.send(Command::Write { id: WriteId::new(1), group: GROUP, change }).unwrap();
@@ -254,7 +253,7 @@ mod tests {
         };
         let thread = LogThread {
             logs: found.logs,
-            groups: found.besides,
+            groups: found.group_files,
             report: Arc::new(report),
             through: None,
             unsynced: BTreeMap::new(),

@@ -7,7 +7,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use jetwake::event::{Damage, Impairment, Loss, Standing};
+use jetwake::event::{Damage, Impairment, Loss, RecoveryStatus};
 
 use super::DiskError;
 use super::data_dir::replace;
@@ -17,33 +17,33 @@ const MAGIC: &[u8; 8] = b"jwstand1";
 
 /// The file of one group.
 #[derive(Debug)]
-pub(super) struct StandingFile {
+pub(super) struct RecoveryFile {
     path: PathBuf,
     group: String,
 }
 
-impl StandingFile {
+impl RecoveryFile {
     /// Reads the file; nothing is known without one.
     ///
     /// # Errors
     /// If the system refuses it.
-    pub(super) fn open(path: PathBuf, group: &str) -> Result<(Self, Standing), DiskError> {
+    pub(super) fn open(path: PathBuf, group: &str) -> Result<(Self, RecoveryStatus), DiskError> {
         let this = Self { path, group: group.into() };
-        let standing = match fs::read(&this.path) {
+        let status = match fs::read(&this.path) {
             Ok(bytes) => this
                 .decode(&bytes)
-                .unwrap_or_else(|| worst(damage(&this.path, Some(0), "wrong checksum"))),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Standing::Unknown,
-            Err(error) => worst(unreadable(&this.path, error)?),
+                .unwrap_or_else(|| all_lost(damage(&this.path, Some(0), "wrong checksum"))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => RecoveryStatus::Unknown,
+            Err(error) => all_lost(unreadable(&this.path, error)?),
         };
-        Ok((this, standing))
+        Ok((this, status))
     }
 
-    fn decode(&self, bytes: &[u8]) -> Option<Standing> {
+    fn decode(&self, bytes: &[u8]) -> Option<RecoveryStatus> {
         let (body, sum) = bytes.split_last_chunk::<4>()?;
         let body = body.strip_prefix(MAGIC)?;
-        let whole = u32::from_le_bytes(*sum) == self.sum(body);
-        whole.then(|| postcard::from_bytes(body).ok()).flatten()
+        let intact = u32::from_le_bytes(*sum) == self.sum(body);
+        intact.then(|| postcard::from_bytes(body).ok()).flatten()
     }
 
     /// The group's name is in the checksum: the file of another group does not pass.
@@ -52,8 +52,8 @@ impl StandingFile {
     }
 
     /// Replaces what it says; synced when it returns.
-    pub(super) fn write(&self, standing: &Standing) -> io::Result<()> {
-        let body = postcard::to_allocvec(standing).map_err(io::Error::other)?;
+    pub(super) fn write(&self, status: &RecoveryStatus) -> io::Result<()> {
+        let body = postcard::to_allocvec(status).map_err(io::Error::other)?;
         let bytes = [&MAGIC[..], &body, &self.sum(&body).to_le_bytes()].concat();
         replace(&self.path, &bytes)
     }
@@ -64,8 +64,8 @@ impl StandingFile {
     }
 }
 
-fn worst(damage: Damage) -> Standing {
-    Standing::Impaired(Impairment { lost: Loss::Everything, found: vec![damage] })
+fn all_lost(damage: Damage) -> RecoveryStatus {
+    RecoveryStatus::Impaired(Impairment { lost: Loss::Everything, found: vec![damage] })
 }
 
 #[cfg(test)]
@@ -74,19 +74,19 @@ mod tests {
 
     #[test]
     fn a_standing_is_kept_and_a_spoilt_one_says_the_worst() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("S");
-        let open = |group| StandingFile::open(path.clone(), group).unwrap();
-        let (file, standing) = open("S");
-        assert_eq!(standing, Standing::Unknown);
-        file.write(&Standing::Whole).unwrap();
-        assert_eq!(open("S").1, Standing::Whole);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("S");
+        let open = |group| RecoveryFile::open(path.clone(), group).unwrap();
+        let (file, status) = open("S");
+        assert_eq!(status, RecoveryStatus::Unknown);
+        file.write(&RecoveryStatus::Whole).unwrap();
+        assert_eq!(open("S").1, RecoveryStatus::Whole);
         let (_, of_another) = open("T");
-        assert!(matches!(of_another, Standing::Impaired(_)));
+        assert!(matches!(of_another, RecoveryStatus::Impaired(_)));
         let mut bytes = fs::read(&path).unwrap();
         bytes[9] ^= 1;
         fs::write(&path, bytes).unwrap();
-        let (_, Standing::Impaired(Impairment { lost, found })) = open("S") else {
+        let (_, RecoveryStatus::Impaired(Impairment { lost, found })) = open("S") else {
             panic!("it passes");
         };
         assert_eq!((lost, found.len()), (Loss::Everything, 1));

@@ -15,7 +15,7 @@ use jetwake::event::{Damage, SnapshotFound};
 use jetwake::ids::{Index, Term};
 
 use super::DiskError;
-use super::data_dir::{make_folder, replace, sync_folder};
+use super::data_dir::{make_dir, replace, sync_dir};
 use super::failure::unreadable;
 use super::files::private_file;
 
@@ -23,12 +23,12 @@ const PREFIX: &str = "snapshot.";
 /// Where parts are gathered; a start removes what has this ending.
 const PARTS: &str = "parts.tmp";
 /// Bytes of a snapshot that a start hands in whole.
-const WHOLE: u64 = 1 << 20;
+const MAX_UNCHUNKED_BYTES: u64 = 1 << 20;
 
 /// The snapshots of one group.
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    folder: PathBuf,
+    dir: PathBuf,
     current: Option<(Index, PathBuf)>,
     parts: Option<Parts>,
 }
@@ -49,8 +49,8 @@ impl Snapshots {
     ///
     /// # Errors
     /// If the system refuses it.
-    pub(super) fn open(folder: PathBuf) -> Result<Found, DiskError> {
-        let mut this = Self { folder, current: None, parts: None };
+    pub(super) fn open(dir: PathBuf) -> Result<Found, DiskError> {
+        let mut this = Self { dir, current: None, parts: None };
         match this.find() {
             Ok(newest) => Ok((this, newest, None)),
             Err((path, error)) => Ok((this, None, Some(unreadable(&path, error)?))),
@@ -58,9 +58,9 @@ impl Snapshots {
     }
 
     fn find(&mut self) -> Result<Option<SnapshotFound>, (PathBuf, io::Error)> {
-        let at = |error| (self.folder.clone(), error);
+        let at = |error| (self.dir.clone(), error);
         let mut found: Vec<(Index, Term, PathBuf)> = Vec::new();
-        let entries = match fs::read_dir(&self.folder) {
+        let entries = match fs::read_dir(&self.dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             entries => entries.map_err(at)?,
         };
@@ -73,7 +73,7 @@ impl Snapshots {
             }
         }
         // A process that was killed may have renamed a file and not synced that.
-        sync_folder(&self.folder).map_err(at)?;
+        sync_dir(&self.dir).map_err(at)?;
         found.sort();
         let Some((index, _, path)) = found.pop() else { return Ok(None) };
         let newest = newest(&path).map_err(|error| (path.clone(), error))?;
@@ -87,18 +87,18 @@ impl Snapshots {
 
     /// Puts a snapshot in the place of the one before; durable when it returns.
     pub(super) fn write(&mut self, index: Index, term: Term, file: &[u8]) -> io::Result<()> {
-        make_folder(&self.folder)?;
+        make_dir(&self.dir)?;
         let path = self.path(index, term);
         replace(&path, file)?;
-        self.forget_before(index, path)
+        self.set_current(index, path)
     }
 
     /// Adds a part to the file that is to be the next snapshot; [`sync_parts`](Self::sync_parts)
     /// makes it durable.
     pub(super) fn write_part(&mut self, offset: u64, part: &[u8]) -> io::Result<()> {
         if offset == 0 {
-            make_folder(&self.folder)?;
-            let file = private_file().read(true).truncate(true).open(self.folder.join(PARTS))?;
+            make_dir(&self.dir)?;
+            let file = private_file().read(true).truncate(true).open(self.dir.join(PARTS))?;
             self.parts = Some(Parts { file, length: 0, synced: false });
         }
         let parts = self.parts_of_length(offset)?;
@@ -120,16 +120,16 @@ impl Snapshots {
     pub(super) fn place(&mut self, index: Index, term: Term, length: u64) -> io::Result<()> {
         self.parts_of_length(length)?.file.sync_all()?;
         let path = self.path(index, term);
-        fs::rename(self.folder.join(PARTS), &path)?;
-        sync_folder(&self.folder)?;
+        fs::rename(self.dir.join(PARTS), &path)?;
+        sync_dir(&self.dir)?;
         self.parts = None;
-        self.forget_before(index, path)
+        self.set_current(index, path)
     }
 
     /// Forgets the file in parts.
     pub(super) fn drop_parts(&mut self) -> io::Result<()> {
         match self.parts.take() {
-            Some(_) => fs::remove_file(self.folder.join(PARTS)),
+            Some(_) => fs::remove_file(self.dir.join(PARTS)),
             None => Ok(()),
         }
     }
@@ -158,10 +158,10 @@ impl Snapshots {
 
     fn path(&self, index: Index, term: Term) -> PathBuf {
         // Not `with_extension`: the name's last number must stay.
-        self.folder.join(format!("{PREFIX}{term}.{index}.jws"))
+        self.dir.join(format!("{PREFIX}{term}.{index}.jws"))
     }
 
-    fn forget_before(&mut self, index: Index, path: PathBuf) -> io::Result<()> {
+    fn set_current(&mut self, index: Index, path: PathBuf) -> io::Result<()> {
         let before = self.current.replace((index, path.clone()));
         match before.filter(|(_, before)| *before != path) {
             Some((_, before)) => fs::remove_file(before),
@@ -175,14 +175,14 @@ impl Snapshots {
     }
 
     /// Where they lie.
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
 fn newest(path: &Path) -> io::Result<SnapshotFound> {
     let length = fs::metadata(path)?.len();
-    match length > WHOLE {
+    match length > MAX_UNCHUNKED_BYTES {
         true => Ok(SnapshotFound::InParts { length }),
         false => fs::read(path).map(Bytes::from).map(SnapshotFound::Whole),
     }

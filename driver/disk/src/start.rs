@@ -9,15 +9,15 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use jetwake::event::{Damage, Damaged, Failure, Impairment, Loss, Opened, Standing};
+use jetwake::event::{Damage, Damaged, Failure, Impairment, Loss, Opened, RecoveryStatus};
 use jetwake::ids::GroupName;
 
 use super::DiskError;
-use super::data_dir::{Folder, file_name, sync_folder};
+use super::data_dir::{DataDir, file_name, sync_dir};
 use super::failure::{damage, into_damage};
 use super::log::{LogFound, Logs, Numbers, assign};
-use super::log_thread::Beside;
-use super::recovery_state::StandingFile;
+use super::log_thread::GroupFiles;
+use super::recovery_state::RecoveryFile;
 use super::snapshot::Snapshots;
 use super::store::{StoreFound, Stores};
 use super::vote::VoteFile;
@@ -26,13 +26,13 @@ use super::vote::VoteFile;
 pub(super) struct Found {
     pub(super) logs: Result<Logs, Failure>,
     pub(super) stores: Result<Stores, Failure>,
-    pub(super) besides: Vec<Beside>,
+    pub(super) group_files: Vec<GroupFiles>,
     pub(super) opened: Vec<Opened>,
 }
 
 /// Reads and checks what there is of each group.
-pub(super) fn look(folder: &Folder, groups: &[GroupName]) -> Result<Found, DiskError> {
-    let (log_at, store_at) = (folder.inside("log")?, folder.inside("store")?);
+pub(super) fn scan(dir: &DataDir, groups: &[GroupName]) -> Result<Found, DiskError> {
+    let (log_at, store_at) = (dir.subdir("log")?, dir.subdir("store")?);
     let stores = Stores::open(store_at.clone());
     let known = stores.as_ref().map_or_else(|_| Numbers::new(), |stores| stores.numbers().clone());
     let logs = open_logs(&log_at, groups, &known);
@@ -41,13 +41,13 @@ pub(super) fn look(folder: &Folder, groups: &[GroupName]) -> Result<Found, DiskE
         Err(_) => assign(groups, &known),
     };
     let numbered: Vec<_> = numbers.into_iter().zip(groups.iter().cloned()).collect();
-    let (besides, mut opened) = look_beside(folder, &numbered)?;
+    let (group_files, mut opened) = open_group_files(dir, &numbered)?;
     let logs = match logs {
         Err(Failure::Damaged(found)) => {
-            for (beside, opened) in besides.iter().zip(&mut opened) {
-                impair(&beside.standing, opened, &found)?;
+            for (files, opened) in group_files.iter().zip(&mut opened) {
+                impair(&files.recovery, opened, &found)?;
             }
-            let moved = move_aside(&log_at, &found)?;
+            let moved = quarantine(&log_at, &found)?;
             for opened in &mut opened {
                 opened.damage.push(Damaged::Log(moved.clone()));
             }
@@ -55,34 +55,34 @@ pub(super) fn look(folder: &Folder, groups: &[GroupName]) -> Result<Found, DiskE
         }
         logs => logs,
     };
-    let logs = note_logs(logs, &log_at, &besides, &mut opened)?;
+    let logs = note_logs(logs, &log_at, &group_files, &mut opened)?;
     let stores = match &logs {
         Ok(_) => note_stores(stores, &store_at, &numbered, &mut opened)?,
         // The log said it already.
         Err(failure) => Err(failure.clone()),
     };
-    Ok(Found { logs, stores, besides, opened })
+    Ok(Found { logs, stores, group_files, opened })
 }
 
 /// Reads the files that each group has for itself.
-fn look_beside(
-    folder: &Folder,
+fn open_group_files(
+    dir: &DataDir,
     groups: &[(u32, GroupName)],
-) -> Result<(Vec<Beside>, Vec<Opened>), DiskError> {
-    let (votes, snapshots) = (folder.inside("votes")?, folder.inside("snapshots")?);
-    let standings = folder.inside("standing")?;
-    let look = |(number, name): &(u32, GroupName)| {
+) -> Result<(Vec<GroupFiles>, Vec<Opened>), DiskError> {
+    let (votes, snapshots) = (dir.subdir("votes")?, dir.subdir("snapshots")?);
+    let recovery_dir = dir.subdir("standing")?;
+    let scan = |(number, name): &(u32, GroupName)| {
         let file = file_name(name, *number);
         let (vote, term_and_vote, bad_vote) = VoteFile::open(votes.join(&file), name.as_str())?;
-        let (standing, says) = StandingFile::open(standings.join(&file), name.as_str())?;
+        let (recovery, status) = RecoveryFile::open(recovery_dir.join(&file), name.as_str())?;
         let (snapshots, snapshot, bad_snapshot) = Snapshots::open(snapshots.join(&file))?;
         let mut opened =
-            Opened { vote: term_and_vote, standing: says, snapshot, ..Opened::default() };
+            Opened { vote: term_and_vote, standing: status, snapshot, ..Opened::default() };
         opened.damage.extend(bad_vote.map(Damaged::Vote));
         opened.damage.extend(bad_snapshot.map(Damaged::Snapshot));
-        Ok((Beside { vote, snapshots, standing, failed: None }, opened))
+        Ok((GroupFiles { vote, snapshots, recovery, failed: None }, opened))
     };
-    let found: Vec<_> = groups.iter().map(look).collect::<Result<_, DiskError>>()?;
+    let found: Vec<_> = groups.iter().map(scan).collect::<Result<_, DiskError>>()?;
     Ok(found.into_iter().unzip())
 }
 
@@ -100,7 +100,7 @@ fn open_logs(
 fn note_logs(
     logs: Result<(Logs, Vec<LogFound>), Failure>,
     at: &Path,
-    besides: &[Beside],
+    group_files: &[GroupFiles],
     opened: &mut [Opened],
 ) -> Result<Result<Logs, Failure>, DiskError> {
     let (mut logs, found) = match logs {
@@ -116,39 +116,39 @@ fn note_logs(
         opened.log = bounds;
         opened.damage.extend(damages.into_iter().map(Damaged::Log));
     }
-    for (group, (beside, opened)) in besides.iter().zip(opened).enumerate() {
-        let impaired = matches!(opened.standing, Standing::Impaired(_));
-        if logs.is_new(group) && !impaired && has_promised(opened) {
+    for (group, (files, opened)) in group_files.iter().zip(opened).enumerate() {
+        let impaired = matches!(opened.standing, RecoveryStatus::Impaired(_));
+        if logs.is_new(group) && !impaired && has_hard_state(opened) {
             let lost = damage(at, None, "nothing of a group of which there are other files");
-            impair(&beside.standing, opened, &lost)?;
+            impair(&files.recovery, opened, &lost)?;
             opened.damage.push(Damaged::Log(lost));
         }
         let before = logs.before(group);
-        let what = match beside.snapshots.index() {
+        let what = match files.snapshots.index() {
             Some(index) if index < before => {
                 format!("the snapshot covers up to {index}, but the log begins behind {before}")
             }
             None if before.get() > 0 => format!("no snapshot, but the log begins behind {before}"),
             _ => continue,
         };
-        opened.damage.push(Damaged::Snapshot(damage(beside.snapshots.folder(), None, what)));
+        opened.damage.push(Damaged::Snapshot(damage(files.snapshots.dir(), None, what)));
     }
     // Only now: a group that the database knows is not taken for one that it lost.
     Ok(logs.register().map(|()| logs))
 }
 
 /// Whether there is anything that a member writes before it promises something.
-fn has_promised(opened: &Opened) -> bool {
+fn has_hard_state(opened: &Opened) -> bool {
     let known = |damaged: &Damaged| !matches!(damaged, Damaged::Log(_));
     opened.vote.is_some()
         || opened.snapshot.is_some()
-        || opened.standing == Standing::Whole
+        || opened.standing == RecoveryStatus::Whole
         || opened.damage.iter().any(known)
 }
 
 /// Writes down that a group's records are lost.
-fn impair(file: &StandingFile, opened: &mut Opened, lost: &Damage) -> Result<(), DiskError> {
-    if matches!(opened.standing, Standing::Impaired(_)) {
+fn impair(file: &RecoveryFile, opened: &mut Opened, lost: &Damage) -> Result<(), DiskError> {
+    if matches!(opened.standing, RecoveryStatus::Impaired(_)) {
         // The core adds what is lost now.
         return Ok(());
     }
@@ -157,7 +157,7 @@ fn impair(file: &StandingFile, opened: &mut Opened, lost: &Damage) -> Result<(),
         None => Loss::Everything,
     };
     let found = vec![lost.clone()];
-    opened.standing = Standing::Impaired(Impairment { lost: loss, found });
+    opened.standing = RecoveryStatus::Impaired(Impairment { lost: loss, found });
     file.write(&opened.standing).map_err(|error| DiskError::io(file.path(), error))
 }
 
@@ -179,7 +179,7 @@ fn note_stores(
 ) -> Result<Result<Stores, Failure>, DiskError> {
     let mut checked = stores.and_then(|stores| check_stores(stores, groups));
     if let Err(Failure::Damaged(found)) = &checked {
-        let moved = move_aside(at, found)?;
+        let moved = quarantine(at, found)?;
         for opened in &mut *opened {
             opened.damage.push(Damaged::Store(moved.clone()));
         }
@@ -206,12 +206,12 @@ fn note_stores(
 }
 
 /// Gives a damaged database another name, under which it stays; what to say of it.
-fn move_aside(at: &Path, found: &Damage) -> Result<Damage, DiskError> {
+fn quarantine(at: &Path, found: &Damage) -> Result<Damage, DiskError> {
     let io = |error| DiskError::io(at, error);
-    let aside = free_name(at);
-    fs::rename(at, &aside).map_err(io)?;
-    at.parent().map_or(Ok(()), sync_folder).map_err(io)?;
-    let what = format!("{}; the whole database was moved to {}", found.what, aside.display());
+    let target = free_name(at);
+    fs::rename(at, &target).map_err(io)?;
+    at.parent().map_or(Ok(()), sync_dir).map_err(io)?;
+    let what = format!("{}; the whole database was moved to {}", found.what, target.display());
     Ok(Damage { what, ..found.clone() })
 }
 

@@ -13,18 +13,18 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use fjall::OwnedWriteBatch;
-use jetwake::command::{Mend, Place, StoreChange};
+use jetwake::command::{Place, RepairRange, StoreChange};
 use jetwake::event::{Damage, Failure, LostMessages, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, GroupName, Index, Sequence, Term};
 
 use super::block::{BadPlace, Block, Table, cut};
-use super::engine::{Engine, FsyncHook, guarded, seal, unseal};
+use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
 use super::failure::{damage, into_damage};
 use super::log::{Numbers, read_numbers, write_numbers};
 use super::removed::Removed;
 
 /// Damages named for one group; more of them help nobody.
-const DAMAGES: usize = 16;
+const MAX_FINDINGS: usize = 16;
 /// First byte of the keys of small values.
 const MARK: u8 = b'm';
 const REMOVED: u8 = b'r';
@@ -107,9 +107,9 @@ impl Summary {
 
 impl Stores {
     /// Opens the database.
-    pub(super) fn open(folder: PathBuf) -> Result<Self, Failure> {
-        let engine = Engine::open(&folder)?;
-        let numbers = guarded(&folder, || {
+    pub(super) fn open(dir: PathBuf) -> Result<Self, Failure> {
+        let engine = Engine::open(&dir)?;
+        let numbers = catch_panic(&dir, || {
             // A table that cannot be read stops the engine once it merges it.
             engine.check_tables(&engine.large)?;
             read_numbers(&engine)
@@ -131,7 +131,7 @@ impl Stores {
     /// The last stream configuration of the group with this number on disk, if it is readable.
     pub(super) fn configuration_of(&self, number: u32) -> Option<Bytes> {
         let key = group_key(CONFIGURED, number);
-        let value = guarded(self.engine.folder(), || self.engine.get(&self.engine.small, &key));
+        let value = catch_panic(self.engine.dir(), || self.engine.get(&self.engine.small, &key));
         unseal(&key, &value.ok()??)
     }
 
@@ -159,8 +159,8 @@ impl Stores {
     /// # Errors
     /// If the database itself cannot be relied on.
     pub(super) fn check(&mut self, group: usize) -> Result<StoreFound, Failure> {
-        let folder = self.engine.folder().to_owned();
-        guarded(&folder, || {
+        let dir = self.engine.dir().to_owned();
+        catch_panic(&dir, || {
             let mut damage = Vec::new();
             let mark = self.read_mark(group, &mut damage)?;
             let mut only_adds = None;
@@ -228,7 +228,7 @@ impl Stores {
                 let last = Sequence::ZERO;
                 let removed = Removed::default();
                 blocks.insert(first, Summary { last, count: 0, removed, unreadable: true });
-                if found.len() < DAMAGES {
+                if found.len() < MAX_FINDINGS {
                     let what = format!("the table of messages from {first}: wrong checksum");
                     found.push(into_damage(self.broken(group, &what)));
                 }
@@ -242,19 +242,19 @@ impl Stores {
                 block.removed = removed;
             } else {
                 block.unreadable = true;
-                if found.len() < DAMAGES {
+                if found.len() < MAX_FINDINGS {
                     let what = format!("the removals among messages from {first}: wrong checksum");
                     found.push(into_damage(self.broken(group, &what)));
                 }
             }
         }
         let store = &mut self.stores[group];
-        let mut behind = mark.map(|mark| mark.last.next());
+        let mut following = mark.map(|mark| mark.last.next());
         for (first, block) in blocks.iter_mut().rev() {
             if block.last == Sequence::ZERO {
-                block.last = behind.map_or(*first, Sequence::previous).max(*first);
+                block.last = following.map_or(*first, Sequence::previous).max(*first);
             }
-            behind = Some(*first);
+            following = Some(*first);
         }
         store.last = blocks.values().map(|block| block.last).max().unwrap_or_default();
         store.blocks = blocks;
@@ -296,7 +296,7 @@ impl Stores {
                 self.add_all(group, &exchange.block, &exchange.places, &mut batch)?;
             }
             StoreChange::Remove(ranges) => gone = self.remove(group, &ranges, &mut batch)?,
-            StoreChange::Mend(mend) => self.mend(group, &mend, &mut batch)?,
+            StoreChange::Mend(repair) => self.repair(group, &repair, &mut batch)?,
             StoreChange::Clear => {
                 gone = self.clear(group, &mut batch)?;
             }
@@ -344,25 +344,25 @@ impl Stores {
     }
 
     /// Puts messages in the place of those that are lost, or are not believed.
-    fn mend(
+    fn repair(
         &mut self,
         group: usize,
-        mend: &Mend,
+        repair: &RepairRange,
         batch: &mut OwnedWriteBatch,
     ) -> Result<(), Failure> {
-        let mut blocks = cut(&mend.block, &mend.places, mend.first.previous())
+        let mut blocks = cut(&repair.block, &repair.places, repair.first.previous())
             .map_err(|BadPlace(what)| self.refused(group, &what))?;
-        if mend.places.last().is_some_and(|place| place.sequence > mend.last) {
-            let what = format!("messages behind {} in their place", mend.last);
+        if repair.places.last().is_some_and(|place| place.sequence > repair.last) {
+            let what = format!("messages behind {} in their place", repair.last);
             return Err(self.refused(group, &what));
         }
-        let overlapping = self.overlapping(group, mend.first, mend.last);
+        let overlapping = self.overlapping(group, repair.first, repair.last);
         for first in &overlapping {
-            blocks.extend(self.around(group, *first, mend)?);
+            blocks.extend(self.around(group, *first, repair)?);
         }
         for first in overlapping {
             self.stores[group].blocks.remove(&first);
-            self.forget(group, first);
+            self.evict(group, first);
             if blocks.iter().any(|block| block.first() == first) {
                 // One batch must not write a key twice: the block is overwritten, its removals go.
                 let key = small_key(REMOVED, self.stores[group].number, first);
@@ -383,10 +383,10 @@ impl Stores {
         &mut self,
         group: usize,
         first: Sequence,
-        mend: &Mend,
+        repair: &RepairRange,
     ) -> Result<Vec<Block>, Failure> {
         let Some(known) = self.stores[group].blocks.get(&first) else { return Ok(Vec::new()) };
-        if first >= mend.first && known.last <= mend.last {
+        if first >= repair.first && known.last <= repair.last {
             return Ok(Vec::new());
         }
         let block = self.block(group, first)?;
@@ -394,7 +394,7 @@ impl Stores {
         let part = |inside: &dyn Fn(Sequence) -> bool| {
             block.only(|at| !known.removed.contains(at) && inside(block.places[at].sequence))
         };
-        let parts = [part(&|at| at < mend.first), part(&|at| at > mend.last)];
+        let parts = [part(&|at| at < repair.first), part(&|at| at > repair.last)];
         Ok(parts.into_iter().filter(|part| !part.places.is_empty()).collect())
     }
 
@@ -430,18 +430,18 @@ impl Stores {
         group: usize,
         first: Sequence,
         last: Sequence,
-        most: usize,
+        max_messages: usize,
         bytes: ByteCount,
     ) -> Result<(Vec<StoredMessage>, Option<Sequence>), ReadFailure> {
-        let folder = self.engine.folder().to_owned();
-        let (mut messages, mut room) = (Vec::new(), bytes.get());
+        let dir = self.engine.dir().to_owned();
+        let (mut messages, mut budget) = (Vec::new(), bytes.get());
         if first > last {
             return Ok((messages, None));
         }
         // Blocks are found one by one: a read that stops early costs what it gives.
         let mut from = first;
         while let Some(begin) = self.next_block(group, from, last) {
-            let block = guarded(&folder, || self.block(group, begin));
+            let block = catch_panic(&dir, || self.block(group, begin));
             let Some(summary) = self.stores[group].blocks.get(&begin) else { break };
             let block = match block {
                 Ok(block) => block,
@@ -465,10 +465,10 @@ impl Stores {
                     continue;
                 }
                 let size = u64::from(place.length);
-                if messages.len() >= most || (size > room && !messages.is_empty()) {
+                if messages.len() >= max_messages || (size > budget && !messages.is_empty()) {
                     return Ok((messages, Some(place.sequence)));
                 }
-                room = room.saturating_sub(size);
+                budget = budget.saturating_sub(size);
                 let record = block.message(place);
                 messages.push(StoredMessage { sequence: place.sequence, record });
             }
@@ -519,7 +519,7 @@ impl Stores {
         Ok(block)
     }
 
-    fn forget(&mut self, group: usize, first: Sequence) {
+    fn evict(&mut self, group: usize, first: Sequence) {
         self.recent = self.recent.take().filter(|(of, at, _)| (*of, *at) != (group, first));
     }
 
@@ -535,12 +535,12 @@ impl Stores {
 
     fn broken(&self, group: usize, what: &str) -> Failure {
         let what = format!("store of {}: {what}", self.stores[group].name);
-        Failure::Damaged(damage(self.engine.folder(), None, what))
+        Failure::Damaged(damage(self.engine.dir(), None, what))
     }
 
     fn refused(&self, group: usize, what: &str) -> Failure {
         let what = format!("store of {}: {what}", self.stores[group].name);
-        Failure::Io(damage(self.engine.folder(), None, what))
+        Failure::Io(damage(self.engine.dir(), None, what))
     }
 }
 

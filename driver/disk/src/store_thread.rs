@@ -11,7 +11,7 @@ use super::failure::damage;
 use super::store::{ReadFailure, Stores};
 
 /// Writes that are reported together.
-const REPORT_AT_ONCE: usize = 256;
+const MAX_COMMANDS_PER_REPORT: usize = 256;
 
 /// What the thread owns.
 pub(super) struct StoreThread {
@@ -28,12 +28,12 @@ impl StoreThread {
     /// Works until the queue's other end is gone.
     pub(super) fn run(mut self, queue: &Receiver<Command>) {
         while let Ok(command) = queue.recv() {
-            self.take(command);
-            for _ in 0..REPORT_AT_ONCE {
+            self.execute(command);
+            for _ in 0..MAX_COMMANDS_PER_REPORT {
                 let Ok(command) = queue.try_recv() else { break };
-                self.take(command);
+                self.execute(command);
             }
-            self.settle();
+            self.report_stored();
         }
         if let Ok(stores) = &mut self.stores {
             // Nobody was told that the stores are synced; it spares the next start a replay.
@@ -41,7 +41,7 @@ impl StoreThread {
         }
     }
 
-    fn take(&mut self, command: Command) {
+    fn execute(&mut self, command: Command) {
         match command {
             Command::Store { id, group, change, mark } => {
                 let at = group.0 as usize;
@@ -52,7 +52,7 @@ impl StoreThread {
                 }
             }
             Command::SyncStore { group, through } => {
-                self.settle();
+                self.report_stored();
                 let synced = self.ready(group).map(Stores::sync);
                 match synced.and_then(|synced| {
                     // A second sync would say that all is well, whatever the disk holds.
@@ -63,7 +63,7 @@ impl StoreThread {
                 }
             }
             Command::Read { id, group, first, last, messages, bytes } => {
-                self.settle();
+                self.report_stored();
                 let at = group.0 as usize;
                 let read = self.known(group).map_err(ReadFailure::from);
                 let read = read.and_then(|()| match &mut self.stores {
@@ -98,7 +98,7 @@ impl StoreThread {
         self.stores.as_mut().map_err(|failure| failure.clone())
     }
 
-    fn settle(&mut self) {
+    fn report_stored(&mut self) {
         if let Some(through) = self.through.take() {
             (self.report)(Event::Stored { through });
         }

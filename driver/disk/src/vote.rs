@@ -13,7 +13,7 @@ use jetwake::event::{Damage, TermAndVote};
 use jetwake::ids::{PeerId, Term};
 
 use super::DiskError;
-use super::data_dir::sync_folder;
+use super::data_dir::sync_dir;
 use super::failure::{damage, unreadable};
 use super::files::private_file;
 
@@ -100,8 +100,8 @@ impl VoteFile {
             (Some((_, vote)), _) => (self, Some(vote), None),
             // The first write of all was torn: nothing was ever reported.
             (None, Some(start)) if bytes.len() as u64 <= SLOTS[1] => {
-                let whole = bytes.len() >= SLOT;
-                let found = whole.then(|| damage(&self.path, Some(start), "no slot is whole"));
+                let intact = bytes.len() >= SLOT;
+                let found = intact.then(|| damage(&self.path, Some(start), "no slot is whole"));
                 (self, None, found)
             }
             (None, Some(start)) => {
@@ -162,7 +162,7 @@ impl VoteFile {
             file.sync_data()?;
         }
         if new {
-            self.path.parent().map_or(Ok(()), sync_folder)?;
+            self.path.parent().map_or(Ok(()), sync_dir)?;
         }
         self.file = Some(file);
         self.generation = generation;

@@ -16,22 +16,22 @@ use jetwake::event::Event;
 use jetwake::time::Time;
 
 /// From one look at the wall clock to the next.
-const LOOK: Duration = Duration::from_secs(1);
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// What is gained or lost between two looks at most.
-const STEP: Duration = Duration::from_millis(125);
+const MAX_SLEW: Duration = Duration::from_millis(125);
 /// How far the wall clock may be ahead or behind and still be followed at that pace.
-const FAR: Duration = Duration::from_mins(1);
+const MAX_SLEWED_OFFSET: Duration = Duration::from_mins(1);
 /// How long it has to be further off: leaders expire messages by this time, and a clock may be wrong for a moment.
-const STAYS: Duration = Duration::from_mins(1);
+const STEP_DELAY: Duration = Duration::from_mins(1);
 
 /// Reads the time as the core wants it: since the Unix epoch, never running back.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    looked: Instant,
+    synced_at: Instant,
     /// What it showed then.
-    showed: Time,
+    base: Time,
     /// The nanoseconds that it gains until the next look, or loses below zero.
-    gains: i64,
+    slew: i64,
     /// Since when the wall clock is far off, and in which direction.
     far: Option<(Instant, Ordering)>,
     /// How far the core believes the wall clock to be behind this clock.
@@ -43,8 +43,8 @@ pub struct Clock {
 impl Clock {
     /// Starts the clock.
     pub fn start() -> Self {
-        let (looked, showed) = read();
-        Self { looked, showed, gains: 0, far: None, behind: Duration::ZERO, correction: None }
+        let (synced_at, base) = read();
+        Self { synced_at, base, slew: 0, far: None, behind: Duration::ZERO, correction: None }
     }
 
     /// The time.
@@ -55,7 +55,7 @@ impl Clock {
     /// The time, after a look at the wall clock if it is time for one.
     pub fn look(&mut self) -> Time {
         let (moment, wall) = read();
-        if moment.saturating_duration_since(self.looked) >= LOOK {
+        if moment.saturating_duration_since(self.synced_at) >= SYNC_INTERVAL {
             self.follow(moment, wall);
         }
         self.at(moment)
@@ -75,28 +75,30 @@ impl Clock {
     }
 
     fn at(&self, moment: Instant) -> Time {
-        let passed = moment.saturating_duration_since(self.looked);
-        let gained = self.gains * passed.min(LOOK).as_nanos() as i64 / LOOK.as_nanos() as i64;
+        let passed = moment.saturating_duration_since(self.synced_at);
+        let gained = self.slew * passed.min(SYNC_INTERVAL).as_nanos() as i64
+            / SYNC_INTERVAL.as_nanos() as i64;
         let nanos = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX);
-        self.showed + Duration::from_nanos(nanos.saturating_add_signed(gained))
+        self.base + Duration::from_nanos(nanos.saturating_add_signed(gained))
     }
 
     fn follow(&mut self, moment: Instant, wall: Time) {
-        self.showed = self.at(moment);
-        self.looked = moment;
+        self.base = self.at(moment);
+        self.synced_at = moment;
         let target = wall + self.behind;
-        let side = target.cmp(&self.showed);
-        let far = target.since(self.showed).max(self.showed.since(target)) > FAR;
+        let side = target.cmp(&self.base);
+        let far = target.since(self.base).max(self.base.since(target)) > MAX_SLEWED_OFFSET;
         let before = self.far.filter(|(_, before)| *before == side);
         self.far = far.then(|| before.unwrap_or((moment, side)));
         self.correction = None;
-        if self.far.is_some_and(|(since, _)| moment.saturating_duration_since(since) >= STAYS) {
+        if self.far.is_some_and(|(since, _)| moment.saturating_duration_since(since) >= STEP_DELAY)
+        {
             // A forward step uses up `behind` first, which spares the timers.
-            self.showed = self.showed.max(wall);
-            self.correction = Some(self.showed.since(wall)).filter(|new| *new != self.behind);
+            self.base = self.base.max(wall);
+            self.correction = Some(self.base.since(wall)).filter(|new| *new != self.behind);
         }
-        let step = |apart: Duration| apart.min(STEP).as_nanos() as i64;
-        self.gains = step(target.since(self.showed)) - step(self.showed.since(target));
+        let step = |apart: Duration| apart.min(MAX_SLEW).as_nanos() as i64;
+        self.slew = step(target.since(self.base)) - step(self.base.since(target));
     }
 }
 
@@ -112,23 +114,23 @@ mod tests {
     use super::*;
 
     /// The clock's time in each second, while the wall clock is off by `off(second)` seconds.
-    fn follow(showed: Time, seconds: u64, off: impl Fn(u64) -> i64) -> Vec<Time> {
-        run(showed, seconds, off, false).0
+    fn follow(base: Time, seconds: u64, off: impl Fn(u64) -> i64) -> Vec<Time> {
+        run(base, seconds, off, false).0
     }
 
     /// The same, and the timestamps of a core that receives the clock's corrections if `corrects`.
     fn run(
-        showed: Time,
+        base: Time,
         seconds: u64,
         off: impl Fn(u64) -> i64,
         corrects: bool,
     ) -> (Vec<Time>, Vec<Time>) {
-        let mut clock = Clock { showed, ..Clock::start() };
-        let (started, mut behind) = (clock.looked, Duration::ZERO);
+        let mut clock = Clock { base, ..Clock::start() };
+        let (started, mut behind) = (clock.synced_at, Duration::ZERO);
         let second = |second| {
             let passed = Duration::from_secs(second);
             let wall =
-                (showed + passed).as_nanos().saturating_add_signed(off(second) * 1_000_000_000);
+                (base + passed).as_nanos().saturating_add_signed(off(second) * 1_000_000_000);
             clock.follow(started + passed, Time::from_nanos(wall));
             if corrects && let Some(Event::WallClockBehind { by }) = clock.correction() {
                 behind = by;
@@ -165,7 +167,7 @@ mod tests {
         // One that is wrong for a while only moves it little.
         let shown =
             follow(STARTED, 300, |second| if (20..70).contains(&second) { hours } else { 0 });
-        assert!(paces(&shown).all(|pace| pace <= LOOK + STEP), "{shown:?}");
+        assert!(paces(&shown).all(|pace| pace <= SYNC_INTERVAL + MAX_SLEW), "{shown:?}");
         assert_eq!(shown[300], STARTED + Duration::from_secs(300));
     }
 
@@ -179,12 +181,15 @@ mod tests {
     fn timestamps_return_to_a_corrected_wall_clock_and_timers_run_on() {
         let ahead = Duration::from_secs(HOURS as u64);
         // The wall clock is wrong until second 100: since a jump, or since before the start.
-        for (showed, off) in [(STARTED, 0), (STARTED + ahead, -HOURS)] {
+        for (base, off) in [(STARTED, 0), (STARTED + ahead, -HOURS)] {
             let off = |second| off + if second < 100 { HOURS } else { 0 };
-            let (shown, stamps) = run(showed, 200, off, true);
+            let (shown, stamps) = run(base, 200, off, true);
             assert_eq!(stamps[99], true_time(99) + ahead);
             assert!(stamps[162..].iter().copied().eq((162..=200).map(true_time)), "{stamps:?}");
-            assert!(paces(&shown[99..]).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+            assert!(
+                paces(&shown[99..]).all(|pace| pace.abs_diff(SYNC_INTERVAL) <= MAX_SLEW),
+                "{shown:?}"
+            );
         }
     }
 
@@ -193,7 +198,7 @@ mod tests {
         let off = |second| if (10..100).contains(&second) { -HOURS } else { 0 };
         let (shown, stamps) = run(STARTED, 200, off, true);
         assert_eq!(stamps[200], true_time(200));
-        assert!(paces(&shown).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+        assert!(paces(&shown).all(|pace| pace.abs_diff(SYNC_INTERVAL) <= MAX_SLEW), "{shown:?}");
     }
 
     /// Timestamps in the past or the future would make messages expire early.
@@ -206,12 +211,12 @@ mod tests {
         };
         let (shown, stamps) = run(STARTED, 200, off, true);
         assert_eq!(stamps, shown);
-        assert!(paces(&shown).all(|pace| pace.abs_diff(LOOK) <= STEP), "{shown:?}");
+        assert!(paces(&shown).all(|pace| pace.abs_diff(SYNC_INTERVAL) <= MAX_SLEW), "{shown:?}");
     }
 
     #[test]
     fn without_corrections_the_clock_slews_back() {
         let shown = follow(STARTED, 200, |_| -HOURS);
-        assert!(paces(&shown).all(|pace| pace + STEP == LOOK), "{shown:?}");
+        assert!(paces(&shown).all(|pace| pace + MAX_SLEW == SYNC_INTERVAL), "{shown:?}");
     }
 }

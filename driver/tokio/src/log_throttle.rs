@@ -6,30 +6,30 @@ use std::time::Duration;
 use jetwake::time::Time;
 
 /// How many are told of in each [`SPAN`].
-const MOST: u32 = 10;
-const SPAN: Duration = Duration::from_secs(1);
+const MAX_LINES: u32 = 10;
+const WINDOW: Duration = Duration::from_secs(1);
 
 /// What was told of them lately.
 #[derive(Debug, Default)]
-pub(crate) struct Refusals {
+pub(crate) struct LogThrottle {
     since: Time,
-    told: u32,
-    untold: u64,
+    logged: u32,
+    suppressed: u64,
 }
 
-impl Refusals {
+impl LogThrottle {
     /// One more was refused. Says how many were before it that nobody was told of; none if this one
     /// is not to be told of, either.
-    pub(crate) fn tell(&mut self, now: Time) -> Option<u64> {
-        if now.since(self.since) >= SPAN {
-            (self.since, self.told) = (now, 0);
+    pub(crate) fn admit(&mut self, now: Time) -> Option<u64> {
+        if now.since(self.since) >= WINDOW {
+            (self.since, self.logged) = (now, 0);
         }
-        if self.told == MOST {
-            self.untold += 1;
+        if self.logged == MAX_LINES {
+            self.suppressed += 1;
             return None;
         }
-        self.told += 1;
-        Some(std::mem::take(&mut self.untold))
+        self.logged += 1;
+        Some(std::mem::take(&mut self.suppressed))
     }
 }
 
@@ -39,11 +39,11 @@ mod tests {
 
     #[test]
     fn of_many_a_few_are_told_and_the_rest_is_counted() {
-        let mut refusals = Refusals::default();
+        let mut throttle = LogThrottle::default();
         let now = Time::ZERO;
-        let told = (0..100).filter_map(|_| refusals.tell(now)).collect::<Vec<_>>();
-        assert_eq!(told, [0; MOST as usize]);
-        let later = now + SPAN;
-        assert_eq!((refusals.tell(later), refusals.tell(later)), (Some(90), Some(0)));
+        let logged = (0..100).filter_map(|_| throttle.admit(now)).collect::<Vec<_>>();
+        assert_eq!(logged, [0; MAX_LINES as usize]);
+        let later = now + WINDOW;
+        assert_eq!((throttle.admit(later), throttle.admit(later)), (Some(90), Some(0)));
     }
 }

@@ -15,9 +15,9 @@ const OTHERS: usize = 256;
 pub(crate) fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     // A system that names no maximum still refuses to have no limit.
-    let most = maximum.or(current.max(Some(10_240)));
-    let raised = setrlimit(Resource::Nofile, Rlimit { current: most, maximum });
-    let limit = if raised.is_ok() { most } else { current };
+    let target = maximum.or(current.max(Some(10_240)));
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: target, maximum });
+    let limit = if raised.is_ok() { target } else { current };
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 

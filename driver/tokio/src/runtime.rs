@@ -30,27 +30,27 @@ use self::requests::{OpenRequests, Publish};
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::log_throttle::Refusals;
+use crate::log_throttle::LogThrottle;
 use crate::transport::{Asker, ClientRequest, Inbound, Interest, Transport};
 
 /// Batches from the transport that one turn takes.
-const BATCHES_A_TURN: usize = 16;
+const MAX_BATCHES_PER_TURN: usize = 16;
 /// Events from the disk that one turn takes.
-const DISK_EVENTS_A_TURN: usize = 1024;
+const MAX_DISK_EVENTS_PER_TURN: usize = 1024;
 
 /// Bytes of messages between members of a group that are copied: smaller ones are answers, which nobody keeps.
 const COPIED: std::ops::RangeInclusive<usize> = 64..=64 * 1024;
 
 /// How long a node with nothing to do rests at most: the wall clock may have been set, and then something is due.
-const REST: Duration = Duration::from_mins(1);
+const MAX_IDLE_SLEEP: Duration = Duration::from_mins(1);
 /// How long a node that stops waits for its last messages to leave.
-const LAST_WORDS: Duration = Duration::from_millis(250);
+const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 /// The number of requests that nobody awaits the answer to.
 pub(crate) const OWN_REQUEST: RequestId = RequestId::MAX;
 
 /// A message as it is handed to the node. A group keeps its records in memory: a small one would keep all alive
 /// that was read from the network with it.
-fn apart(subject: &Subject, payload: Bytes) -> Bytes {
+fn detach(subject: &Subject, payload: Bytes) -> Bytes {
     match subject.as_bytes().starts_with(b"$NRG.") && COPIED.contains(&payload.len()) {
         true => Bytes::copy_from_slice(&payload),
         false => payload,
@@ -127,7 +127,7 @@ pub struct Runtime<S> {
     interest: Interest,
     requests: OpenRequests,
     names: Names,
-    refusals: Refusals,
+    throttle: LogThrottle,
     monitoring: Option<Monitoring>,
 }
 
@@ -139,7 +139,7 @@ impl<S: Storage> Runtime<S> {
         clock: Clock,
         transport: Transport,
         storage: S,
-        told: Vec<Event>,
+        initial_events: Vec<Event>,
         opened: Vec<Opened>,
         observer: Option<Box<dyn Observer + Send>>,
     ) -> Self {
@@ -153,12 +153,12 @@ impl<S: Storage> Runtime<S> {
             interest: Interest::default(),
             requests: OpenRequests::default(),
             names,
-            refusals: Refusals::default(),
+            throttle: LogThrottle::default(),
             monitoring: None,
         };
         let now = runtime.clock.now();
         runtime.learn_peers(now);
-        for event in told {
+        for event in initial_events {
             runtime.handle(now, event);
         }
         for (group, disk) in (0..).map(GroupId).zip(opened) {
@@ -180,8 +180,8 @@ impl<S: Storage> Runtime<S> {
         stop: impl Future<Output = ()>,
     ) -> Result<(), RuntimeError> {
         let mut stop = pin!(stop);
-        let mut batches = Vec::with_capacity(BATCHES_A_TURN);
-        let mut events = Vec::with_capacity(DISK_EVENTS_A_TURN);
+        let mut batches = Vec::with_capacity(MAX_BATCHES_PER_TURN);
+        let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
         loop {
             if self.storage.has_ended() {
                 return Err(RuntimeError::Disk);
@@ -191,20 +191,20 @@ impl<S: Storage> Runtime<S> {
             tokio::select! {
                 biased;
                 () = &mut stop => break,
-                taken = disk.recv_many(&mut events, DISK_EVENTS_A_TURN) => {
+                taken = disk.recv_many(&mut events, MAX_DISK_EVENTS_PER_TURN) => {
                     if taken == 0 {
                         return Err(RuntimeError::Disk);
                     }
                 }
-                taken = inbound.recv_many(&mut batches, BATCHES_A_TURN) => {
+                taken = inbound.recv_many(&mut batches, MAX_BATCHES_PER_TURN) => {
                     if taken == 0 {
                         return Err(RuntimeError::Transport);
                     }
                 }
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
-                () = tokio::time::sleep(deadline.unwrap_or(REST).min(REST)) => {}
+                () = tokio::time::sleep(deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP)) => {}
             }
-            while batches.len() < BATCHES_A_TURN
+            while batches.len() < MAX_BATCHES_PER_TURN
                 && let Ok(batch) = inbound.try_recv()
             {
                 batches.push(batch);
@@ -217,13 +217,13 @@ impl<S: Storage> Runtime<S> {
             // Sockets get their turn, and gather what the next one takes.
             tokio::task::yield_now().await;
         }
-        self.hand_over().await;
+        self.step_down().await;
         tracing::info!(target: LOG, "stopped: {}", self.transport.counters());
         Ok(())
     }
 
     /// Gives up all leadership, so that the others need not wait for this node's silence.
-    async fn hand_over(&mut self) {
+    async fn step_down(&mut self) {
         let now = self.clock.now();
         for group in (0..).map(GroupId).take(self.names.groups.len()) {
             let request = Request::StepDown { to: None };
@@ -231,7 +231,7 @@ impl<S: Storage> Runtime<S> {
         }
         self.perform(now);
         // Peers that do not read must not keep it from stopping.
-        let _ = tokio::time::timeout(LAST_WORDS, self.transport.flushed()).await;
+        let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.transport.flushed()).await;
     }
 
     fn turn(&mut self, events: &mut Vec<Event>, batches: &mut Vec<Inbound>) {
@@ -244,7 +244,7 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, event);
         }
         for batch in batches.drain(..) {
-            self.take(now, batch);
+            self.handle_inbound(now, batch);
         }
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
@@ -267,7 +267,7 @@ impl<S: Storage> Runtime<S> {
         self.node.handle(now, event);
     }
 
-    fn take(&mut self, now: Time, batch: Inbound) {
+    fn handle_inbound(&mut self, now: Time, batch: Inbound) {
         match batch {
             Inbound::Connected(peer) => self.handle(now, Event::Connected(peer)),
             Inbound::Disconnected(peer) => self.handle(now, Event::Disconnected(peer)),
@@ -279,7 +279,7 @@ impl<S: Storage> Runtime<S> {
                     }
                     let event = Event::Received {
                         from,
-                        payload: apart(&message.subject, message.payload),
+                        payload: detach(&message.subject, message.payload),
                         subject: message.subject,
                         reply: message.reply,
                     };
@@ -288,13 +288,13 @@ impl<S: Storage> Runtime<S> {
             }
             Inbound::Requests { client, requests } => {
                 for request in requests {
-                    self.ask(now, &client, request);
+                    self.handle_request(now, &client, request);
                 }
             }
         }
     }
 
-    fn ask(&mut self, now: Time, client: &Arc<dyn Asker>, request: ClientRequest) {
+    fn handle_request(&mut self, now: Time, client: &Arc<dyn Asker>, request: ClientRequest) {
         let ClientRequest { id, stream, request, weight } = request;
         if let Some(group) = self.names.group(&stream) {
             let publish = matches!(request, Request::Publish { .. })
@@ -347,7 +347,7 @@ impl<S: Storage> Runtime<S> {
                     }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
-                        match self.refusals.tell(now) {
+                        match self.throttle.admit(now) {
                             None => continue,
                             Some(0) => {}
                             Some(more) => {
@@ -355,7 +355,7 @@ impl<S: Storage> Runtime<S> {
                             }
                         }
                     }
-                    self.names.tell(group, &report);
+                    self.names.log_report(group, &report);
                 }
                 Command::Write { .. }
                 | Command::Load { .. }
@@ -439,7 +439,7 @@ mod tests {
         let [records, others] = ["$NRG.AE.S-x", "$JSC.R.x"].map(Subject::from_static);
         let copied = |subject, length| {
             let part = read.slice(..length);
-            apart(subject, part.clone()).as_ptr() != part.as_ptr()
+            detach(subject, part.clone()).as_ptr() != part.as_ptr()
         };
         assert!(copied(&records, 300));
         assert!(!copied(&records, 128 * 1024), "it is most of what it keeps");

@@ -86,7 +86,7 @@ pub struct Server {
     inbound: mpsc::Receiver<Inbound>,
     disk: mpsc::UnboundedReceiver<Event>,
     /// Weak, as the loop has to learn when the disk is gone.
-    happened: mpsc::WeakUnboundedSender<Event>,
+    events: mpsc::WeakUnboundedSender<Event>,
     address: SocketAddr,
     reloader: Reloader,
 }
@@ -139,11 +139,11 @@ impl Server {
         let names: Vec<GroupName> =
             settings.groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
-        transport.bounds.clients = room_for_clients(&transport, names.len())?;
-        let (happened, disk_events) = mpsc::unbounded_channel();
-        let weak = happened.downgrade();
+        transport.bounds.clients = max_clients(&transport, names.len())?;
+        let (events, disk_events) = mpsc::unbounded_channel();
+        let weak = events.downgrade();
         // Once the loop has ended nobody wants to know any more.
-        let report = move |event| drop(happened.send(event));
+        let report = move |event| drop(events.send(event));
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let start_monitor = |address| Monitor::start(address, &settings.dir);
         let monitor = server.http.as_deref().map(start_monitor).transpose()?;
@@ -165,13 +165,13 @@ impl Server {
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let told = settings.assigned();
+        let initial_events = settings.assigned();
         let mut runtime =
-            Runtime::new(node, Clock::start(), transport, disk, told, opened, observer);
+            Runtime::new(node, Clock::start(), transport, disk, initial_events, opened, observer);
         if let Some(monitor) = monitor {
             runtime.monitor(monitor);
         }
-        Ok(Self { runtime, inbound, disk: disk_events, happened: weak, address, reloader })
+        Ok(Self { runtime, inbound, disk: disk_events, events: weak, address, reloader })
     }
 
     /// Where it listens.
@@ -186,11 +186,11 @@ impl Server {
 
     /// Tells the node, while it runs, what its peers say that they can.
     pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
-        let happened = self.happened.clone();
+        let events = self.events.clone();
         move |peer, binary_snapshots| {
-            if let Some(happened) = happened.upgrade() {
+            if let Some(events) = events.upgrade() {
                 // Once the loop has ended nobody wants to know any more.
-                let _ = happened.send(Event::Announced { peer, binary_snapshots });
+                let _ = events.send(Event::Announced { peer, binary_snapshots });
             }
         }
     }
@@ -250,17 +250,17 @@ fn check_certificate(settings: &Settings, security: &Security) -> Result<(), Tls
 }
 
 /// How many clients may come, of those that the settings allow.
-fn room_for_clients(settings: &TransportSettings, groups: usize) -> Result<usize, StartError> {
+fn max_clients(settings: &TransportSettings, groups: usize) -> Result<usize, StartError> {
     let (allowed, wanted) = (open_files::raise_limit(), settings.bounds.clients);
     let expected = open_files::without_clients(groups, settings.peers.len());
-    let room = allowed.saturating_sub(expected);
-    if room == 0 {
+    let capacity = allowed.saturating_sub(expected);
+    if capacity == 0 {
         return Err(StartError::OpenFiles { allowed, expected });
     }
-    if room < wanted {
+    if capacity < wanted {
         tracing::warn!(
-            target: LOG, "the system allows {allowed} open files: {room} clients may come, and not {wanted}"
+            target: LOG, "the system allows {allowed} open files: {capacity} clients may come, and not {wanted}"
         );
     }
-    Ok(wanted.min(room))
+    Ok(wanted.min(capacity))
 }

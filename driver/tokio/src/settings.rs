@@ -36,12 +36,15 @@ use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, TransportSettings, Way};
 
 pub use error::SettingsError;
-use error::wrong;
+use error::invalid_field;
 #[doc(hidden)]
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;
 use stream::Stream;
-pub use transport::GivenTransport;
+pub use transport::RawTransport;
+
+#[doc(hidden)]
+pub use self::{RawSettings as Given, RawStream as GivenStream, RawTransport as GivenTransport};
 
 /// The cluster's name unless one is given.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
@@ -50,13 +53,13 @@ pub const DEFAULT_CLUSTER: &str = "jetwake";
 const MAX_TEXT_BYTES: usize = 1024;
 
 /// The error for an option that [`Given`] has no field for.
-const NOT_IN_GIVEN: &str =
+const NOT_IN_RAW_SETTINGS: &str =
     "`Given` cannot hold this option: read the file with `ServerConfig::read`";
 
 /// Settings as they are given, with gaps.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Given {
+pub struct RawSettings {
     /// The server's name.
     pub name: Option<String>,
     /// The cluster's name.
@@ -71,9 +74,9 @@ pub struct Given {
     pub peers: BTreeMap<String, String>,
     /// The streams, the same on every server.
     #[serde(rename = "stream")]
-    pub streams: Vec<GivenStream>,
+    pub streams: Vec<RawStream>,
     /// How servers reach each other: `tcp`, or `nats` for a NATS server between them.
-    pub transport: Option<GivenTransport>,
+    pub transport: Option<RawTransport>,
     /// The NATS server.
     #[cfg(feature = "nats")]
     pub nats: Option<NatsAccess>,
@@ -93,7 +96,7 @@ pub struct Given {
 /// One stream as it is given.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct GivenStream {
+pub struct RawStream {
     /// The stream's name.
     pub name: String,
     /// The subjects that it takes.
@@ -148,7 +151,7 @@ impl From<Span> for String {
     }
 }
 
-impl Given {
+impl RawSettings {
     /// Reads a file. Relative paths in it start at its directory.
     ///
     /// # Errors
@@ -157,10 +160,10 @@ impl Given {
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
         let file = file::File::read(path)?;
         if file.http.is_some() {
-            return wrong("http", NOT_IN_GIVEN);
+            return invalid_field("http", NOT_IN_RAW_SETTINGS);
         }
-        let streams = file.streams.into_iter().map(Stream::into_given).collect::<Result<_, _>>()?;
-        Ok(Self { streams, ..file.given })
+        let streams = file.streams.into_iter().map(Stream::into_raw).collect::<Result<_, _>>()?;
+        Ok(Self { streams, ..file.raw })
     }
 
     /// Fills the gaps from another source. Peers, timers and limits are joined one by one; streams
@@ -235,16 +238,16 @@ pub struct Settings {
     pub timers: Timers,
 }
 
-impl TryFrom<Given> for Settings {
+impl TryFrom<RawSettings> for Settings {
     type Error = SettingsError;
 
-    fn try_from(mut given: Given) -> Result<Self, SettingsError> {
-        let streams = given.take_streams();
-        given.with_streams(&streams)
+    fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
+        let streams = raw.take_streams();
+        raw.with_streams(&streams)
     }
 }
 
-impl Given {
+impl RawSettings {
     /// Validates the settings, with these streams in place of its own.
     fn with_streams(self, streams: &[Stream]) -> Result<Settings, SettingsError> {
         #[cfg(feature = "nats")]
@@ -263,39 +266,39 @@ impl Given {
     /// # Errors
     /// [`SettingsError`] names the field.
     pub fn without_streams(self) -> Result<Settings, SettingsError> {
-        let given = self;
+        let raw = self;
         let missing = |field: &str, what: &str| {
             SettingsError::field(field, format!("missing, expected {what}"))
         };
-        let name = given.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
-        let listen = given
+        let name = raw.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
+        let listen = raw
             .listen
             .clone()
             .ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
-        let dir = given.dir.clone().ok_or_else(|| missing("dir", "the folder for the data"))?;
-        let mut peers = given.peers.clone();
+        let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the folder for the data"))?;
+        let mut peers = raw.peers.clone();
         // The same list of servers may be given to all of them.
         peers.remove(&name);
         let servers: Vec<String> = std::iter::once(&name).chain(peers.keys()).cloned().collect();
-        let tls = security(given.tls.clone(), given.insecure_plaintext, &servers)?;
-        let way = transport::settle(&given)?;
+        let tls = security(raw.tls.clone(), raw.insecure_plaintext, &servers)?;
+        let way = transport::select(&raw)?;
         for (peer, address) in &peers {
             check_text("peers", peer)?;
             check_address(&format!("peers.{peer}"), address)?;
         }
         if way == Way::Direct {
-            can_be_dialed(&peers)?;
+            check_dialable(&peers)?;
         }
-        distinct(&servers)?;
-        let cluster = given.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
+        check_distinct(&servers)?;
+        let cluster = raw.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
         check_text("name", &name)?;
         check_text("cluster", &cluster)?;
         check_address("listen", &listen)?;
         Ok(Settings {
             cluster,
-            seed: given.seed,
-            limits: limits::limits(given.limits)?,
-            timers: limits::timers(&given.timers)?,
+            seed: raw.seed,
+            limits: limits::limits(raw.limits)?,
+            timers: limits::timers(&raw.timers)?,
             name,
             listen,
             dir,
@@ -335,20 +338,20 @@ impl Settings {
 
     /// What the core is told before its disk.
     pub fn assigned(&self) -> Vec<Event> {
-        let mut told = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
+        let mut events = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
         for (group, config) in (0..).map(GroupId).zip(&self.groups) {
             match (self.catchups.get(&config.name), &config.kind) {
-                (Some(sync), _) => told.push(Event::Assigned { group, sync: sync.clone() }),
+                (Some(sync), _) => events.push(Event::Assigned { group, sync: sync.clone() }),
                 // Its members are jetwake nodes, each with its own settings.
-                (None, GroupKind::Stream(_)) => told.push(Event::SelfManaged { group }),
+                (None, GroupKind::Stream(_)) => events.push(Event::SelfManaged { group }),
                 _ => {}
             }
             if self.observes {
                 let request = Request::Observe { observer: true };
-                told.push(Event::Request { id: OWN_REQUEST, group, request });
+                events.push(Event::Request { id: OWN_REQUEST, group, request });
             }
         }
-        told
+        events
     }
 
     /// What the transport is told.
@@ -385,42 +388,42 @@ fn security(
     servers: &[String],
 ) -> Result<Option<TlsFiles>, SettingsError> {
     match (tls, plaintext) {
-        (Some(_), true) => wrong("insecure_plaintext", "cannot be combined with tls"),
+        (Some(_), true) => invalid_field("insecure_plaintext", "cannot be combined with tls"),
         (None, true) => Ok(None),
-        (None, false) => wrong(
+        (None, false) => invalid_field(
             "tls",
             "missing, expected ca, certificate and key (`jetwake certify` makes them), or \
              insecure_plaintext = true outside of all sections",
         ),
         (Some(files), false) => match servers.iter().find(|name| !can_be_certified(name)) {
-            Some(name) => wrong("name", format!("{name:?} cannot stand in a certificate")),
+            Some(name) => invalid_field("name", format!("{name:?} cannot stand in a certificate")),
             None => Ok(Some(files)),
         },
     }
 }
 
 /// Each peer has an address.
-fn can_be_dialed(peers: &BTreeMap<String, String>) -> Result<(), SettingsError> {
+fn check_dialable(peers: &BTreeMap<String, String>) -> Result<(), SettingsError> {
     match peers.iter().find(|(_, address)| !has_port(address)) {
         Some((peer, address)) if address.is_empty() => {
-            wrong("peers", format!("found no address for {peer:?}, expected HOST:PORT"))
+            invalid_field("peers", format!("found no address for {peer:?}, expected HOST:PORT"))
         }
         Some((peer, address)) => {
-            wrong(format!("peers.{peer}"), format!("found {address:?}, expected HOST:PORT"))
+            invalid_field(format!("peers.{peer}"), format!("found {address:?}, expected HOST:PORT"))
         }
         None => Ok(()),
     }
 }
 
 /// Every server needs a peer id of its own.
-fn distinct(servers: &[String]) -> Result<(), SettingsError> {
+fn check_distinct(servers: &[String]) -> Result<(), SettingsError> {
     let mut ids = BTreeMap::new();
     for name in servers {
         if name.is_empty() {
-            return wrong("peers", "found a server without a name");
+            return invalid_field("peers", "found a server without a name");
         }
         if let Some(other) = ids.insert(PeerId::from_name(name), name) {
-            return wrong("peers", format!("{name:?} and {other:?} have the same peer id"));
+            return invalid_field("peers", format!("{name:?} and {other:?} have the same peer id"));
         }
     }
     Ok(())
@@ -429,9 +432,12 @@ fn distinct(servers: &[String]) -> Result<(), SettingsError> {
 /// Refuses a name, address or path that later errors and log lines could not print safely.
 fn check_text(field: &str, text: &str) -> Result<(), SettingsError> {
     if text.len() > MAX_TEXT_BYTES {
-        wrong(field, format!("found {} bytes, expected at most {MAX_TEXT_BYTES}", text.len()))
+        invalid_field(
+            field,
+            format!("found {} bytes, expected at most {MAX_TEXT_BYTES}", text.len()),
+        )
     } else if text.contains(char::is_control) {
-        wrong(field, format!("found {text:?}, expected no control characters"))
+        invalid_field(field, format!("found {text:?}, expected no control characters"))
     } else {
         Ok(())
     }
@@ -440,7 +446,7 @@ fn check_text(field: &str, text: &str) -> Result<(), SettingsError> {
 /// Like [`check_text`], and refuses a URL with credentials.
 fn check_address(field: &str, address: &str) -> Result<(), SettingsError> {
     if address.contains('@') {
-        return wrong(field, "found a URL with credentials, expected HOST:PORT");
+        return invalid_field(field, "found a URL with credentials, expected HOST:PORT");
     }
     check_text(field, address)
 }
@@ -486,7 +492,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join("node.toml");
         std::fs::write(&path, text).expect("a file in it");
-        let settings = Given::read(&path).and_then(Settings::try_from);
+        let settings = RawSettings::read(&path).and_then(Settings::try_from);
         let folder = format!("{}/", dir.path().display());
         settings
             .map(|mut settings| {
@@ -592,9 +598,9 @@ mod tests {
 
     #[test]
     fn flags_come_before_the_file() {
-        let given = |text| toml::from_str::<Given>(text).expect("sound TOML");
-        let flags = given("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
-        let both = flags.or(given(FILE));
+        let raw = |text| toml::from_str::<RawSettings>(text).expect("sound TOML");
+        let flags = raw("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
+        let both = flags.or(raw(FILE));
         assert_eq!(both.name.as_deref(), Some("n7"));
         assert_eq!(both.listen.as_deref(), Some("127.0.0.1:4101"));
         assert_eq!((both.peers["n2"].as_str(), both.peers.len()), ("here:1", 2));

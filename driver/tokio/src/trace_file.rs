@@ -14,7 +14,7 @@ use crate::LOG;
 use crate::runtime::Observer;
 
 /// Bytes gathered before they are written; a kill loses no more than these.
-const GATHERED: usize = 64 * 1024;
+const BUFFER_BYTES: usize = 64 * 1024;
 
 /// The file that a run is recorded in.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ pub struct TraceFile {
     path: PathBuf,
     /// None once writing has failed.
     file: Option<File>,
-    gathered: Vec<u8>,
+    buffer: Vec<u8>,
     digest: Digest,
 }
 
@@ -33,19 +33,19 @@ impl TraceFile {
     /// What the operating system said.
     pub fn create(path: &Path, config: &Config) -> io::Result<Self> {
         let file = Some(crate::disk::create_private(path)?);
-        let mut gathered = Vec::new();
-        write_head(&mut gathered);
-        write_record(&Record::Start(Box::new(config.clone())), &mut gathered);
-        let mut trace = Self { path: path.to_owned(), file, gathered, digest: Digest::default() };
+        let mut buffer = Vec::new();
+        write_head(&mut buffer);
+        write_record(&Record::Start(Box::new(config.clone())), &mut buffer);
+        let mut trace = Self { path: path.to_owned(), file, buffer, digest: Digest::default() };
         trace.write()?;
         Ok(trace)
     }
 
     fn write(&mut self) -> io::Result<()> {
         if let Some(file) = &mut self.file {
-            file.write_all(&self.gathered)?;
+            file.write_all(&self.buffer)?;
         }
-        self.gathered.clear();
+        self.buffer.clear();
         Ok(())
     }
 
@@ -53,7 +53,7 @@ impl TraceFile {
         if let Err(error) = self.write() {
             tracing::error!(target: LOG, "trace {}: {error}; recording ends", self.path.display());
             self.file = None;
-            self.gathered.clear();
+            self.buffer.clear();
         }
     }
 }
@@ -61,7 +61,7 @@ impl TraceFile {
 impl Observer for TraceFile {
     fn event(&mut self, now: Time, event: &Event) {
         if self.file.is_some() {
-            write_record(&Record::Event(now, event.clone()), &mut self.gathered);
+            write_record(&Record::Event(now, event.clone()), &mut self.buffer);
         }
     }
 
@@ -73,9 +73,9 @@ impl Observer for TraceFile {
 
     fn drained(&mut self) {
         if self.file.is_some() {
-            write_record(&Record::Drained(self.digest.take()), &mut self.gathered);
+            write_record(&Record::Drained(self.digest.take()), &mut self.buffer);
         }
-        if self.gathered.len() >= GATHERED {
+        if self.buffer.len() >= BUFFER_BYTES {
             self.write_or_give_up();
         }
     }

@@ -11,9 +11,9 @@ use super::super::failure::into_damage;
 use super::{REMOVED, Stores, Summary, group_key, small_key};
 
 /// Blocks dropped in one batch, which takes memory for each.
-const DROPS: usize = 1024;
+const MAX_DROPS_PER_BATCH: usize = 1024;
 /// Blocks written anew in one change; what is left waits for the next removal.
-const REWRITES: usize = 32;
+const MAX_REWRITES: usize = 32;
 /// First byte of the key of ranges whose blocks are being dropped.
 const DROPPING: u8 = b'd';
 
@@ -43,8 +43,8 @@ impl Stores {
             if block.live() == 0 {
                 self.stores[group].blocks.remove(&first);
                 self.drop_block(group, first, batch);
-                self.forget(group, first);
-            } else if block.live() * 2 < block.count && rewrites < REWRITES {
+                self.evict(group, first);
+            } else if block.live() * 2 < block.count && rewrites < MAX_REWRITES {
                 rewrites += 1;
                 match self.rewrite(group, first, batch) {
                     // It stays as it is: reads say that it is lost.
@@ -55,7 +55,7 @@ impl Stores {
                 self.write_removed(group, first, batch);
             }
         }
-        if gone.len() > DROPS {
+        if gone.len() > MAX_DROPS_PER_BATCH {
             let key = group_key(DROPPING, self.stores[group].number);
             batch.insert(&self.engine.small, key, seal(&key, &[], &encode_ranges(ranges)));
             return Ok(gone);
@@ -92,7 +92,7 @@ impl Stores {
 
     /// Drops blocks of which a batch before said that they are gone.
     pub(super) fn drop_noted(&self, group: usize, blocks: &[Sequence]) -> Result<(), Failure> {
-        for blocks in blocks.chunks(DROPS) {
+        for blocks in blocks.chunks(MAX_DROPS_PER_BATCH) {
             let mut batch = self.engine.batch();
             for first in blocks {
                 self.drop_block(group, *first, &mut batch);
@@ -142,7 +142,7 @@ impl Stores {
         let block = self.block(group, first)?;
         let Some(summary) = self.stores[group].blocks.remove(&first) else { return Ok(()) };
         let left = block.only(|at| !summary.removed.contains(at));
-        self.forget(group, first);
+        self.evict(group, first);
         if left.first() == first {
             // One batch must not write a key twice: the block is overwritten, its removals go.
             let key = small_key(REMOVED, self.stores[group].number, first);

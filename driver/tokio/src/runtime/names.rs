@@ -93,7 +93,7 @@ impl Names {
     }
 
     /// Writes a report of the node into the log.
-    pub(super) fn tell(&self, group: Option<GroupId>, report: &Report) {
+    pub(super) fn log_report(&self, group: Option<GroupId>, report: &Report) {
         let joined = group.is_some_and(|group| self.joined.contains(&group));
         let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
         let group = group.map_or("", String::as_str);

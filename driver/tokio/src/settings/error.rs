@@ -53,7 +53,7 @@ impl SettingsError {
     }
 }
 
-pub(super) fn wrong<T>(field: impl Display, why: impl Display) -> Result<T, SettingsError> {
+pub(super) fn invalid_field<T>(field: impl Display, why: impl Display) -> Result<T, SettingsError> {
     Err(SettingsError::field(field, why))
 }
 

@@ -10,14 +10,14 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use super::stream::{Stream, toml_keys};
-use super::{Given, SettingsError, resolve_path};
+use super::{RawSettings, SettingsError, resolve_path};
 use crate::text::read_file;
 
 /// The contents of a settings file, not yet validated.
 #[derive(Default)]
 pub(super) struct File {
     /// Everything that [`Given`] can hold, except the streams.
-    pub(super) given: Given,
+    pub(super) raw: RawSettings,
     pub(super) streams: Vec<Stream>,
     pub(super) http: Option<String>,
     /// Whether the file is one stream in JSON.
@@ -66,10 +66,10 @@ impl Toml<'_> {
                 string_to_list(servers);
             }
         }
-        let mut given = Given::deserialize(Deserializer::from(document))
+        let mut raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
-        given.resolve_paths(self.base)?;
-        Ok(File { given, streams: streams.unwrap_or_default(), http, is_json: false })
+        raw.resolve_paths(self.base)?;
+        Ok(File { raw, streams: streams.unwrap_or_default(), http, is_json: false })
     }
 
     fn streams(&self, value: Spanned<DeValue<'_>>) -> Result<Vec<Stream>, SettingsError> {

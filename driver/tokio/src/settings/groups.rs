@@ -6,7 +6,7 @@ use jetwake::subject::{collide, is_valid_filter};
 use jetwake::wire::StreamConfig;
 
 use super::stream::Stream;
-use super::{Settings, SettingsError, wrong};
+use super::{Settings, SettingsError, invalid_field};
 
 /// The groups of the streams that this node stores or waits to join.
 pub(super) fn groups(
@@ -14,7 +14,7 @@ pub(super) fn groups(
     settings: &Settings,
 ) -> Result<Vec<GroupConfig>, SettingsError> {
     if streams.is_empty() {
-        return wrong("stream", "missing, expected at least one stream");
+        return invalid_field("stream", "missing, expected at least one stream");
     }
     check_distinct(streams)?;
     let mut servers: Vec<String> = settings.peers.keys().chain([&settings.name]).cloned().collect();
@@ -70,8 +70,9 @@ fn check_distinct(streams: &[Stream]) -> Result<(), SettingsError> {
             if !is_valid_filter(subject.as_bytes()) {
                 return Err(stream.error("subjects", format!("{subject:?} is no subject")));
             }
-            let meets = |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
-            if let Some((owner, other)) = taken.iter().find(meets) {
+            let overlaps =
+                |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
+            if let Some((owner, other)) = taken.iter().find(overlaps) {
                 let why = format!(
                     "{subject:?} meets {other:?} of stream {owner:?}, expected subjects that have \
                      no message in common"

@@ -7,7 +7,7 @@ use jetwake::limits::{Limits, Timers};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::{SettingsError, Span, units, wrong};
+use super::{SettingsError, Span, invalid_field, units};
 
 /// The limits that count items. The other numeric limits are sizes in bytes.
 const COUNTS: [&str; 18] = [
@@ -34,9 +34,9 @@ const COUNTS: [&str; 18] = [
 /// The limits that accept -1 for no limit. They limit disk space; the others protect memory.
 const OPTIONAL: [&str; 3] = ["account_bytes", "stored_bytes", "snapshot_file"];
 
-pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsError> {
+pub(super) fn timers(raw: &BTreeMap<String, Span>) -> Result<Timers, SettingsError> {
     let mut timers = Timers::default();
-    for (name, Span(value)) in given {
+    for (name, Span(value)) in raw {
         let field = match name.as_str() {
             "election_min" => &mut timers.election_min,
             "election_max" => &mut timers.election_max,
@@ -49,7 +49,7 @@ pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsE
             "comparison_rest" => &mut timers.comparison_rest,
             "comparison_turn" => &mut timers.comparison_turn,
             _ => {
-                return wrong(
+                return invalid_field(
                     format!("timers.{name}"),
                     "unknown, expected election_min, election_max, heartbeat, lost_quorum, \
                      log_catchup_stall, catchup_start, catchup_silence, catchup_retry, \
@@ -66,7 +66,7 @@ pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsE
         Ok(timers)
     } else {
         let Timers { heartbeat, election_min, election_max, .. } = timers;
-        wrong(
+        invalid_field(
             "timers",
             format!(
                 "found heartbeat {heartbeat:?}, election_min {election_min:?}, election_max \
@@ -76,10 +76,10 @@ pub(super) fn timers(given: &BTreeMap<String, Span>) -> Result<Timers, SettingsE
     }
 }
 
-pub(super) fn limits(given: toml::Table) -> Result<Limits, SettingsError> {
+pub(super) fn limits(raw: toml::Table) -> Result<Limits, SettingsError> {
     let mut limits = json!(Limits::default());
     let mut parsed = Limits::default();
-    for (name, value) in given {
+    for (name, value) in raw {
         let error = |why: String| SettingsError::field(format!("limits.{name}"), why);
         let Some(slot) = limits.get_mut(&name) else {
             let names = limits.as_object().into_iter().flat_map(|limits| limits.keys().cloned());

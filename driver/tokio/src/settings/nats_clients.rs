@@ -4,7 +4,7 @@ use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::subject::collide;
 use jetwake::wire::StreamConfig;
 
-use super::{Settings, SettingsError, Stream, wrong};
+use super::{Settings, SettingsError, Stream, invalid_field};
 use crate::transport::Way;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
@@ -19,15 +19,15 @@ pub(super) fn service(
     settings: &Settings,
 ) -> Result<Service, SettingsError> {
     if access.servers.is_empty() {
-        return wrong(
+        return invalid_field(
             "nats_clients.servers",
             "missing, expected URLs such as \"nats://127.0.0.1:4222\"",
         );
     }
     if access.prefix.is_some() {
-        return wrong("nats_clients.prefix", "subjects of clients have none");
+        return invalid_field("nats_clients.prefix", "subjects of clients have none");
     }
-    let of_peers = match &settings.way {
+    let peer_subjects = match &settings.way {
         Way::Nats(peers) => peers.prefix.as_ref().map(|prefix| format!("{prefix}.>")),
         _ => None,
     };
@@ -37,12 +37,13 @@ pub(super) fn service(
         let is_it = |group: &GroupConfig| matches!(&group.kind, GroupKind::Stream(stream) if stream.name == name);
         let kept = settings.groups.iter().any(is_it);
         for subject in &subjects {
-            let reserved = RESERVED.into_iter().chain(of_peers.as_deref());
-            let met = reserved.into_iter().find(|one| collide(one.as_bytes(), subject.as_bytes()));
-            if let Some(met) = met {
-                return wrong(
+            let reserved = RESERVED.into_iter().chain(peer_subjects.as_deref());
+            let overlap =
+                reserved.into_iter().find(|one| collide(one.as_bytes(), subject.as_bytes()));
+            if let Some(overlap) = overlap {
+                return invalid_field(
                     format!("stream {name}.subjects"),
-                    format!("{subject:?} meets {met:?}, which is no client's to publish on"),
+                    format!("{subject:?} meets {overlap:?}, which is no client's to publish on"),
                 );
             }
         }
@@ -55,16 +56,16 @@ pub(super) fn service(
 
 #[cfg(test)]
 mod tests {
-    use super::super::Given;
+    use super::super::RawSettings;
     use super::*;
 
     const FILE: &str = "name = 'n1'\nlisten = ':1'\ndir = 'd'\ninsecure_plaintext = true\n\
         peers = { n2 = 'a:1' }\nnats_clients = { servers = ['nats://here'] }\n";
 
     fn service(streams: &str) -> Result<Service, String> {
-        let given: Given = toml::from_str(&format!("{FILE}stream = [{streams}]\n"))
+        let raw: RawSettings = toml::from_str(&format!("{FILE}stream = [{streams}]\n"))
             .map_err(|error| error.to_string())?;
-        let settings = Settings::try_from(given).map_err(|error| error.to_string())?;
+        let settings = Settings::try_from(raw).map_err(|error| error.to_string())?;
         Ok(settings.nats_clients.expect("clients are served"))
     }
 
@@ -86,27 +87,27 @@ mod tests {
         }
         let prefixed = "{ name = 'A', subjects = ['a.>'] }]\ntransport = 'nats'\n\
                         nats = { servers = ['nats://here'], prefix = 'a' }\npeers2 = [";
-        let given = format!("{FILE}stream = [{prefixed}]\n").replace("peers2 = []\n", "");
-        let given: Given = toml::from_str(&given).expect("sound TOML");
-        let error = Settings::try_from(given).expect_err("its peers are there").to_string();
+        let raw = format!("{FILE}stream = [{prefixed}]\n").replace("peers2 = []\n", "");
+        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
+        let error = Settings::try_from(raw).expect_err("its peers are there").to_string();
         assert!(error.contains("meets \"a.>\""), "{error}");
     }
 
     #[test]
     fn the_domain_of_the_clients_is_that_of_the_streams() {
         let file = FILE.replace("['nats://here']", "['nats://here'], domain = 'hub'");
-        let given = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let given: Given = toml::from_str(&given).expect("sound TOML");
-        let settings = Settings::try_from(given).expect("sound");
+        let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
+        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
+        let settings = Settings::try_from(raw).expect("sound");
         assert_eq!(settings.config(1).domain, "hub");
     }
 
     #[test]
     fn clients_are_served_without_a_prefix() {
         let file = FILE.replace("['nats://here']", "['nats://here'], prefix = 'p'");
-        let given = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let given: Given = toml::from_str(&given).expect("sound TOML");
-        let error = Settings::try_from(given).expect_err("a prefix").to_string();
+        let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
+        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
+        let error = Settings::try_from(raw).expect_err("a prefix").to_string();
         assert!(error.contains("nats_clients.prefix"), "{error}");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Given, SettingsError, check_text, wrong};
+use super::{RawSettings, SettingsError, check_text, invalid_field};
 use crate::LOG;
 
 /// Resolves the value of a field to a path. A leading `~` is the home directory, and a relative
@@ -24,11 +24,11 @@ pub fn resolve_path(field: &str, base: &Path, path: &Path) -> Result<PathBuf, Se
     }
     match std::env::home_dir() {
         Some(home) => Ok(home.join(rest)),
-        None => wrong(field, "cannot expand \"~\": HOME is not set"),
+        None => invalid_field(field, "cannot expand \"~\": HOME is not set"),
     }
 }
 
-impl Given {
+impl RawSettings {
     /// Applies [`resolve_path`] to every path.
     pub(super) fn resolve_paths(&mut self, base: &Path) -> Result<(), SettingsError> {
         let mut paths = Vec::from_iter(self.dir.as_mut().map(|dir| ("dir", dir)));

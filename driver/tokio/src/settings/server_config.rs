@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use super::file::{File, read_stream};
 use super::stream::Stream;
-use super::{Given, Settings, SettingsError, check_address, resolve_path};
+use super::{RawSettings, Settings, SettingsError, check_address, resolve_path};
 
 /// The validated configuration of a server: [`Settings`], and the options that it has no field for.
 ///
@@ -34,7 +34,7 @@ impl ServerConfig {
     /// # Errors
     /// [`SettingsError`] names the file and line, or the field.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        Self::load(Some(path), Given::default(), &[])
+        Self::load(Some(path), RawSettings::default(), &[])
     }
 
     /// Combines a settings file with `overrides`, as [`Given::or`] does, and validates the result.
@@ -46,7 +46,7 @@ impl ServerConfig {
     /// [`SettingsError`] names the file and line, or the field.
     pub fn load(
         file: Option<&Path>,
-        mut overrides: Given,
+        mut overrides: RawSettings,
         stream_files: &[PathBuf],
     ) -> Result<Self, SettingsError> {
         let here = Path::new("");
@@ -62,7 +62,7 @@ impl ServerConfig {
         if streams.is_empty() || file.is_json {
             streams.extend(file.streams);
         }
-        let settings = overrides.or(file.given).with_streams(&streams)?;
+        let settings = overrides.or(file.raw).with_streams(&streams)?;
         file.http.iter().try_for_each(|address| check_address("http", address))?;
         Ok(Self { settings, http: file.http })
     }
@@ -133,9 +133,9 @@ impl Settings {
     }
 }
 
-impl Given {
+impl RawSettings {
     pub(super) fn take_streams(&mut self) -> Vec<Stream> {
-        self.streams.drain(..).enumerate().map(Stream::from_given).collect()
+        self.streams.drain(..).enumerate().map(Stream::from_raw).collect()
     }
 }
 

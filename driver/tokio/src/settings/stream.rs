@@ -9,7 +9,7 @@ use jetwake::stream::check_config;
 use jetwake::wire::StreamConfig;
 use serde_json::{Map, Value, json};
 
-use super::{GivenStream, SettingsError, Span, units, wrong};
+use super::{RawStream, SettingsError, Span, invalid_field, units};
 use crate::LOG;
 
 type Options = Map<String, Value>;
@@ -229,34 +229,34 @@ impl Stream {
     }
 
     /// Converts a [`GivenStream`] at this place of its list.
-    pub(super) fn from_given((place, given): (usize, GivenStream)) -> Self {
+    pub(super) fn from_raw((place, raw): (usize, RawStream)) -> Self {
         let options = [
-            ("name", json!(given.name)),
-            ("subjects", json!(given.subjects)),
-            ("subject_transform", json!(given.subject_transform)),
-            ("duplicate_window", json!(given.duplicate_window.map(nanoseconds))),
-            ("max_msg_size", json!(given.max_msg_size)),
-            ("max_msgs", json!(given.max_msgs)),
-            ("max_bytes", json!(given.max_bytes)),
-            ("max_msgs_per_subject", json!(given.max_msgs_per_subject)),
-            ("allow_atomic", json!(given.allow_atomic)),
+            ("name", json!(raw.name)),
+            ("subjects", json!(raw.subjects)),
+            ("subject_transform", json!(raw.subject_transform)),
+            ("duplicate_window", json!(raw.duplicate_window.map(nanoseconds))),
+            ("max_msg_size", json!(raw.max_msg_size)),
+            ("max_msgs", json!(raw.max_msgs)),
+            ("max_bytes", json!(raw.max_bytes)),
+            ("max_msgs_per_subject", json!(raw.max_msgs_per_subject)),
+            ("allow_atomic", json!(raw.allow_atomic)),
         ];
         let options = options.into_iter().filter(|(_, value)| !value.is_null());
         Self {
             prefix: format!("stream[{place}]."),
-            servers: given.servers,
-            joins: given.joins,
+            servers: raw.servers,
+            joins: raw.joins,
             options: options.map(|(key, value)| (key.to_owned(), value)).collect(),
             replicas_in_json: None,
         }
     }
 
     /// Converts to a [`GivenStream`], unless that has no field for one of the options.
-    pub(super) fn into_given(self) -> Result<GivenStream, SettingsError> {
+    pub(super) fn into_raw(self) -> Result<RawStream, SettingsError> {
         let config = self.unchecked()?;
         let has = |key| self.options.contains_key(key);
         let window = Span(Duration::from_nanos(config.duplicate_window.max(0).unsigned_abs()));
-        let given = GivenStream {
+        let raw = RawStream {
             name: config.name,
             subjects: config.subjects,
             subject_transform: config.subject_transform,
@@ -270,10 +270,10 @@ impl Stream {
             servers: self.servers,
             joins: self.joins,
         };
-        let kept = Self::from_given((0, given.clone())).options;
+        let kept = Self::from_raw((0, raw.clone())).options;
         match self.options.keys().find(|key| !kept.contains_key(*key)) {
-            Some(key) => wrong(format!("{}{key}", self.prefix), super::NOT_IN_GIVEN),
-            None => Ok(given),
+            Some(key) => invalid_field(format!("{}{key}", self.prefix), super::NOT_IN_RAW_SETTINGS),
+            None => Ok(raw),
         }
     }
 }

@@ -3,14 +3,14 @@
 use serde::Deserialize;
 
 #[cfg(feature = "nats")]
-use super::wrong;
-use super::{Given, SettingsError};
+use super::invalid_field;
+use super::{RawSettings, SettingsError};
 use crate::transport::Way;
 
 /// How servers reach each other, as it is given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum GivenTransport {
+pub enum RawTransport {
     /// Each dials the others.
     #[default]
     Tcp,
@@ -19,7 +19,7 @@ pub enum GivenTransport {
     Nats,
 }
 
-impl std::str::FromStr for GivenTransport {
+impl std::str::FromStr for RawTransport {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
@@ -33,24 +33,25 @@ impl std::str::FromStr for GivenTransport {
 
 /// Settles how servers reach each other.
 #[cfg(feature = "nats")]
-pub(super) fn settle(given: &Given) -> Result<Way, SettingsError> {
-    match (given.transport.unwrap_or_default(), &given.nats) {
-        (GivenTransport::Tcp, None) => Ok(Way::Direct),
-        (GivenTransport::Tcp, Some(_)) => {
-            wrong("nats", "found a NATS server, but transport is not \"nats\"")
+pub(super) fn select(raw: &RawSettings) -> Result<Way, SettingsError> {
+    match (raw.transport.unwrap_or_default(), &raw.nats) {
+        (RawTransport::Tcp, None) => Ok(Way::Direct),
+        (RawTransport::Tcp, Some(_)) => {
+            invalid_field("nats", "found a NATS server, but transport is not \"nats\"")
         }
-        (GivenTransport::Nats, Some(access)) if !access.servers.is_empty() => {
+        (RawTransport::Nats, Some(access)) if !access.servers.is_empty() => {
             Ok(Way::Nats(Box::new(access.clone())))
         }
-        (GivenTransport::Nats, _) => {
-            wrong("nats.servers", "missing, expected URLs such as \"nats://127.0.0.1:4222\"")
-        }
+        (RawTransport::Nats, _) => invalid_field(
+            "nats.servers",
+            "missing, expected URLs such as \"nats://127.0.0.1:4222\"",
+        ),
     }
 }
 
 #[cfg(not(feature = "nats"))]
 #[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
-pub(super) fn settle(_: &Given) -> Result<Way, SettingsError> {
+pub(super) fn select(_: &RawSettings) -> Result<Way, SettingsError> {
     Ok(Way::Direct)
 }
 
@@ -63,8 +64,8 @@ mod tests {
         stream = [{ name = 'S', subjects = ['s'] }]\npeers = { n2 = '' }\n";
 
     fn settings(text: &str) -> Result<Settings, String> {
-        let given: Given = toml::from_str(text).map_err(|error| error.to_string())?;
-        Settings::try_from(given).map_err(|error| error.to_string())
+        let raw: RawSettings = toml::from_str(text).map_err(|error| error.to_string())?;
+        Settings::try_from(raw).map_err(|error| error.to_string())
     }
 
     #[test]
