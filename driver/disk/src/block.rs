@@ -1,6 +1,6 @@
-//! A block of messages: bytes as they came, and a table of what lies where in them.
+//! A block of messages: their bytes as received, and a table that locates each message.
 //!
-//! The table has a checksum of its own and carries that of the bytes.
+//! The table has its own checksum, and holds the checksum of the bytes.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use jetwake::command::Place;
@@ -8,25 +8,26 @@ use jetwake::ids::Sequence;
 
 use super::engine::{seal, unseal};
 
-/// Bytes of one block; larger ones are cut where a message begins.
+/// Maximum bytes in a block, unless one message is larger. Blocks are split between messages.
 const MAX_BLOCK_BYTES: usize = 256 << 10;
-/// Checksum and length of the bytes, count of places.
+/// Size of a table's header: the checksum and length of the block, and its message count.
 const HEAD: usize = 12;
-/// Sequence less the block's first, offset, length.
+/// Size of a table entry: the sequence relative to the block's first, the offset and the length.
 const ENTRY: usize = 12;
 
-/// Bytes with at least one message in them, and where each lies.
+/// The bytes of one or more messages, and the position of each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Block {
     pub(super) bytes: Bytes,
     pub(super) places: Vec<Place>,
 }
 
-/// What was wrong with messages that were handed in.
+/// The reason why the message positions in a store change are invalid.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BadPlace(pub(super) String);
 
-/// Cuts messages into blocks, after a check of their places.
+/// Splits messages into blocks. Every message must lie within `bytes`, and the sequences must
+/// ascend and be greater than `after`.
 pub(super) fn cut(
     bytes: &Bytes,
     places: &[Place],
@@ -34,7 +35,7 @@ pub(super) fn cut(
 ) -> Result<Vec<Block>, BadPlace> {
     let mut blocks = Vec::new();
     let mut before = after;
-    // The places `from..` and the bytes `start..end` belong to the block begun.
+    // The current block consists of `places[from..]` and `bytes[start..end]`.
     let (mut from, mut start, mut end) = (0, usize::MAX, 0);
     for (at, place) in places.iter().enumerate() {
         let (begin, length) = (place.offset as usize, place.length as usize);
@@ -67,16 +68,17 @@ pub(super) fn cut(
 }
 
 impl Block {
-    /// A block whose places count from `start`.
+    /// Builds a block from `bytes`, which begin at offset `start` of the buffer that `places` refer
+    /// to.
     fn of(bytes: Bytes, start: usize, places: &[Place]) -> Self {
         let used: usize = places.iter().map(|place| place.length as usize).sum();
         let shifted = |place: &Place| Place { offset: place.offset - start as u32, ..*place };
         let block = Self { bytes, places: places.iter().map(shifted).collect() };
-        // Bytes that belong to no message are not worth keeping if they are many.
+        // Compact the block if more than half of its bytes belong to no message.
         if used * 2 < block.bytes.len() { block.only(|_| true) } else { block }
     }
 
-    /// A copy with those messages alone.
+    /// Copies the messages at the positions that `keep` accepts into a new block.
     pub(super) fn only(&self, keep: impl Fn(usize) -> bool) -> Self {
         let mut bytes = BytesMut::new();
         let mut places = Vec::new();
@@ -89,7 +91,7 @@ impl Block {
         Self { bytes: bytes.freeze(), places }
     }
 
-    /// A message's bytes, which share the block's.
+    /// A message's bytes, without copying them.
     pub(super) fn message(&self, place: &Place) -> Bytes {
         let start = place.offset as usize;
         self.bytes.slice(start..start + place.length as usize)
@@ -100,7 +102,7 @@ impl Block {
         self.places.first().map_or(Sequence::ZERO, |place| place.sequence)
     }
 
-    /// The table, sealed for this key.
+    /// Encodes the block's table, with a checksum that covers `key`.
     pub(super) fn table(&self, key: &[u8]) -> Bytes {
         let first = self.first();
         let mut table = BytesMut::with_capacity(HEAD + self.places.len() * ENTRY);
@@ -116,7 +118,7 @@ impl Block {
     }
 }
 
-/// A table read back.
+/// A decoded block table.
 #[derive(Clone, Debug)]
 pub(super) struct Table {
     pub(super) places: Vec<Place>,
@@ -125,7 +127,7 @@ pub(super) struct Table {
 }
 
 impl Table {
-    /// Checks and reads a table; none if it is not whole.
+    /// Verifies and decodes a table. Returns `None` if it is corrupt.
     pub(super) fn decode(key: &[u8], first: Sequence, value: &Bytes) -> Option<Self> {
         let body = unseal(key, value)?;
         let (head, entries) = body.split_first_chunk::<HEAD>()?;
@@ -146,7 +148,8 @@ impl Table {
         Some(Self { places, sum, length })
     }
 
-    /// Puts table and bytes together; none if the bytes are not those of the table.
+    /// Combines the table with its block's bytes. Returns `None` if their length or checksum is
+    /// wrong.
     pub(super) fn join(self, bytes: Bytes) -> Option<Block> {
         let intact = bytes.len() == self.length as usize && crc32c::crc32c(&bytes) == self.sum;
         intact.then_some(Block { bytes, places: self.places })

@@ -1,4 +1,4 @@
-//! One node's data folder: who holds it, which format it has, how files in it are replaced.
+//! A node's data directory: its lock, its format version, and atomic file replacement.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -12,21 +12,22 @@ use super::files::{create_private, private_file};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
-/// What a volume has that was just made.
+/// A newly created file system contains this directory.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// The first line of `format`; the number steps with every change that older programs cannot read.
+/// The contents of `format`. The number increases with every change that older releases cannot
+/// read.
 const VERSION: &str = "jetwake disk 2\n";
 
-/// A data folder that nobody else holds while this lives.
+/// A data directory, locked exclusively for as long as this value lives.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    /// Its lock goes when it is closed, also by a SIGKILL.
+    /// The lock is released when the file is closed, even by SIGKILL.
     _lock: File,
 }
 
 impl DataDir {
-    /// Takes the folder, and makes it if it is not there.
+    /// Locks the directory and checks its format. Creates it if it is missing.
     pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
         make_dir(path).map_err(|error| DiskError::io(path, error))?;
         let lock = lock(path)?;
@@ -39,8 +40,8 @@ impl DataDir {
         &self.path
     }
 
-    /// A folder inside, made if it is not there. The names in it survive a power cut: a process that was killed may
-    /// have renamed a file and not synced that, and what is done now rests on it.
+    /// Returns a subdirectory, after creating it if necessary and fsyncing it. A killed process may
+    /// have renamed a file there without an fsync, and later writes depend on that rename.
     pub(super) fn subdir(&self, name: &str) -> Result<PathBuf, DiskError> {
         let path = self.path.join(name);
         let synced = make_dir(&path).and_then(|()| sync_dir(&path));
@@ -57,7 +58,7 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => {
             let mut holder = String::new();
-            // Best effort: the error below stands without the number too.
+            // Best effort: the error is useful without the process ID too.
             let _ = (&lock).take(20).read_to_string(&mut holder);
             return Err(DiskError::InUse { folder: dir.to_owned(), pid: holder.trim().into() });
         }
@@ -97,12 +98,13 @@ fn check_format(dir: &Path) -> Result<(), DiskError> {
     }
 }
 
-/// The name under which a file is written before it takes its place.
+/// The name that a file has until it is renamed to `path`.
 pub(super) fn temporary(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
-/// Puts a file in its place whole: written beside it, synced, renamed, its folder synced.
+/// Replaces a file atomically and durably: writes a temporary file, fsyncs it, renames it, and
+/// fsyncs the directory.
 pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mut file = create_private(&temporary)?;
@@ -112,26 +114,26 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_dir)
 }
 
-/// Makes a folder that is not there, and those that it lies in; their names survive a power cut.
+/// Creates a directory and any missing parents, and makes their entries durable.
 pub(super) fn make_dir(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     make_dir(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
-        // Somebody else was faster.
+        // Another process or thread created it first.
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => {}
         made => made?,
     }
     sync_dir(parent)
 }
 
-/// Makes the names in a folder survive a power cut.
+/// Fsyncs a directory, which makes its entries durable.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// The name of a group's own file or folder: the group's, if that can stand as a file name, else
-/// its number.
+/// The name of a group's file or directory: the group's name if that is safe in a path, and
+/// otherwise `#` and its number.
 pub(super) fn file_name(group: &GroupName, number: u32) -> String {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
     if group.as_str().len() <= 200 && group.as_str().bytes().all(plain) {

@@ -1,7 +1,8 @@
-//! The two databases of a node, and the settings that keep them small.
+//! A wrapper around fjall for a node's two databases, configured to limit memory use.
 //!
-//! The log's is synced at every commit, the store's only when that is asked for; apart, the sync
-//! of one does not carry the bytes of the other. `docs/decisions.md` has the figures.
+//! The log database is fsynced after every batch of writes, and the store only on request. They are
+//! separate so that an fsync of one does not flush the other's data. See
+//! `docs/performance.md#storage-engines` for measurements.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -22,55 +23,55 @@ use super::failure::{damage, from_engine};
 use super::journal;
 use crate::MAX_OPEN_TABLES;
 
-/// Bytes of a memtable; at most four are in memory while the engine falls behind.
+/// Size of a memtable in bytes. At most four are in memory when flushing falls behind.
 const MEMTABLE: u64 = 16 << 20;
-/// Bytes of small values that wait in memory.
+/// Size of a memtable of the small keyspace, in bytes.
 const SMALL_MEMTABLE: u64 = 4 << 20;
-/// Bytes of blocks read that are kept.
+/// Size of the block cache, in bytes.
 const CACHE: u64 = 8 << 20;
-/// Bytes of journals before the engine writes out what pins the oldest.
+/// Total journal size in bytes at which fjall flushes the memtables that pin the oldest journal.
 const JOURNALS: u64 = 64 << 20;
-/// Values from this size on are written to files of their own once, and not again when the
-/// engine merges its tables.
+/// Values of at least this many bytes go to blob files, so that compaction does not rewrite them.
 const BLOB_THRESHOLD: u32 = 1024;
 
-/// Threads that write tables. One that begins a memtable for a keyspace waits for room in the queue that all of
-/// them read, and commits keep that full under load: one more than there are keyspaces, so that one still reads.
+/// Number of fjall worker threads. A worker that rotates a keyspace's memtable blocks while the
+/// workers' shared queue is full, and under load commits keep it full. With one more worker than
+/// keyspaces, one is always left to drain the queue.
 const THREADS: usize = 3;
 
-/// Memtables that may wait to be written, and runs of tables to be merged, when a commit begins. The engine waits in
-/// the middle of one with four and thirty, and each commit may add two.
+/// Maximum sealed memtables and level-0 runs at the start of a commit. fjall stalls inside a commit
+/// at 4 and 30, and each commit can add two.
 const MAX_BACKLOG: (usize, usize) = (1, 26);
-/// Between two looks whether there is room.
+/// Interval at which a commit checks the backlog while it waits.
 const BACKLOG_POLL: Duration = Duration::from_millis(5);
-/// Looks after which this thread merges tables itself.
+/// Number of such checks after which the committing thread runs a compaction itself.
 const POLLS_PER_COMPACTION: u32 = 400;
 
-/// Bytes of the file that names the engine's format.
+/// Size of fjall's `version` file, in bytes.
 const VERSION_BYTES: u64 = 4;
 
-/// The key, in the small keyspace, of what a batch says of the syncs before it.
+/// The key of the sync counter, in the small keyspace.
 pub(super) const SYNC_COUNTER: &[u8] = b"s";
 
-/// What every batch says of the syncs before it, see [`journal`].
+/// The sync counter that every batch includes; see [`journal`].
 #[derive(Clone, Copy)]
 pub(super) struct SyncCounter {
-    /// How many there were.
+    /// The number of fsyncs before the batch.
     pub(super) number: u64,
-    /// The database's own mark, drawn when it was made; earlier versions wrote none.
+    /// A random ID, chosen when the database is created. Older releases wrote none.
     pub(super) id: Option<[u8; 8]>,
 }
 
 /// Receives the latency of each of a database's fsyncs, once the node is monitored.
 pub(super) type FsyncHook = Arc<OnceLock<Box<dyn Fn(std::time::Duration) + Send + Sync>>>;
 
-/// One database: large values in one keyspace, small ones in another.
+/// A database with one keyspace for large values and one for small values.
 pub(super) struct Engine {
     dir: PathBuf,
     database: Database,
-    /// Records or blocks.
+    /// Log records or message blocks.
     pub(super) large: Keyspace,
-    /// Bounds, tables and marks.
+    /// Metadata, such as log bounds, block tables and store marks.
     pub(super) small: Keyspace,
     syncs: Cell<u64>,
     id: [u8; 8],
@@ -79,12 +80,12 @@ pub(super) struct Engine {
 }
 
 impl Engine {
-    /// Opens the database in a folder, and makes it if it is not there.
+    /// Opens the database in `dir`, or creates it.
     ///
-    /// What it holds is on disk when this returns: a process that was killed may have left what
-    /// the system had not yet written.
+    /// Its contents are durable when this returns, including writes that a killed process left in
+    /// the page cache.
     pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
-        // The engine writes it last when it makes a database.
+        // fjall writes this file last when it creates a database.
         let version = fs::metadata(dir.join("version"));
         match version.is_ok_and(|found| found.len() >= VERSION_BYTES) {
             true => journal::check(dir)?,
@@ -102,7 +103,7 @@ impl Engine {
         this.syncs.set(before.map_or(0, |before| before.number + 1));
         let id = before.and_then(|before| before.id);
         this.id = id.unwrap_or_else(|| {
-            // A system without randomness still has a clock.
+            // Fall back to the clock if the system has no source of randomness.
             let nanos = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
             getrandom::u64().unwrap_or(nanos as u64).to_le_bytes()
         });
@@ -128,20 +129,20 @@ impl Engine {
         Ok((database, large, small))
     }
 
-    /// Syncs, and puts a batch behind all that there is: if anything before it goes bad, that is
-    /// told from a write that a crash cut short.
+    /// Fsyncs, then appends and fsyncs a final batch. That batch lets the next startup distinguish
+    /// corruption of any earlier batch from a torn write.
     pub(super) fn end(&self) -> Result<(), Failure> {
         self.sync()?;
         self.commit(self.batch())?;
         self.sync()
     }
 
-    /// A set of changes that is performed as a whole or not at all.
+    /// Starts an atomic write batch.
     pub(super) fn batch(&self) -> OwnedWriteBatch {
         self.database.batch()
     }
 
-    /// Performs a batch; reads see it, a power cut may take it.
+    /// Commits a batch. Reads see it at once, but it is not durable until the next fsync.
     pub(super) fn commit(&self, mut batch: OwnedWriteBatch) -> Result<(), Failure> {
         self.await_backlog()?;
         batch.insert(
@@ -153,8 +154,8 @@ impl Engine {
         batch.commit().map_err(|error| self.failure(&error))
     }
 
-    /// Waits while the engine's threads are behind. In a commit it waits for them itself, and for ever if they have met
-    /// an error, as they do on a full disk.
+    /// Waits until fjall's workers have caught up. Otherwise fjall would wait inside the commit,
+    /// and forever if the workers have failed, as they do on a full disk.
     fn await_backlog(&self) -> Result<(), Failure> {
         let (memtables, runs) = MAX_BACKLOG;
         let is_backlogged = |keyspace: &Keyspace| {
@@ -166,13 +167,13 @@ impl Engine {
             else {
                 break;
             };
-            // It says what they met.
+            // This returns an error if a worker has failed.
             let alive = self.database.persist(PersistMode::Buffer);
             alive.map_err(|error| self.failure(&error))?;
             std::thread::sleep(BACKLOG_POLL);
             if poll.is_multiple_of(POLLS_PER_COMPACTION) {
-                // They merge only when a table was written. Of those that were while they merged others, none may be
-                // left to remind them.
+                // Workers compact only after a flush. Flushes that finished during a compaction may
+                // leave a backlog with nothing to trigger the next one.
                 let merged = keyspace.tree.compact(Arc::new(Leveled::default()), 0);
                 merged.map_err(|error| self.failure(&error.into()))?;
             }
@@ -180,7 +181,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes every batch so far survive a power cut.
+    /// Makes all committed batches durable.
     pub(super) fn sync(&self) -> Result<(), Failure> {
         if self.unsynced.get() {
             let timed = self.fsyncs.get().map(|observe| (observe, Instant::now()));
@@ -212,7 +213,7 @@ impl Engine {
         })
     }
 
-    /// The same, with nothing for a value in a file of its own that is not what was written.
+    /// Like [`range`](Self::range), but yields `None` for a corrupt value in a blob file.
     pub(super) fn range_with_gaps<'a>(
         &'a self,
         keyspace: &Keyspace,
@@ -231,7 +232,7 @@ impl Engine {
         })
     }
 
-    /// The total size of the values of a range. Values in files of their own are not read.
+    /// The total size of the values in a range. Does not read blob files.
     pub(super) fn size_of(
         &self,
         keyspace: &Keyspace,
@@ -241,7 +242,7 @@ impl Engine {
         catch_panic(&self.dir, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
     }
 
-    /// Reads every table of a keyspace, but not the values in files of their own.
+    /// Reads every table of a keyspace to detect corruption. Does not read blob files.
     pub(super) fn check_tables(&self, keyspace: &Keyspace) -> Result<(), Failure> {
         keyspace
             .iter()
@@ -252,18 +253,19 @@ impl Engine {
         from_engine(&self.dir, error)
     }
 
-    /// Where it lies.
+    /// The database's directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }
 }
 
-/// Does something with what lies in a folder: the engine asserts what a damaged file may break.
+/// Runs `work` on the database in `dir`, and reports a panic as corruption: a corrupt file can fail
+/// fjall's assertions.
 pub(super) fn catch_panic<T>(
     dir: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    // Whoever gets the failure relies on nothing that the work may have left half done.
+    // After this failure, the caller does not rely on state that `work` may have left inconsistent.
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
         let what = "the engine gave up on its files; it says more on standard error";
         Err(Failure::Damaged(damage(dir, None, what)))
@@ -276,8 +278,8 @@ fn options(memtable: u64) -> KeyspaceCreateOptions {
         .max_memtable_size(memtable)
 }
 
-/// Puts a checksum before a value; it covers the key too, so that a value under a wrong key does
-/// not pass.
+/// Prefixes a value with a checksum. The checksum also covers the key, so that a value under the
+/// wrong key is detected.
 pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
     let sum = crc32c::crc32c_append(crc32c::crc32c(key), head);
     let mut value = BytesMut::with_capacity(4 + head.len() + body.len());
@@ -287,14 +289,14 @@ pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
     value.freeze()
 }
 
-/// Takes the checksum off; none if it is not that of the key and value.
+/// Verifies and strips the checksum. Returns `None` if it does not match the key and value.
 pub(super) fn unseal(key: &[u8], value: &Bytes) -> Option<Bytes> {
     let sum = u32::from_le_bytes(*value.first_chunk()?);
     let body = value.slice(4..);
     (crc32c::crc32c_append(crc32c::crc32c(key), &body) == sum).then_some(body)
 }
 
-/// What a batch says of the syncs before it, if this is the item that does.
+/// Decodes the sync counter. Returns `None` for any other key, or if the value is corrupt.
 pub(super) fn read_sync_counter(key: &[u8], value: impl Into<Bytes>) -> Option<SyncCounter> {
     if key != SYNC_COUNTER {
         return None;

@@ -1,4 +1,4 @@
-//! What the operating system and the engine say, in the words of the core.
+//! Converts errors of the operating system and of fjall to the core's failures.
 
 use std::io;
 use std::path::Path;
@@ -8,19 +8,19 @@ use rustix::io::Errno;
 
 use super::DiskError;
 
-/// The space below which an engine that stopped counts as stopped for want of space.
+/// If fjall stops with fewer free bytes than this, the failure is reported as a full disk.
 const MIN_FREE_BYTES: u64 = 1 << 20;
 
-/// Names a file and what is wrong with it.
+/// Describes a problem with a file.
 pub(super) fn damage(file: &Path, offset: Option<u64>, what: impl Into<String>) -> Damage {
     Damage { file: file.display().to_string(), offset, what: what.into() }
 }
 
-/// What to say of a file that cannot be read.
+/// Classifies a read error as corruption, if it indicates a bad disk or bad contents.
 ///
 /// # Errors
-/// If it is the system that refuses, for want of a right or of memory: it may grant it the next time, and what is there
-/// must not count as lost until then.
+/// Any other error, such as a missing permission or a lack of memory. It may be temporary, so the
+/// data must not be treated as lost.
 pub(super) fn unreadable(file: &Path, error: io::Error) -> Result<Damage, DiskError> {
     let bad_disk = [
         Errno::IO,
@@ -37,11 +37,11 @@ pub(super) fn unreadable(file: &Path, error: io::Error) -> Result<Damage, DiskEr
     }
 }
 
-/// The operating system refused something that concerns this file.
+/// Converts an I/O error on `file`.
 pub(super) fn from_io(file: &Path, error: &io::Error) -> Failure {
     let damage = damage(file, None, error.to_string());
     match error.kind() {
-        // A quota and a limit on a file's size are met like a full disk: by making room.
+        // A quota or a file size limit has the same remedy as a full disk: free some space.
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge => {
             Failure::Full(damage)
         }
@@ -49,18 +49,18 @@ pub(super) fn from_io(file: &Path, error: &io::Error) -> Failure {
     }
 }
 
-/// The engine refused something in this folder.
+/// Converts an error of the database in `dir`.
 pub(super) fn from_engine(dir: &Path, error: &fjall::Error) -> Failure {
     use fjall::{Error, LsmError};
     match error {
         Error::Io(error) | Error::Storage(LsmError::Io(error)) => match error.kind() {
-            // Its own files are there and as long as it made them, unless they are damaged.
+            // fjall's files are missing, truncated or invalid only if the database is corrupt.
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData => {
                 Failure::Damaged(damage(dir, None, error.to_string()))
             }
             _ => from_io(dir, error),
         },
-        // It stopped because of something that happened in its own threads.
+        // fjall stopped after an error in one of its worker threads.
         Error::Poisoned if space_left(dir) < MIN_FREE_BYTES => {
             Failure::Full(damage(dir, None, "the engine stopped: no space left"))
         }
@@ -76,16 +76,16 @@ pub(super) fn from_engine(dir: &Path, error: &fjall::Error) -> Failure {
     }
 }
 
-/// What a failure says of its file.
+/// Extracts the file and the description from a failure.
 pub(super) fn into_damage(failure: Failure) -> Damage {
     match failure {
         Failure::Full(damage) | Failure::Damaged(damage) | Failure::Io(damage) => damage,
-        // The enum may grow; a kind unknown here still has its words.
+        // The enum is non-exhaustive.
         other => Damage { file: String::new(), offset: None, what: format!("{other:?}") },
     }
 }
 
-/// Bytes that may still be written; all if the system does not say.
+/// Free bytes on the file system, or `u64::MAX` if unknown.
 fn space_left(dir: &Path) -> u64 {
     rustix::fs::statvfs(dir).map_or(u64::MAX, |found| found.f_bavail.saturating_mul(found.f_frsize))
 }

@@ -1,17 +1,19 @@
-//! Looks through the engine's journals before the engine does.
+//! Checks fjall's journals before fjall opens them, to distinguish torn writes from corruption.
 //!
-//! The engine ends its recovery at the first bytes that are no batch and cuts the file there,
-//! silently; and it does not open at all if a batch has its end but not its middle, as a power
-//! cut can leave it. The first would take back what was acknowledged when a bit flips; the
-//! second would stop a node that lost nothing. So here is decided which of the two it is:
-//! every batch carries the number of syncs before it, and a bad batch with one behind it that
-//! was begun after a further sync was whole once. That is damage, and nothing is touched. Any
-//! other bad end was never reported as written, and is cut off. What a client publishes may look like
-//! a batch too; those of the database carry its mark, which nobody else knows.
+//! fjall's recovery silently truncates a journal at the first invalid bytes, so a flipped bit could
+//! discard acknowledged data. It also refuses to open if a batch has its end but not its middle, as
+//! after a power failure, which would stop a node that lost nothing.
 //!
-//! The journal's format is that of fjall 3 (`journal/entry.rs`): a start (1, count, sequence
-//! number), items (2, …) and clears (4, keyspace), an end (3, XXH3 of what lies between, magic).
-//! No sum covers the sequence number, by which the engine orders batches; so it must rise.
+//! Every batch therefore includes a sync counter: the number of fsyncs before it. If an invalid
+//! batch is followed by one that was started after a further fsync, the invalid batch was once
+//! durable. That is corruption, and the journal is left untouched. Any other invalid tail was never
+//! reported as written, and is truncated. A client's message could imitate a batch, so the counter
+//! also holds the database's random ID, which clients do not know.
+//!
+//! The format is that of fjall 3 (`journal/entry.rs`): a start (1, count, sequence number), items
+//! (2, …) and clears (4, keyspace), and an end (3, XXH3 of the items and clears, magic). No
+//! checksum covers the sequence number, by which fjall orders batches, so it is required to
+//! increase. See also `docs/storage-format.md#torn-writes`.
 
 use std::fs::{self, File};
 use std::hash::Hasher as _;
@@ -31,19 +33,19 @@ const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
 static ZEROS: [u8; 4096] = [0; 4096];
-/// Bytes of what a batch says of the syncs before it, with the database's mark and without.
+/// Size of the sync counter's value in bytes, with and without the database ID.
 const COUNTER_BYTES: [u8; 2] = [20, 12];
-/// Bytes read at once.
+/// Size of the read buffer, in bytes.
 const READ: usize = 256 << 10;
 
-/// Checks the journals in an engine's folder, and cuts off what a crash left half written.
+/// Checks the journals of the database in `dir`, and truncates a torn tail.
 ///
 /// # Errors
-/// [`Failure::Damaged`] with the file and offset of the first bad batch.
+/// [`Failure::Damaged`] with the file and offset of the first corrupt batch.
 pub(super) fn check(dir: &Path) -> Result<(), Failure> {
     let mut journals = journals(dir).map_err(|error| from_io(dir, &error))?;
     let mut newest = journals.pop();
-    // When there is no room for a batch the engine may still begin a journal behind it, and writes nothing more.
+    // After a batch fails on a full disk, fjall may still create a new journal, which stays empty.
     while let Some(journal) = newest.as_ref().filter(|_| !journals.is_empty())
         && is_unused(journal).map_err(|error| from_io(journal, &error))?
     {
@@ -52,7 +54,7 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
     let mut before = None;
     for journal in journals {
         let end = walk(&journal, before).map_err(|error| from_io(&journal, &error))?;
-        // The engine synced it before it began the next.
+        // fjall fsynced this journal before it started the next, so it cannot be torn.
         if let Some(bad) = end.bad {
             return Err(Failure::Damaged(damage(&journal, Some(bad), "no whole batch")));
         }
@@ -64,7 +66,8 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
     let id = end.last.and_then(|last| last.syncs.id);
     let later = later_counters(&journal, bad, id).map_err(|error| from_io(&journal, &error))?;
     if let Some(Counters { own, min, max }) = later {
-        // A batch has one more than that before it at most; the first of a start has two, and says so at a fixed place.
+        // A batch's counter exceeds the previous batch's by at most 1. The exception is the first
+        // batch after startup: it exceeds it by 2, but has its counter at a known offset.
         let from_before = || end.last.map_or(min, |last| min.min(last.syncs.number + 1));
         if max > own.unwrap_or_else(from_before) {
             let what = "no whole batch, although there was a sync before one behind it";
@@ -74,11 +77,11 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
     cut(&journal, bad).map_err(|error| from_io(&journal, &error))
 }
 
-/// Removes what there is of a database that was never whole: the engine makes none where files of another
-/// are. Its first journal has nothing in it then, and there are no tables.
+/// Removes the remains of a database whose creation was interrupted, because fjall does not create
+/// one over existing files. Such a database has only an empty journal, and no tables.
 ///
 /// # Errors
-/// [`Failure::Damaged`] if there is more.
+/// [`Failure::Damaged`] if the directory holds any data.
 pub(super) fn clear_unfinished(dir: &Path) -> Result<(), Failure> {
     let io = |error| from_io(dir, &error);
     let journals = match journals(dir) {
@@ -120,18 +123,18 @@ fn cut(journal: &Path, at: u64) -> io::Result<()> {
     file.sync_all()
 }
 
-/// What a whole batch says of itself.
+/// The metadata of a valid batch.
 #[derive(Clone, Copy)]
 struct Batch {
     sequence_number: u64,
     syncs: SyncCounter,
 }
 
-/// Where a journal ends.
+/// The result of scanning a journal.
 struct Ending {
-    /// The last whole batch, of this journal or of those before it.
+    /// The last valid batch, in this journal or an earlier one.
     last: Option<Batch>,
-    /// Where something begins that is neither a whole batch nor the zeros of a fresh file.
+    /// The offset of the first bytes that are neither a valid batch nor preallocated zeros.
     bad: Option<u64>,
 }
 
@@ -154,7 +157,7 @@ fn walk(journal: &Path, mut last: Option<Batch>) -> io::Result<Ending> {
     }
 }
 
-/// Whether the engine has written nothing to it.
+/// Whether fjall has written nothing to the journal.
 fn is_unused(journal: &Path) -> io::Result<bool> {
     only_zeros(&mut BufReader::with_capacity(READ, File::open(journal)?))
 }
@@ -173,22 +176,23 @@ fn only_zeros(reader: &mut impl io::BufRead) -> io::Result<bool> {
     }
 }
 
-/// What a bad batch and those behind it say of the syncs before them.
+/// The sync counters found in an invalid batch and after it.
 struct Counters {
-    /// What the bad one says itself, if it holds nothing else.
+    /// The invalid batch's own counter, if that is its only item.
     own: Option<u64>,
     min: u64,
     max: u64,
 }
 
-/// What stands before the lengths of the first item of a batch: its start, and the item's kind, compression and
-/// keyspace.
+/// Offset of the lengths of a batch's first item. They follow the batch's start, and the item's
+/// kind, compression and keyspace.
 const BEFORE_LENGTHS: usize = 13 + 11;
 
-/// What the bad batch and those behind it say. Only those with the mark count, if the batch before has one.
+/// Finds the sync counters from offset `bad` on. If the database ID is known, only counters with
+/// that ID count.
 ///
-/// Each has a checksum of its own, and is found without its batch: whoever reads on from whatever looks like a batch
-/// reads as much as a client wants.
+/// Each counter has its own checksum, and is found by a byte search. Parsing from everything that
+/// looks like a batch would let a client's messages decide how much is read.
 fn later_counters(journal: &Path, bad: u64, id: Option<[u8; 8]>) -> io::Result<Option<Counters>> {
     let mut file = File::open(journal)?;
     file.seek(SeekFrom::Start(bad))?;
@@ -196,7 +200,7 @@ fn later_counters(journal: &Path, bad: u64, id: Option<[u8; 8]>) -> io::Result<O
     file.read_to_end(&mut bytes)?;
     let mut counters: Option<Counters> = None;
     for length in COUNTER_BYTES {
-        // How an item ends that has such a value: lengths of key and value, the latter twice, and the key.
+        // The bytes before such a value: the key length, the value length (twice), and the key.
         let head = [&[1, 0, length, 0, 0, 0, length, 0, 0, 0][..], SYNC_COUNTER].concat();
         for at in memchr::memmem::find_iter(&bytes, &head) {
             let value = bytes[at + head.len()..].iter().copied().take(length.into());
@@ -216,14 +220,14 @@ fn later_counters(journal: &Path, bad: u64, id: Option<[u8; 8]>) -> io::Result<O
     Ok(counters)
 }
 
-/// Reads batches one after the other.
+/// Reads a journal's batches in order.
 struct Batches {
     reader: BufReader<File>,
     left: u64,
 }
 
 impl Batches {
-    /// The next batch; none if what comes is not a whole batch.
+    /// Reads the next batch. Returns `None` if it is invalid or incomplete.
     fn next(&mut self) -> io::Result<Option<Batch>> {
         match self.batch() {
             Ok(batch) => Ok(batch),
@@ -255,12 +259,12 @@ impl Batches {
         let sum = u64::from_le_bytes(self.take()?);
         let magic: [u8; 4] = self.take()?;
         let intact = sum == hash.finish() && magic == *MAGIC;
-        // Every batch that the driver writes has the number of syncs in it.
+        // Every batch that the driver writes includes the sync counter.
         Ok(syncs.filter(|_| intact).map(|syncs| Batch { sequence_number, syncs }))
     }
 
     fn item(&mut self, hash: &mut XxHash3_64) -> io::Result<Option<SyncCounter>> {
-        // Kind and compression, keyspace, lengths of key, value, and value as it lies here.
+        // Kind, compression, keyspace, and the lengths of the key, the value and the stored value.
         let head: [u8; 20] = self.take()?;
         hash.write(&head);
         let key = usize::from(u16::from_le_bytes([head[10], head[11]]));
@@ -279,7 +283,7 @@ impl Batches {
         Ok(bytes)
     }
 
-    /// Takes no memory for what the file is too short for.
+    /// Reads `length` bytes. Allocates nothing if the file is too short.
     fn bytes(&mut self, length: u64) -> io::Result<Vec<u8>> {
         if length > self.left {
             return Err(io::ErrorKind::UnexpectedEof.into());

@@ -1,22 +1,22 @@
-//! The disk of one node: performs the core's writes, loads and reads, off the async threads.
+//! Storage for a [`jetwake`] node: performs the core's disk commands on dedicated threads.
 //!
-//! Two threads, each with a queue: one for logs, votes and snapshots, which syncs before it
-//! reports; one for the stores, which syncs only when asked. What was not synced is never
-//! reported as written; what failed is never performed as if it had been written; what cannot be
-//! read is named and left as it is.
+//! There are two threads, each with its own queue. One writes Raft logs, votes, snapshots and
+//! recovery state, and fsyncs before it reports a write. The other writes the message stores, and
+//! fsyncs only on request. After a failed write, a thread writes nothing more for that group.
+//! Corrupt data is reported to the core and preserved.
 //!
-//! In the folder:
+//! The data directory holds the following; `docs/storage-format.md` has the details.
 //!
-//! | name | what |
+//! | path | contents |
 //! |---|---|
-//! | `lock` | held by the node that works on the folder; its process id |
-//! | `format` | which layout the folder has |
-//! | `log/` | records of all groups |
-//! | `store/` | messages of all streams |
-//! | `votes/` | a file of two slots a group |
-//! | `snapshots/` | a folder a group, with one file |
-//! | `standing/` | a file a group: whether all that its member promised is here |
-//! | `log.damaged-1/`, `store.damaged-1/`, … | databases that were moved aside; nothing reads them |
+//! | `lock` | locked by the node that uses the directory; holds its process ID |
+//! | `format` | the format version |
+//! | `log/` | the Raft logs of all groups |
+//! | `store/` | the messages of all streams |
+//! | `votes/` | one file per group: the term and vote, in two slots |
+//! | `snapshots/` | one directory per group, with its latest snapshot |
+//! | `standing/` | one file per group: whether this member has lost votes or acknowledged records |
+//! | `log.damaged-1/`, `store.damaged-1/`, … | corrupt databases that were replaced; never read |
 
 mod block;
 mod data_dir;
@@ -65,47 +65,47 @@ const LOG: &str = "jetwake_driver::disk";
 #[doc(hidden)]
 pub const MAX_OPEN_TABLES: usize = 256;
 
-/// Where the disk's threads put what happened.
+/// The callback through which the disk threads report events.
 type Report = Arc<dyn Fn(Event) + Send + Sync>;
 
-/// Why a data folder could not be opened at all.
+/// An error that prevents opening a data directory.
 ///
-/// A folder that holds something damaged does open: see [`Opened::damage`].
+/// A directory with corrupt data does open: see [`Opened::damage`].
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DiskError {
-    /// Another process works on it.
+    /// Another process holds the directory's lock.
     #[error("data folder {}: in use by another node (process {pid})", folder.display())]
     InUse {
-        /// The folder.
+        /// The data directory.
         folder: PathBuf,
-        /// The other's process id, if it could be read.
+        /// The ID of that process, or empty if it could not be read.
         pid: String,
     },
-    /// Another version of this program wrote it.
+    /// The directory has a format that this release does not support.
     #[error("{}: found {found:?}, expected {expected:?}: not a format of this version", file.display())]
     Format {
-        /// The file that names the format.
+        /// The `format` file.
         file: PathBuf,
-        /// The beginning of what it holds.
+        /// The start of its contents.
         found: String,
-        /// What this version writes.
+        /// The contents that this release writes.
         expected: &'static str,
     },
-    /// It holds files, and none that says that it is a data folder.
+    /// The directory is not empty, but has no `format` file.
     #[error("{}: found {file:?} but no file `format`: not a data folder", folder.display())]
     Foreign {
-        /// The folder.
+        /// The directory.
         folder: PathBuf,
         /// One of its files.
         file: String,
     },
-    /// The operating system refused.
+    /// A file system operation failed.
     #[error("{}: {error}", file.display())]
     Io {
-        /// The file or folder.
+        /// The file or directory.
         file: PathBuf,
-        /// What it said; the message has it, so that it is no source.
+        /// The cause. It is part of the message, and therefore not exposed as the source.
         error: io::Error,
     },
 }
@@ -116,7 +116,9 @@ impl DiskError {
     }
 }
 
-/// One node's disk. Dropping it waits until everything asked is done.
+/// A node's open data directory and its two I/O threads.
+///
+/// Dropping it blocks until all queued commands are complete.
 pub struct Disk {
     log: Worker,
     store: Worker,
@@ -132,10 +134,10 @@ impl std::fmt::Debug for Disk {
     }
 }
 
-/// A thread and the queue to it.
+/// A thread and its command queue.
 struct Worker {
-    /// Without a bound of its own: the core bounds the bytes it has in flight
-    /// (`Limits::store_in_flight`, `proposals_waiting`, `load`), and asks nothing twice.
+    /// Unbounded, because the core limits the bytes in flight (`Limits::store_in_flight`,
+    /// `proposals_waiting`, `load`) and never repeats a command.
     queue: Option<Sender<Command>>,
     thread: Option<JoinHandle<()>>,
 }
@@ -151,7 +153,7 @@ impl Worker {
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
 
-    /// Gives the command back if the thread is gone.
+    /// Queues a command, or returns it if the thread has exited.
     fn submit(&self, command: Command) -> Option<Command> {
         match &self.queue {
             Some(queue) => queue.send(command).err().map(|refused| refused.0),
@@ -168,20 +170,21 @@ impl Drop for Worker {
     fn drop(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported by the panic hook; here is nobody to hand it to.
+            // The panic hook has already reported a panic of the thread.
             let _ = thread.join();
         }
     }
 }
 
 impl Disk {
-    /// Opens a node's data folder, makes it if it is not there, and says what it holds of each
-    /// group; the place in `groups` is the [`GroupId`](jetwake::ids::GroupId).
+    /// Opens or creates a node's data directory, and returns the stored state of each group. A
+    /// group's index in `groups` is its [`GroupId`](jetwake::ids::GroupId).
     ///
-    /// It reads and checks every record of every log, and every table of every store. A database
-    /// that cannot be used is moved aside, and an empty one takes its place. `report`
-    /// gets what happens later, on the disk's threads; it must not block. What it hands on needs
-    /// no bound of its own: there is at most one event for each command.
+    /// This verifies every log record and every block table. An unusable database is renamed and
+    /// replaced by an empty one.
+    ///
+    /// The disk threads call `report` with each later event. It must not block. It may use an
+    /// unbounded queue, because each command produces at most one event.
     ///
     /// The group and other users lose all permissions on the directory and its contents. Files that
     /// the storage engine creates later follow the process's umask until the next start; the mode of
@@ -189,8 +192,8 @@ impl Disk {
     /// in a warning.
     ///
     /// # Errors
-    /// [`DiskError`] if the folder is in use, is not of this format, or cannot be made. Damage in
-    /// it is no error, but [`Opened::damage`].
+    /// [`DiskError`] if the directory is in use, has another format, or cannot be created or read.
+    /// Corruption is not an error: it is reported in [`Opened::damage`].
     pub fn open(
         dir: &Path,
         groups: &[GroupName],
@@ -247,8 +250,9 @@ impl Disk {
         self.store_fsyncs.get_or_init(|| Box::new(store));
     }
 
-    /// Takes a command of the disk and returns at once; the answer comes through `report`.
-    /// A command that is not for the disk is given back.
+    /// Queues a disk command without blocking. Its result arrives through `report`.
+    ///
+    /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let refused = match &command {
             Command::Write { .. } | Command::Load { .. } | Command::LoadSnapshot { .. } => {
@@ -265,7 +269,7 @@ impl Disk {
         None
     }
 
-    /// A thread of the disk ended by a panic: nothing is written any more, and that is said.
+    /// Reports a command as failed because its thread has panicked.
     fn report_failed(&self, command: Command) {
         let what = "the thread of the disk ended unexpectedly";
         let failure = Failure::Io(damage(self._dir.path(), None, what));
@@ -281,12 +285,12 @@ impl Disk {
         });
     }
 
-    /// Whether one of its threads ended by a panic: what it was asked is answered no more.
+    /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
         [&self.log, &self.store].into_iter().any(Worker::has_ended)
     }
 
-    /// Waits until everything asked is done and reported, and lets go of the folder.
+    /// Waits until all queued commands are complete and reported, and unlocks the directory.
     pub fn close(self) {
         drop(self);
     }

@@ -1,8 +1,8 @@
-//! The logs of all groups, in one database.
+//! The Raft logs of all groups, in one database.
 //!
-//! A record lies under its group's number and its index. The bounds of each log are a value of
-//! their own, written with every change; they decide what belongs to the log, so that records
-//! beyond them may go later, in pieces.
+//! A record's key is its group's number and its index. Each log's bounds are a separate value,
+//! written with every change. The bounds define which records belong to the log, so records outside
+//! them can be deleted later, in several batches.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -15,11 +15,11 @@ use jetwake::ids::{ByteCount, GroupName, Index};
 use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
 use super::failure::damage;
 
-/// Keys removed in one batch.
+/// Maximum keys deleted in one batch.
 const MAX_DELETES_PER_BATCH: u64 = 4096;
-/// Damages named for one group; more of them help nobody.
+/// The check of a group's log stops after this many findings.
 const MAX_FINDINGS: usize = 16;
-/// First byte of the keys of small values.
+/// Key prefixes in the small keyspace.
 const BOUNDS: u8 = b'b';
 const GROUP: u8 = b'g';
 
@@ -29,31 +29,31 @@ pub(super) struct Logs {
     logs: Vec<Log>,
     /// The groups that the database knew when it was opened.
     numbers: Numbers,
-    /// Changes not yet handed to the engine, and whose bounds go with them.
+    /// Appends that are not yet committed to the engine. The new bounds are added at the commit.
     pending: Option<OwnedWriteBatch>,
     pending_bytes: usize,
 }
 
-/// One group's log: it holds the records behind `before` up to `last`.
+/// One group's log. It holds the records with `before < index <= last`.
 struct Log {
     number: u32,
     name: GroupName,
     before: Index,
     last: Index,
     changed: bool,
-    /// Whether the database has not seen it before.
+    /// Whether the database did not know the group when it was opened.
     new: bool,
 }
 
-/// The groups that a database knows, with their numbers on this disk.
+/// The groups that a database knows: their numbers in this data directory, by name.
 pub(super) type Numbers = BTreeMap<Vec<u8>, u32>;
 
-/// The first and last record of a log, if it has any, and what is wrong with it.
+/// The first and last index of a log, unless it is empty, and the corruption found in it.
 pub(super) type LogFound = (Option<(Index, Index)>, Vec<Damage>);
 
 impl Logs {
-    /// Opens the database, and gives numbers to groups that it has not seen: those `elsewhere`, or
-    /// free ones. They are written by [`register`](Self::register).
+    /// Opens the database. A group that it does not know gets its number from `elsewhere`, or else
+    /// an unused one. [`register`](Self::register) persists these numbers.
     pub(super) fn open(
         dir: PathBuf,
         groups: &[GroupName],
@@ -88,31 +88,31 @@ impl Logs {
         self.engine.fsyncs.clone()
     }
 
-    /// Whether the database had not seen the group before.
+    /// Whether the database did not know the group when it was opened.
     pub(super) fn is_new(&self, group: usize) -> bool {
         self.logs[group].new
     }
 
-    /// Writes the numbers of groups that the database had not seen.
+    /// Persists the numbers of new groups.
     pub(super) fn register(&mut self) -> Result<(), Failure> {
         let new = self.logs.iter().filter(|log| log.new);
         write_numbers(&self.engine, new.map(|log| (&log.name, log.number)))
     }
 
-    /// The number that a group has on this disk.
+    /// The group's number in this data directory.
     pub(super) fn number(&self, group: usize) -> u32 {
         self.logs[group].number
     }
 
-    /// The last place in front of a group's log.
+    /// The index just before the first record of a group's log.
     pub(super) fn before(&self, group: usize) -> Index {
         self.logs[group].before
     }
 
-    /// Reads a group's whole log: its first and last record, and what is wrong with it.
+    /// Reads and verifies a group's entire log.
     ///
     /// # Errors
-    /// If the database itself cannot be relied on.
+    /// The database itself is unusable.
     pub(super) fn check(&mut self, group: usize) -> Result<LogFound, Failure> {
         let mut found = Vec::new();
         let dir = self.engine.dir().to_owned();
@@ -151,11 +151,11 @@ impl Logs {
         if next <= last {
             found.push(self.missing(group, next, last));
         }
-        // What a crash left of a removal. A damaged log stays as it is.
+        // Delete the records that a crash left outside the bounds. A corrupt log is left untouched.
         if found.is_empty() { self.remove_each(number, leftover) } else { Ok(()) }
     }
 
-    /// Takes on a log's bounds, or says what is wrong with them.
+    /// Loads a log's bounds. Returns the damage if they are corrupt.
     fn read_bounds(&mut self, group: usize) -> Result<Option<Damage>, Failure> {
         let key = bounds_key(self.logs[group].number);
         let Some(value) = self.engine.get(&self.engine.small, &key)? else { return Ok(None) };
@@ -173,7 +173,7 @@ impl Logs {
         Ok(None)
     }
 
-    /// Adds a record behind the last.
+    /// Appends a record. `index` must directly follow the last index.
     pub(super) fn append(
         &mut self,
         group: usize,
@@ -194,7 +194,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Removes every record behind this one.
+    /// Removes all records after `last`.
     pub(super) fn truncate(&mut self, group: usize, last: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
         if last < log.before {
@@ -212,7 +212,7 @@ impl Logs {
         self.remove(number, last.next(), old_last)
     }
 
-    /// Removes every record up to this one, or all if there are fewer.
+    /// Removes all records up to and including `through`, which may be past the end of the log.
     pub(super) fn compact(&mut self, group: usize, through: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
         let (number, before, last) = (log.number, log.before, log.last);
@@ -224,7 +224,7 @@ impl Logs {
         self.remove(number, before.next(), through)
     }
 
-    /// Removes every record; the next one has the place behind `last`.
+    /// Removes all records. The next record will have the index `last + 1`.
     pub(super) fn reset(&mut self, group: usize, last: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
         let (number, first, old_last) = (log.number, log.before.next(), log.last);
@@ -235,7 +235,7 @@ impl Logs {
         self.remove(number, first, old_last)
     }
 
-    /// Records `first..=last`, as many as have room in `bytes` but at least one.
+    /// Loads records from `first..=last`: as many as fit in `bytes`, but at least one.
     pub(super) fn load(
         &mut self,
         group: usize,
@@ -271,7 +271,8 @@ impl Logs {
                 break;
             }
             let Some(record) = value.and_then(|value| unseal(&key, &value)) else {
-                // Those before it are good: the load that begins with it says that it is not.
+                // Return the valid records. The load that starts at this one reports the
+                // corruption.
                 let broken = Failure::Damaged(self.broken(group, next));
                 return if records.is_empty() { Err(broken) } else { Ok(records) };
             };
@@ -290,25 +291,25 @@ impl Logs {
         Ok(records)
     }
 
-    /// Bytes that wait for [`sync`](Self::sync).
+    /// Bytes appended since the last [`sync`](Self::sync).
     pub(super) fn pending_bytes(&self) -> usize {
         self.pending_bytes
     }
 
-    /// Puts every change so far on disk.
+    /// Makes all changes durable.
     pub(super) fn sync(&mut self) -> Result<(), Failure> {
         self.flush()?;
         self.pending_bytes = 0;
         self.engine.sync()
     }
 
-    /// Puts every change on disk, and an end behind them.
+    /// Makes all changes durable and appends a final batch; see [`Engine::end`].
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         self.flush()?;
         self.engine.end()
     }
 
-    /// Hands the engine what waits; loads see it then.
+    /// Commits pending appends to the engine, which makes them visible to loads.
     fn flush(&mut self) -> Result<(), Failure> {
         let Some(mut batch) = self.pending.take() else { return Ok(()) };
         for log in self.logs.iter_mut().filter(|log| log.changed) {
@@ -319,7 +320,7 @@ impl Logs {
         self.engine.commit(batch)
     }
 
-    /// Moves the bounds in a batch of their own: a batch must not write one key twice.
+    /// Sets the bounds in a separate batch, because a batch must not write a key twice.
     fn set_bounds(&mut self, group: usize, before: Index, last: Index) -> Result<(), Failure> {
         self.flush()?;
         let log = &mut self.logs[group];
@@ -361,7 +362,7 @@ impl Logs {
     }
 }
 
-/// The groups' numbers on this disk, which stay when the configuration changes.
+/// Reads the groups' numbers. They do not change with the configuration.
 pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
     let mut known = Numbers::new();
     for entry in engine.range(&engine.small, &[GROUP][..]..=&[GROUP + 1][..]) {
@@ -377,7 +378,7 @@ pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
     Ok(known)
 }
 
-/// The groups' numbers: those that are known, and free ones.
+/// Returns each group's number: the known one, or else an unused one.
 pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
     let mut free = known.values().map(|number| number + 1).max().unwrap_or(0);
     let number = |name: &GroupName| match known.get(name.as_str().as_bytes()) {
@@ -390,7 +391,7 @@ pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
     groups.iter().map(number).collect()
 }
 
-/// Writes numbers of groups, synced.
+/// Writes group numbers and fsyncs them.
 pub(super) fn write_numbers<'a>(
     engine: &Engine,
     groups: impl Iterator<Item = (&'a GroupName, u32)>,

@@ -1,9 +1,9 @@
-//! The thread that writes the logs, votes and snapshots of all groups.
+//! The thread that writes the logs, votes, snapshots and recovery state of all groups.
 //!
-//! It performs what waits in order, syncs once, and then reports; so one sync serves every
-//! write of every group that came in meanwhile. Votes and snapshots lie in files of their own,
-//! and are performed only when all before them is synced: what is durable is always a
-//! beginning of what was asked.
+//! It performs the queued commands in order, fsyncs once, and then reports, so one fsync covers the
+//! writes of all groups (group commit). Votes, snapshots and recovery state are separate files,
+//! which it writes only after all earlier writes are fsynced. The durable writes are therefore
+//! always a prefix of the requested ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::Receiver;
@@ -19,37 +19,39 @@ use super::recovery_state::RecoveryFile;
 use super::snapshot::Snapshots;
 use super::vote::VoteFile;
 
-/// Bytes of records in one sync; what waits beyond them goes with the next.
+/// Bytes of appended records after which the thread fsyncs, even if more commands are queued.
 const SYNC_BYTES: usize = 8 << 20;
-/// Loads before what is written meanwhile is synced: each that is answered may bring the next one.
+/// Maximum loads between two fsyncs. Each completed load can trigger another, which would otherwise
+/// delay the fsync indefinitely.
 const MAX_LOADS_PER_SYNC: u32 = 16;
 
-/// What the thread owns.
+/// The state of the log thread.
 pub(super) struct LogThread {
-    /// None if the database could not be opened: every write and load fails with this.
+    /// An error if the database could not be opened or fsynced. Every write and log load then
+    /// fails.
     pub(super) logs: Result<Logs, Failure>,
     pub(super) groups: Vec<GroupFiles>,
     pub(super) report: Report,
-    /// The last write performed and not yet synced.
+    /// The last write that is performed but not yet fsynced.
     pub(super) through: Option<WriteId>,
     /// The first such write of each group.
     pub(super) unsynced: BTreeMap<GroupId, WriteId>,
-    /// The groups that wrote parts of a snapshot among them.
+    /// The groups whose unsynced writes include snapshot chunks.
     pub(super) unsynced_parts: BTreeSet<GroupId>,
 }
 
-/// What lies beside a group's log.
+/// A group's files outside the log database.
 pub(super) struct GroupFiles {
     pub(super) vote: VoteFile,
     pub(super) snapshots: Snapshots,
     pub(super) recovery: RecoveryFile,
-    /// Why nothing more is written for the group: a write failed, and what came later must not
-    /// stand without it.
+    /// The group's first write failure. Later writes fail too, because they must not become durable
+    /// without the failed one.
     pub(super) failed: Option<Failure>,
 }
 
 impl LogThread {
-    /// Works until the queue's other end is gone.
+    /// Runs until the queue's sender is dropped.
     pub(super) fn run(mut self, queue: &Receiver<Command>) {
         while let Ok(command) = queue.recv() {
             self.execute(command);
@@ -64,7 +66,7 @@ impl LogThread {
             self.sync_and_report();
         }
         if let Ok(logs) = &mut self.logs {
-            // All that was asked is reported; a failure now says nothing about it.
+            // Every command has been reported, and a failure here does not affect those results.
             let _ = logs.end();
         }
     }
@@ -104,7 +106,7 @@ impl LogThread {
                     Err(failure) => Event::LoadFailed { load: id, failure },
                 });
             }
-            // `Disk::perform` hands in nothing else.
+            // `Disk::perform` queues no other commands here.
             _ => {}
         }
     }
@@ -172,7 +174,7 @@ impl LogThread {
         }
     }
 
-    /// Syncs what was performed, and reports it.
+    /// Fsyncs the performed writes, and reports the result.
     fn sync_and_report(&mut self) {
         let Some(through) = self.through.take() else { return };
         let unsynced = std::mem::take(&mut self.unsynced);
@@ -183,14 +185,14 @@ impl LogThread {
                 for (group, write) in unsynced {
                     self.fail(group, write, failure.clone());
                 }
-                // After a failed sync nobody knows what the disk holds: asking again would say
-                // that all is well. Nothing is written until the node starts anew.
+                // After a failed fsync the disk's contents are unknown, and a retry could falsely
+                // report success. Nothing more is written until the node restarts.
                 self.logs = Err(failure);
             }
         }
     }
 
-    /// Syncs the snapshots that are written in parts. One that fails is its group's affair alone.
+    /// Fsyncs the snapshots that are being written in chunks. A failure affects only its own group.
     fn sync_parts(&mut self, unsynced: &BTreeMap<GroupId, WriteId>) {
         for group in std::mem::take(&mut self.unsynced_parts) {
             let Some(files) = self.groups.get_mut(group.0 as usize) else { continue };

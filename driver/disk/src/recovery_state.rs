@@ -1,7 +1,8 @@
-//! What a member's disk says of the promises made on it: one small file a group.
+//! A member's recovery state: one small file per group, which records whether the member has lost
+//! votes or acknowledged records.
 //!
-//! It is replaced as a whole, and synced before anything that an impaired member discards. A file
-//! that is there and is damaged says the worst.
+//! The file is replaced atomically, and fsynced before an impaired member discards anything. A
+//! corrupt file is read as "everything is lost".
 
 use std::fs;
 use std::io;
@@ -15,7 +16,7 @@ use super::failure::{damage, unreadable};
 
 const MAGIC: &[u8; 8] = b"jwstand1";
 
-/// The file of one group.
+/// One group's recovery state file.
 #[derive(Debug)]
 pub(super) struct RecoveryFile {
     path: PathBuf,
@@ -23,10 +24,10 @@ pub(super) struct RecoveryFile {
 }
 
 impl RecoveryFile {
-    /// Reads the file; nothing is known without one.
+    /// Reads the file. If it is missing, the state is `Unknown`.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// The file cannot be read, for a reason other than corruption.
     pub(super) fn open(path: PathBuf, group: &str) -> Result<(Self, RecoveryStatus), DiskError> {
         let this = Self { path, group: group.into() };
         let status = match fs::read(&this.path) {
@@ -46,19 +47,19 @@ impl RecoveryFile {
         intact.then(|| postcard::from_bytes(body).ok()).flatten()
     }
 
-    /// The group's name is in the checksum: the file of another group does not pass.
+    /// The checksum covers the group's name, so that another group's file is rejected.
     fn sum(&self, body: &[u8]) -> u32 {
         crc32c::crc32c_append(crc32c::crc32c(self.group.as_bytes()), body)
     }
 
-    /// Replaces what it says; synced when it returns.
+    /// Replaces the state. It is durable when this returns.
     pub(super) fn write(&self, status: &RecoveryStatus) -> io::Result<()> {
         let body = postcard::to_allocvec(status).map_err(io::Error::other)?;
         let bytes = [&MAGIC[..], &body, &self.sum(&body).to_le_bytes()].concat();
         replace(&self.path, &bytes)
     }
 
-    /// Where it lies.
+    /// The file's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

@@ -1,8 +1,8 @@
 //! A group's snapshot: one file, named `snapshot.<term>.<index>.jws`.
 //!
-//! A new one is written under a temporary name, whole or in parts, synced and renamed; the one before
-//! goes only when the new name is durable. The core verifies what is inside. A large one is never in
-//! memory whole: it is read in parts, as the core asks.
+//! A new snapshot is written under a temporary name, at once or in chunks, and then fsynced and
+//! renamed. The previous one is deleted only when the new name is durable. The core verifies the
+//! contents. A large snapshot is never held in memory: the core loads it in chunks.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -20,9 +20,9 @@ use super::failure::unreadable;
 use super::files::private_file;
 
 const PREFIX: &str = "snapshot.";
-/// Where parts are gathered; a start removes what has this ending.
+/// The file that collects chunks. Startup deletes all `.tmp` files.
 const PARTS: &str = "parts.tmp";
-/// Bytes of a snapshot that a start hands in whole.
+/// Maximum size in bytes of a snapshot that startup passes to the core in one piece.
 const MAX_UNCHUNKED_BYTES: u64 = 1 << 20;
 
 /// The snapshots of one group.
@@ -33,10 +33,10 @@ pub(super) struct Snapshots {
     parts: Option<Parts>,
 }
 
-/// The snapshots, the newest of them, and what is wrong with it.
+/// A group's snapshots, the newest one, and the damage if it is unreadable.
 type Found = (Snapshots, Option<SnapshotFound>, Option<Damage>);
 
-/// A file that is written in parts.
+/// A snapshot that is being written in chunks.
 #[derive(Debug)]
 struct Parts {
     file: File,
@@ -45,10 +45,10 @@ struct Parts {
 }
 
 impl Snapshots {
-    /// Reads the newest snapshot and removes what a crash left behind.
+    /// Reads the newest snapshot, and deletes the files that a crash left over.
     ///
     /// # Errors
-    /// If the system refuses it.
+    /// A file system operation fails, for a reason other than corruption.
     pub(super) fn open(dir: PathBuf) -> Result<Found, DiskError> {
         let mut this = Self { dir, current: None, parts: None };
         match this.find() {
@@ -72,20 +72,20 @@ impl Snapshots {
                 found.push((index, term, path));
             }
         }
-        // A process that was killed may have renamed a file and not synced that.
+        // A killed process may have renamed a file without an fsync.
         sync_dir(&self.dir).map_err(at)?;
         found.sort();
         let Some((index, _, path)) = found.pop() else { return Ok(None) };
         let newest = newest(&path).map_err(|error| (path.clone(), error))?;
         self.current = Some((index, path));
-        // A crash came between the new name and the removal of the old one.
+        // Older snapshots remain if a crash came between the rename and their deletion.
         for (_, _, path) in found {
             fs::remove_file(&path).map_err(|error| (path, error))?;
         }
         Ok(Some(newest))
     }
 
-    /// Puts a snapshot in the place of the one before; durable when it returns.
+    /// Replaces the current snapshot. The new one is durable when this returns.
     pub(super) fn write(&mut self, index: Index, term: Term, file: &[u8]) -> io::Result<()> {
         make_dir(&self.dir)?;
         let path = self.path(index, term);
@@ -93,8 +93,8 @@ impl Snapshots {
         self.set_current(index, path)
     }
 
-    /// Adds a part to the file that is to be the next snapshot; [`sync_parts`](Self::sync_parts)
-    /// makes it durable.
+    /// Appends a chunk to the next snapshot; offset 0 starts a new file.
+    /// [`sync_parts`](Self::sync_parts) makes the chunk durable.
     pub(super) fn write_part(&mut self, offset: u64, part: &[u8]) -> io::Result<()> {
         if offset == 0 {
             make_dir(&self.dir)?;
@@ -107,7 +107,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Makes every part that was added durable.
+    /// Makes all appended chunks durable.
     pub(super) fn sync_parts(&mut self) -> io::Result<()> {
         if let Some(parts) = self.parts.as_mut().filter(|parts| !parts.synced) {
             parts.file.sync_data()?;
@@ -116,7 +116,7 @@ impl Snapshots {
         Ok(())
     }
 
-    /// Puts the file in parts in the place of the snapshot before; durable when it returns.
+    /// Makes the chunked file the current snapshot. It is durable when this returns.
     pub(super) fn place(&mut self, index: Index, term: Term, length: u64) -> io::Result<()> {
         self.parts_of_length(length)?.file.sync_all()?;
         let path = self.path(index, term);
@@ -126,7 +126,7 @@ impl Snapshots {
         self.set_current(index, path)
     }
 
-    /// Forgets the file in parts.
+    /// Deletes the chunked file, if there is one.
     pub(super) fn drop_parts(&mut self) -> io::Result<()> {
         match self.parts.take() {
             Some(_) => fs::remove_file(self.dir.join(PARTS)),
@@ -134,7 +134,7 @@ impl Snapshots {
         }
     }
 
-    /// So many bytes of a file, or as many as it has from there on.
+    /// Reads up to `bytes` bytes of a file, starting at offset `from`.
     pub(super) fn load(&self, which: SnapshotFile, from: u64, bytes: u64) -> io::Result<Bytes> {
         let opened = match (which, &self.current, &self.parts) {
             (SnapshotFile::Current, Some((_, path)), _) => File::open(path)?,
@@ -157,7 +157,7 @@ impl Snapshots {
     }
 
     fn path(&self, index: Index, term: Term) -> PathBuf {
-        // Not `with_extension`: the name's last number must stay.
+        // `with_extension` would replace the index.
         self.dir.join(format!("{PREFIX}{term}.{index}.jws"))
     }
 
@@ -174,7 +174,7 @@ impl Snapshots {
         self.current.as_ref().map(|(index, _)| *index)
     }
 
-    /// Where they lie.
+    /// The group's snapshot directory.
     pub(super) fn dir(&self) -> &Path {
         &self.dir
     }

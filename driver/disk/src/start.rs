@@ -1,10 +1,11 @@
-//! A start: what a data folder holds of each group, and what takes the place of what cannot be used.
+//! Startup: reads each group's stored state, and replaces unusable databases.
 //!
-//! A database that cannot be relied on is moved aside whole and an empty one made in its place; the
-//! groups repair themselves from their peers. What it held stays as it was found. Before the log's
-//! goes, each group's standing says what is lost: a crash in between must not leave an empty log
-//! that looks like a new member's. What the operating system refuses it may grant the next time;
-//! that moves nothing, and for a group's own files it ends the start.
+//! A corrupt database is renamed, unmodified, and replaced by an empty one; the groups then recover
+//! from their peers. Before the log database is renamed, every group is marked impaired. Otherwise
+//! a crash could leave an empty log that looks like a new member's.
+//!
+//! Errors other than corruption may be temporary, so they never cause a rename. If one affects a
+//! per-group file, startup fails.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,7 +23,7 @@ use super::snapshot::Snapshots;
 use super::store::{StoreFound, Stores};
 use super::vote::VoteFile;
 
-/// What a folder holds.
+/// The contents of a data directory.
 pub(super) struct Found {
     pub(super) logs: Result<Logs, Failure>,
     pub(super) stores: Result<Stores, Failure>,
@@ -30,7 +31,7 @@ pub(super) struct Found {
     pub(super) opened: Vec<Opened>,
 }
 
-/// Reads and checks what there is of each group.
+/// Reads and verifies the stored state of each group.
 pub(super) fn scan(dir: &DataDir, groups: &[GroupName]) -> Result<Found, DiskError> {
     let (log_at, store_at) = (dir.subdir("log")?, dir.subdir("store")?);
     let stores = Stores::open(store_at.clone());
@@ -58,13 +59,13 @@ pub(super) fn scan(dir: &DataDir, groups: &[GroupName]) -> Result<Found, DiskErr
     let logs = note_logs(logs, &log_at, &group_files, &mut opened)?;
     let stores = match &logs {
         Ok(_) => note_stores(stores, &store_at, &numbered, &mut opened)?,
-        // The log said it already.
+        // This failure has already been reported for the log.
         Err(failure) => Err(failure.clone()),
     };
     Ok(Found { logs, stores, group_files, opened })
 }
 
-/// Reads the files that each group has for itself.
+/// Reads each group's vote, recovery state and snapshot.
 fn open_group_files(
     dir: &DataDir,
     groups: &[(u32, GroupName)],
@@ -96,7 +97,8 @@ fn open_logs(
     Ok((logs, found))
 }
 
-/// Notes what the logs hold, and whether the snapshots reach up to their beginning.
+/// Records the state of each log in `opened`. Also detects a log that was lost, and a gap between a
+/// snapshot and its log.
 fn note_logs(
     logs: Result<(Logs, Vec<LogFound>), Failure>,
     at: &Path,
@@ -133,11 +135,11 @@ fn note_logs(
         };
         opened.damage.push(Damaged::Snapshot(damage(files.snapshots.dir(), None, what)));
     }
-    // Only now: a group that the database knows is not taken for one that it lost.
+    // Register new groups last: once the database knows a group, a lost log is no longer detected.
     Ok(logs.register().map(|()| logs))
 }
 
-/// Whether there is anything that a member writes before it promises something.
+/// Whether any file exists that a member writes before it votes or acknowledges.
 fn has_hard_state(opened: &Opened) -> bool {
     let known = |damaged: &Damaged| !matches!(damaged, Damaged::Log(_));
     opened.vote.is_some()
@@ -146,10 +148,10 @@ fn has_hard_state(opened: &Opened) -> bool {
         || opened.damage.iter().any(known)
 }
 
-/// Writes down that a group's records are lost.
+/// Persists that a group's records are lost.
 fn impair(file: &RecoveryFile, opened: &mut Opened, lost: &Damage) -> Result<(), DiskError> {
     if matches!(opened.standing, RecoveryStatus::Impaired(_)) {
-        // The core adds what is lost now.
+        // The core merges the new loss into the existing state.
         return Ok(());
     }
     let loss = match opened.vote {
@@ -170,7 +172,7 @@ fn check_stores(
     Ok((stores, found))
 }
 
-/// Notes what the stores hold.
+/// Records the state of each store in `opened`. Replaces the database if it is corrupt.
 fn note_stores(
     stores: Result<Stores, Failure>,
     at: &Path,
@@ -205,7 +207,7 @@ fn note_stores(
     })
 }
 
-/// Gives a damaged database another name, under which it stays; what to say of it.
+/// Renames a corrupt database to an unused name, and adds that name to the description.
 fn quarantine(at: &Path, found: &Damage) -> Result<Damage, DiskError> {
     let io = |error| DiskError::io(at, error);
     let target = free_name(at);

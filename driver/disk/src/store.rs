@@ -1,9 +1,10 @@
-//! The bodies of all streams' messages, in one database, as blocks.
+//! The messages of all streams, stored in blocks in one database.
 //!
-//! A block is written in one piece, as it came; in memory it is a few numbers. A removed message
-//! is a bit beside its block, and a block with less than half of its messages left is written
-//! anew. Every change and its mark are one batch: both are there after a crash, or neither. Only
-//! where many blocks go, the batch says which, and they are dropped behind it, or at the next start.
+//! A block is written once, as received, and only a summary stays in memory. Removing a message
+//! sets a bit in its block's bitmap, and a block is rewritten when fewer than half of its messages
+//! remain. A change and its store mark form one batch, so a crash keeps both or neither. If a
+//! change deletes many blocks, its batch only records their ranges, and later batches or the next
+//! startup delete them.
 
 mod removal;
 
@@ -23,16 +24,16 @@ use super::failure::{damage, into_damage};
 use super::log::{Numbers, read_numbers, write_numbers};
 use super::removed::Removed;
 
-/// Damages named for one group; more of them help nobody.
+/// Maximum corrupt block tables and bitmaps reported for one group.
 const MAX_FINDINGS: usize = 16;
-/// First byte of the keys of small values.
+/// Key prefixes in the small keyspace.
 const MARK: u8 = b'm';
 const REMOVED: u8 = b'r';
 const TABLE: u8 = b't';
 const ONLY_ADDS: u8 = b'a';
 const CONFIGURED: u8 = b'c';
 const SCHEDULES: u8 = b's';
-/// The bit of a mark's count of entries which says that the store only added: a record has fewer.
+/// The bit of a mark's entry count that holds `only_added`. No record has this many entries.
 const ONLY_ADDED: u32 = 1 << 31;
 
 /// All stores of a node.
@@ -40,7 +41,7 @@ pub(super) struct Stores {
     engine: Engine,
     stores: Vec<Store>,
     numbers: Numbers,
-    /// The block read last: small reads in a row take it apart.
+    /// The last block read, with its group and first sequence. It serves consecutive small reads.
     recent: Option<(usize, Sequence, Arc<Block>)>,
 }
 
@@ -50,40 +51,41 @@ struct Store {
     name: GroupName,
     /// Blocks by their first sequence.
     blocks: BTreeMap<Sequence, Summary>,
-    /// The last message that was added.
+    /// The sequence of the last message added.
     last: Sequence,
-    /// Whether it remembers up to what it only adds.
+    /// Whether the `ONLY_ADDS` key exists.
     only_adds: bool,
 }
 
-/// What is kept in memory of a block.
+/// The in-memory summary of a block.
 struct Summary {
     last: Sequence,
     count: u32,
     removed: Removed,
-    /// Whether nobody knows which messages it has: they are lost.
+    /// Whether the block's table or bitmap is corrupt. Its messages are then unknown, and count as
+    /// lost.
     unreadable: bool,
 }
 
-/// What a store remembers, and what is wrong with it.
+/// A store's persisted state, and the corruption found in it.
 #[derive(Default)]
 pub(super) struct StoreFound {
-    /// How far it has got.
+    /// The store mark: how much of the log is applied.
     pub(super) mark: Option<StoreMark>,
-    /// Up to what it only adds.
+    /// The target until which the store only adds messages.
     pub(super) only_adds: Option<Bytes>,
-    /// How its stream is.
+    /// The stream's latest configuration entry.
     pub(super) configured: Option<Bytes>,
-    /// When its stream's schedules send.
+    /// The times at which the stream's schedules fire.
     pub(super) schedules: Option<Bytes>,
     pub(super) damage: Vec<Damage>,
 }
 
-/// Why messages cannot be read.
+/// The reason why a read failed.
 pub(super) enum ReadFailure {
-    /// These are lost.
+    /// These messages are corrupt or missing.
     Lost(LostMessages),
-    /// Anything else.
+    /// Any other failure.
     Other(Failure),
 }
 
@@ -110,14 +112,15 @@ impl Stores {
     pub(super) fn open(dir: PathBuf) -> Result<Self, Failure> {
         let engine = Engine::open(&dir)?;
         let numbers = catch_panic(&dir, || {
-            // A table that cannot be read stops the engine once it merges it.
+            // Find corrupt tables now: they would stop fjall at its next compaction.
             engine.check_tables(&engine.large)?;
             read_numbers(&engine)
         })?;
         Ok(Self { engine, stores: Vec::new(), numbers, recent: None })
     }
 
-    /// The groups that it has seen. The log has the same, and could be lost.
+    /// The groups that this database knows. The log database has the same list, in case one is
+    /// lost.
     pub(super) const fn numbers(&self) -> &Numbers {
         &self.numbers
     }
@@ -139,7 +142,7 @@ impl Stores {
         self.engine.fsyncs.clone()
     }
 
-    /// Takes on the groups, each with its number on this disk.
+    /// Sets up a store for each group, and persists the numbers of new groups.
     pub(super) fn begin(&mut self, groups: &[(u32, GroupName)]) -> Result<(), Failure> {
         let store = |(number, name): &(u32, GroupName)| Store {
             number: *number,
@@ -154,10 +157,10 @@ impl Stores {
         write_numbers(&self.engine, new.map(|(number, name)| (name, *number)))
     }
 
-    /// Reads the mark and the tables of a group, and says what is wrong with them.
+    /// Loads and verifies a group's mark, metadata and block tables.
     ///
     /// # Errors
-    /// If the database itself cannot be relied on.
+    /// The database itself is unusable.
     pub(super) fn check(&mut self, group: usize) -> Result<StoreFound, Failure> {
         let dir = self.engine.dir().to_owned();
         catch_panic(&dir, || {
@@ -178,17 +181,19 @@ impl Stores {
                 let what = "how its stream is: wrong checksum";
                 damage.push(into_damage(self.broken(group, what)));
             }
-            // The messages say most of that too.
+            // Corruption is ignored here, because the messages hold most of this information too.
             let schedules = self.read_value(group, SCHEDULES)?.flatten();
             self.read_tables(group, mark.as_ref(), &mut damage)?;
-            // What it could not drop is there again.
+            // If the pending deletions are unknown, removed messages reappear and the mark is
+            // invalid.
             let mark = if self.drop_rest(group, &mut damage)? { mark } else { None };
             let configured = configured.flatten();
             Ok(StoreFound { mark, only_adds, configured, schedules, damage })
         })
     }
 
-    /// One value of a group, if there is one; none in its place if it does not pass its checksum.
+    /// Reads one of a group's values. Returns `None` if it is absent, and `Some(None)` if it is
+    /// corrupt.
     fn read_value(&self, group: usize, kind: u8) -> Result<Option<Option<Bytes>>, Failure> {
         let key = group_key(kind, self.stores[group].number);
         let value = self.engine.get(&self.engine.small, &key)?;
@@ -224,7 +229,8 @@ impl Stores {
                 let removed = Removed::default();
                 blocks.insert(first, Summary { last, count, removed, unreadable: false });
             } else {
-                // It reaches up to the next at most; reads say that it is lost.
+                // Its end is derived below, from the next block or the mark. Reads report it as
+                // lost.
                 let last = Sequence::ZERO;
                 let removed = Removed::default();
                 blocks.insert(first, Summary { last, count: 0, removed, unreadable: true });
@@ -261,7 +267,7 @@ impl Stores {
         Ok(())
     }
 
-    /// The group's small values of one kind.
+    /// The group's per-block values of one kind, as first sequence, key and value.
     fn all(
         &self,
         group: usize,
@@ -278,7 +284,7 @@ impl Stores {
         })
     }
 
-    /// Performs a change and moves the mark, in one piece.
+    /// Applies a change and advances the mark atomically.
     pub(super) fn apply(
         &mut self,
         group: usize,
@@ -343,7 +349,7 @@ impl Stores {
         Ok(())
     }
 
-    /// Puts messages in the place of those that are lost, or are not believed.
+    /// Replaces a range of lost or divergent messages.
     fn repair(
         &mut self,
         group: usize,
@@ -364,7 +370,8 @@ impl Stores {
             self.stores[group].blocks.remove(&first);
             self.evict(group, first);
             if blocks.iter().any(|block| block.first() == first) {
-                // One batch must not write a key twice: the block is overwritten, its removals go.
+                // A batch must not write a key twice. The block is overwritten, so delete only its
+                // bitmap.
                 let key = small_key(REMOVED, self.stores[group].number, first);
                 batch.remove(&self.engine.small, key);
             } else {
@@ -377,8 +384,8 @@ impl Stores {
         Ok(())
     }
 
-    /// What a block has in front of the messages that are mended, and behind them. Of a lost one
-    /// nobody can say it.
+    /// Returns a block's remaining messages before and after the repaired range. Fails if the block
+    /// extends past the range and is corrupt.
     fn around(
         &mut self,
         group: usize,
@@ -416,7 +423,7 @@ impl Stores {
         batch.remove(&self.engine.large, large_key(number, first));
     }
 
-    /// The first sequences of blocks that may hold messages of `from..=to`.
+    /// The first sequences of the blocks that may hold messages in `from..=to`.
     fn overlapping(&self, group: usize, from: Sequence, to: Sequence) -> Vec<Sequence> {
         let blocks = &self.stores[group].blocks;
         let start = blocks.range(..=from).next_back().map_or(from, |(first, _)| *first);
@@ -424,7 +431,8 @@ impl Stores {
         found.map(|(first, _)| *first).collect()
     }
 
-    /// Messages `first..=last`, and the first that the bounds left out.
+    /// Reads the messages in `first..=last`. If a limit or a corrupt block ends the read early,
+    /// also returns the sequence at which to continue.
     pub(super) fn read(
         &mut self,
         group: usize,
@@ -438,14 +446,14 @@ impl Stores {
         if first > last {
             return Ok((messages, None));
         }
-        // Blocks are found one by one: a read that stops early costs what it gives.
+        // Look blocks up one at a time, so that a read costs only as much as it returns.
         let mut from = first;
         while let Some(begin) = self.next_block(group, from, last) {
             let block = catch_panic(&dir, || self.block(group, begin));
             let Some(summary) = self.stores[group].blocks.get(&begin) else { break };
             let block = match block {
                 Ok(block) => block,
-                // Those before it are good: the read that begins with it says that it is lost.
+                // Return the valid messages. The read that starts at this block reports the loss.
                 Err(Failure::Damaged(_)) if !messages.is_empty() => {
                     return Ok((messages, Some(from.max(begin))));
                 }
@@ -507,7 +515,7 @@ impl Stores {
         let table = self.table(group, first)?;
         let key = large_key(self.stores[group].number, first);
         let bytes = match self.engine.get(&self.engine.large, &key) {
-            // The engine's own sum says the same, but not of which messages.
+            // fjall's checksum failed. Report it below, with the affected messages.
             Err(Failure::Damaged(_)) => None,
             bytes => bytes?,
         };
@@ -523,12 +531,12 @@ impl Stores {
         self.recent = self.recent.take().filter(|(of, at, _)| (*of, *at) != (group, first));
     }
 
-    /// Makes every change so far survive a power cut.
+    /// Makes all changes durable.
     pub(super) fn sync(&mut self) -> Result<(), Failure> {
         self.engine.sync()
     }
 
-    /// Does the same, and puts an end behind the changes.
+    /// Makes all changes durable and appends a final batch; see [`Engine::end`].
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         self.engine.end()
     }
@@ -551,7 +559,8 @@ fn encode_mark(key: &[u8], mark: &StoreMark) -> Bytes {
     {
         body.put_u64_le(number);
     }
-    // Marks of earlier versions lack it; these find the rest in its place all the same.
+    // Older releases do not write this field. They still find the next one, which they read from
+    // the end.
     body.put_i64_le(mark.last_time);
     body.put_u32_le(mark.entries | if mark.only_added { ONLY_ADDED } else { 0 });
     seal(key, &[], &body)

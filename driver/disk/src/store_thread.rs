@@ -1,4 +1,4 @@
-//! The thread that writes, syncs and reads the stores of all groups, in the order asked.
+//! The thread that writes, fsyncs and reads the stores of all groups, in command order.
 
 use std::sync::mpsc::Receiver;
 
@@ -10,22 +10,22 @@ use super::Report;
 use super::failure::damage;
 use super::store::{ReadFailure, Stores};
 
-/// Writes that are reported together.
+/// Maximum further commands that the thread performs before it reports a write.
 const MAX_COMMANDS_PER_REPORT: usize = 256;
 
-/// What the thread owns.
+/// The state of the store thread.
 pub(super) struct StoreThread {
-    /// The failure if the database could not be opened: everything fails with it.
+    /// An error if the database could not be opened or fsynced. Every command then fails.
     pub(super) stores: Result<Stores, Failure>,
-    /// Why nothing more is written for a group.
+    /// Each group's first write failure, after which nothing more is written for it.
     pub(super) failed: Vec<Option<Failure>>,
     pub(super) report: Report,
-    /// The last write performed and not yet reported.
+    /// The last write that is performed but not yet reported.
     pub(super) through: Option<StoreId>,
 }
 
 impl StoreThread {
-    /// Works until the queue's other end is gone.
+    /// Runs until the queue's sender is dropped.
     pub(super) fn run(mut self, queue: &Receiver<Command>) {
         while let Ok(command) = queue.recv() {
             self.execute(command);
@@ -36,7 +36,7 @@ impl StoreThread {
             self.report_stored();
         }
         if let Ok(stores) = &mut self.stores {
-            // Nobody was told that the stores are synced; it spares the next start a replay.
+            // The core does not rely on this fsync. It only spares the next startup a replay.
             let _ = stores.end();
         }
     }
@@ -55,7 +55,7 @@ impl StoreThread {
                 self.report_stored();
                 let synced = self.ready(group).map(Stores::sync);
                 match synced.and_then(|synced| {
-                    // A second sync would say that all is well, whatever the disk holds.
+                    // Never retry: a second fsync could report success for data that was lost.
                     synced.inspect_err(|failure| self.stores = Err(failure.clone()))
                 }) {
                     Ok(()) => (self.report)(Event::StoreSynced { group, through }),
@@ -76,7 +76,7 @@ impl StoreThread {
                     Err(ReadFailure::Other(failure)) => Event::LoadFailed { load: id, failure },
                 });
             }
-            // `Disk::perform` hands in nothing else.
+            // `Disk::perform` queues no other commands here.
             _ => {}
         }
     }
@@ -89,7 +89,7 @@ impl StoreThread {
         Err(Failure::Io(damage("".as_ref(), None, what)))
     }
 
-    /// The stores, if the group can still be written.
+    /// Returns the stores, unless the group or the database has failed.
     fn ready(&mut self, group: GroupId) -> Result<&mut Stores, Failure> {
         self.known(group)?;
         if let Some(failure) = &self.failed[group.0 as usize] {

@@ -17,8 +17,8 @@ use super::files;
 use super::start::Found;
 use crate::LOG;
 
-/// Logs one warning for each group in `dir` that is not in `claimed`, and for each database that
-/// was moved aside.
+/// Logs one warning for each group in `dir` that is not in `claimed`, and for each corrupt database
+/// that was replaced.
 pub(super) fn warn(dir: &Path, found: &Found, claimed: &[GroupName]) {
     let (logs, stores) = (found.logs.as_ref().ok(), found.stores.as_ref().ok());
     let known = stores.map(|it| it.numbers()).into_iter().chain(logs.map(|it| it.numbers()));

@@ -1,9 +1,8 @@
 //! A group's term and vote: two checksummed slots in one small file.
 //!
-//! A write goes to the older slot and is synced, then to the other, and is synced again. A torn
-//! write leaves the slot that was not being written; and once a write was reported, no one bad
-//! slot can bring an older vote back, which would let a node vote twice in a term. A start writes
-//! both slots if they differ.
+//! An update writes and fsyncs the older slot, then the other one. A torn write leaves one slot
+//! intact. After a completed update both slots are equal, so one corrupt slot cannot bring back an
+//! older vote and let the node vote twice in a term. Startup rewrites both slots if they differ.
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -18,12 +17,12 @@ use super::failure::{damage, unreadable};
 use super::files::private_file;
 
 const MAGIC: &[u8; 8] = b"jwvote1\n";
-/// Magic, generation, term, vote, checksum.
+/// Size of a slot in bytes: magic, generation, term, vote and checksum.
 const SLOT: usize = 36;
-/// The slots lie in different pages, so that no write touches both.
+/// The offsets of the slots. They lie in different pages, so that no write touches both.
 const SLOTS: [u64; 2] = [0, 4096];
 
-/// The open file of one group.
+/// One group's vote file.
 #[derive(Debug)]
 pub(super) struct VoteFile {
     path: PathBuf,
@@ -34,10 +33,10 @@ pub(super) struct VoteFile {
     older: usize,
 }
 
-/// A file, the vote in it, and what is wrong with it.
+/// The file, the term and vote in it, and the damage if no slot is valid.
 type Found = (VoteFile, Option<TermAndVote>, Option<Damage>);
 
-/// What a slot holds.
+/// The contents of a slot.
 enum Slot {
     Empty,
     Bad,
@@ -45,10 +44,11 @@ enum Slot {
 }
 
 impl VoteFile {
-    /// Reads the file, if there is one. The vote is that of the newer good slot.
+    /// Reads the file, if it exists. The valid slot with the higher generation wins.
     ///
     /// # Errors
-    /// If the system refuses it, or refuses to write the vote to the other slot too.
+    /// The file cannot be read, for a reason other than corruption, or its slots differ and cannot
+    /// be rewritten.
     pub(super) fn open(path: PathBuf, group: &str) -> Result<Found, DiskError> {
         let mut this = Self { path, group: group.into(), file: None, generation: 0, older: 0 };
         let bytes = match this.read() {
@@ -64,7 +64,8 @@ impl VoteFile {
         if let Some(vote) = &vote
             && first.get(..SLOT) != second.get(..SLOT)
         {
-            // The process was killed between the two, and its vote counts from now on.
+            // An update was interrupted or a slot is corrupt. The node relies on this vote from now
+            // on, so both slots must hold it.
             this.write(vote).map_err(|error| DiskError::io(&this.path, error))?;
         }
         Ok((this, vote, found))
@@ -74,7 +75,7 @@ impl VoteFile {
         let file = File::options().read(true).write(true).open(&self.path)?;
         let mut bytes = Vec::new();
         (&file).take(SLOTS[1] + SLOT as u64).read_to_end(&mut bytes)?;
-        // A process that was killed may have left a slot that the system had not yet written.
+        // A killed process may have left a slot in the page cache.
         file.sync_all()?;
         self.file = Some(file);
         Ok(bytes)
@@ -98,7 +99,8 @@ impl VoteFile {
         }
         match (best, bad) {
             (Some((_, vote)), _) => (self, Some(vote), None),
-            // The first write of all was torn: nothing was ever reported.
+            // Only the first slot exists. If it is incomplete, the very first write was torn and
+            // was never reported as durable.
             (None, Some(start)) if bytes.len() as u64 <= SLOTS[1] => {
                 let intact = bytes.len() >= SLOT;
                 let found = intact.then(|| damage(&self.path, Some(start), "no slot is whole"));
@@ -141,13 +143,13 @@ impl VoteFile {
         if let Some(peer) = vote.vote {
             slot[24..32].copy_from_slice(peer.as_bytes());
         }
-        // The group's name is in the checksum: the file of another group does not pass.
+        // The checksum covers the group's name, so that another group's file is rejected.
         let sum = crc32c::crc32c_append(crc32c::crc32c(self.group.as_bytes()), &slot[..32]);
         slot[32..].copy_from_slice(&sum.to_le_bytes());
         slot
     }
 
-    /// Replaces the term and vote; synced when it returns.
+    /// Replaces the term and vote. They are durable when this returns.
     pub(super) fn write(&mut self, vote: &TermAndVote) -> io::Result<()> {
         let generation = self.generation + 1;
         let slot = self.encode(generation, vote);
@@ -169,7 +171,7 @@ impl VoteFile {
         Ok(())
     }
 
-    /// Where it lies.
+    /// The file's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }

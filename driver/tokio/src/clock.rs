@@ -1,13 +1,14 @@
 //! The node's clock: a monotonic clock that follows the wall clock.
 //!
-//! The core's timers need a time that never runs back and whose rate is about right: the simulator tests clocks that
-//! are a fifth too fast or too slow. The clock therefore slews towards the wall clock by at most an eighth. That would
-//! take hours for a large difference, so the clock steps when such a difference has lasted for a minute:
+//! The core's timers need a time that never decreases and whose rate is about right: the simulator
+//! tests clocks that are 20% too fast or too slow. The clock therefore slews towards the wall clock
+//! by at most 12.5%. That would take hours for a large difference, so the clock steps when such a
+//! difference has lasted for a minute:
 //!
-//! * If the wall clock is ahead, as after a start without a network or a suspend, the time jumps forward. A leader may
-//!   lose its leadership once.
-//! * If it is behind, the time runs on, and [`Clock::correction`] reports the difference, which the core subtracts
-//!   from message timestamps.
+//! * If the wall clock is ahead, as after a start without a network or a suspend, the time jumps
+//!   forward. A leader may lose its leadership once.
+//! * If it is behind, the time runs on, and [`Clock::correction`] reports the difference, which the
+//!   core subtracts from message timestamps.
 
 use std::cmp::Ordering;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,24 +16,25 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use jetwake::event::Event;
 use jetwake::time::Time;
 
-/// From one look at the wall clock to the next.
+/// Interval between comparisons with the wall clock.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// What is gained or lost between two looks at most.
+/// Maximum time gained or lost in one interval.
 const MAX_SLEW: Duration = Duration::from_millis(125);
-/// How far the wall clock may be ahead or behind and still be followed at that pace.
+/// Maximum offset from the wall clock that is corrected by slewing alone.
 const MAX_SLEWED_OFFSET: Duration = Duration::from_mins(1);
-/// How long it has to be further off: leaders expire messages by this time, and a clock may be wrong for a moment.
+/// Time for which a larger offset must last before the clock steps. Leaders expire messages by this
+/// clock, and the wall clock may be wrong only briefly.
 const STEP_DELAY: Duration = Duration::from_mins(1);
 
-/// Reads the time as the core wants it: since the Unix epoch, never running back.
+/// The time source for the core: time since the Unix epoch that never decreases.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     synced_at: Instant,
-    /// What it showed then.
+    /// This clock's time at `synced_at`.
     base: Time,
-    /// The nanoseconds that it gains until the next look, or loses below zero.
+    /// Nanoseconds to gain during the current interval; negative to lose time.
     slew: i64,
-    /// Since when the wall clock is far off, and in which direction.
+    /// The start and direction of an offset above `MAX_SLEWED_OFFSET`.
     far: Option<(Instant, Ordering)>,
     /// How far the core believes the wall clock to be behind this clock.
     behind: Duration,
@@ -47,12 +49,13 @@ impl Clock {
         Self { synced_at, base, slew: 0, far: None, behind: Duration::ZERO, correction: None }
     }
 
-    /// The time.
+    /// Returns the current time.
     pub fn now(&self) -> Time {
         self.at(read().0)
     }
 
-    /// The time, after a look at the wall clock if it is time for one.
+    /// Returns the current time, after adjusting to the wall clock if a second has passed since the
+    /// last adjustment.
     pub fn look(&mut self) -> Time {
         let (moment, wall) = read();
         if moment.saturating_duration_since(self.synced_at) >= SYNC_INTERVAL {
@@ -61,15 +64,15 @@ impl Clock {
         self.at(moment)
     }
 
-    /// The event that reports a step of the wall clock, once per step. Call it after [`look`](Self::look), and pass
-    /// the event to the node before any other. If it is never called, the clock only slews towards a wall clock that
-    /// is behind.
+    /// The event that reports a step of the wall clock, once per step. Call it after
+    /// [`look`](Self::look), and pass the event to the node before any other. If it is never
+    /// called, the clock only slews towards a wall clock that is behind.
     pub fn correction(&mut self) -> Option<Event> {
         self.behind = self.correction.take()?;
         Some(Event::WallClockBehind { by: self.behind })
     }
 
-    /// How long it is until then; zero if that has passed.
+    /// Returns the time left until `moment`, or zero if it has passed.
     pub fn until(&self, moment: Time) -> Duration {
         moment.since(self.now())
     }
@@ -102,7 +105,7 @@ impl Clock {
     }
 }
 
-/// What the monotonic clock and the wall's show.
+/// Reads the monotonic clock and the wall clock.
 #[allow(clippy::disallowed_methods, reason = "time enters the program here, and nowhere else")]
 fn read() -> (Instant, Time) {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

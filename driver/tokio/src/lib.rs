@@ -1,5 +1,5 @@
-//! Runs a [`jetwake`] node on tokio: the driver turns sockets, disk and timers into events, and
-//! performs the node's commands. It decides nothing itself.
+//! Runs a [`jetwake`] node on tokio. The driver turns network, disk and timer activity into events,
+//! and performs the node's commands. All protocol decisions are made in the core.
 //!
 //! A server from a settings file, as `jetwake node --config` runs it:
 //!

@@ -1,15 +1,15 @@
-//! Messages of peers that a node refused, in its log: each, unless there are many. Whoever sends
-//! bad bytes without end must not fill the disk with what is said of them.
+//! Rate-limits the log lines for refused peer messages, so that a peer that keeps sending invalid
+//! data cannot fill the disk.
 
 use std::time::Duration;
 
 use jetwake::time::Time;
 
-/// How many are told of in each [`SPAN`].
+/// Maximum lines logged in each [`WINDOW`].
 const MAX_LINES: u32 = 10;
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// What was told of them lately.
+/// Counts the lines logged in the current window, and those suppressed since the last logged one.
 #[derive(Debug, Default)]
 pub(crate) struct LogThrottle {
     since: Time,
@@ -18,8 +18,8 @@ pub(crate) struct LogThrottle {
 }
 
 impl LogThrottle {
-    /// One more was refused. Says how many were before it that nobody was told of; none if this one
-    /// is not to be told of, either.
+    /// Decides whether to log a line. Returns the number of lines suppressed since the last logged
+    /// one, or `None` if this line is suppressed too.
     pub(crate) fn admit(&mut self, now: Time) -> Option<u64> {
         if now.since(self.since) >= WINDOW {
             (self.since, self.logged) = (now, 0);

@@ -1,28 +1,28 @@
-//! How many files the system lets a node have open, and who gets how many of them.
+//! The process's limit on open files, and the share of it that the node needs itself.
 //!
-//! A disk that cannot make a file stops the node, and each connection of a client is a file too. So
-//! clients get what is left when everything else has its share.
+//! The node fails if its disk cannot create a file, and each client connection uses a file
+//! descriptor too. Clients therefore get only the descriptors that nothing else needs.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::disk::MAX_OPEN_TABLES;
 use crate::transport::MAX_HANDSHAKES;
 
-/// Tables that are being written and merged, journals, and what the program has open itself.
+/// Descriptors for tables being flushed or compacted, journals, and the rest of the process.
 const OTHERS: usize = 256;
 
-/// Raises the process's limit as far as it may, and tells it.
+/// Raises the soft limit to the hard limit if possible, and returns the limit in effect.
 pub(crate) fn raise_limit() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    // A system that names no maximum still refuses to have no limit.
+    // A system that reports no hard limit still rejects an unlimited soft limit.
     let target = maximum.or(current.max(Some(10_240)));
     let raised = setrlimit(Resource::Nofile, Rlimit { current: target, maximum });
     let limit = if raised.is_ok() { target } else { current };
     limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 
-/// What a node has open when no client is there.
+/// The maximum number of descriptors that a node needs without any clients.
 pub(crate) const fn without_clients(groups: usize, peers: usize) -> usize {
-    // A group has its vote and a snapshot that arrives, a peer a connection in each direction.
+    // A group has a vote file and an incoming snapshot. A peer has a connection in each direction.
     2 * MAX_OPEN_TABLES + MAX_HANDSHAKES + OTHERS + 2 * groups + 2 * peers
 }

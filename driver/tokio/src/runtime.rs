@@ -1,9 +1,13 @@
-//! The loop: waits for sockets, disk and time, tells the node, and does what it asks.
+//! The event loop: waits for the network, the disk and timers, passes events to the node, and
+//! performs its commands.
 //!
-//! Each turn takes everything that is ready, up to a bound, hands it to the node, and performs
-//! all commands that came of it. So one turn's messages to a peer share a frame, its answers to
-//! a client share a frame, and its writes share a sync. Nothing waits for anything inside a
-//! turn; sockets and disk work between turns, or beside them.
+//! [`Server`](crate::server::Server) builds a [`Runtime`] from settings. Build one yourself to use
+//! your own [`Storage`] or [`Observer`].
+//!
+//! Each iteration (a *turn*) passes all ready input to the node, up to a limit, and then performs
+//! all resulting commands. This batches I/O: a turn's messages to one peer share a frame, as do its
+//! responses to one client, and its writes share an fsync. A turn never blocks. Network and disk
+//! I/O happen between turns or on other threads.
 
 mod monitoring;
 mod names;
@@ -33,23 +37,24 @@ use crate::disk::Disk;
 use crate::log_throttle::LogThrottle;
 use crate::transport::{Asker, ClientRequest, Inbound, Interest, Transport};
 
-/// Batches from the transport that one turn takes.
+/// Maximum batches from the transport in one turn.
 const MAX_BATCHES_PER_TURN: usize = 16;
-/// Events from the disk that one turn takes.
+/// Maximum events from the disk in one turn.
 const MAX_DISK_EVENTS_PER_TURN: usize = 1024;
 
-/// Bytes of messages between members of a group that are copied: smaller ones are answers, which nobody keeps.
+/// Sizes in bytes of the Raft messages that [`detach`] copies. Smaller ones are responses, which
+/// the node does not retain.
 const COPIED: std::ops::RangeInclusive<usize> = 64..=64 * 1024;
 
-/// How long a node with nothing to do rests at most: the wall clock may have been set, and then something is due.
+/// Maximum time that an idle loop sleeps. A change of the wall clock can make a deadline due.
 const MAX_IDLE_SLEEP: Duration = Duration::from_mins(1);
-/// How long a node that stops waits for its last messages to leave.
+/// Maximum time that a stopping node waits for its last messages to be sent.
 const SHUTDOWN_FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
-/// The number of requests that nobody awaits the answer to.
+/// The ID of the driver's own requests, whose responses are discarded.
 pub(crate) const OWN_REQUEST: RequestId = RequestId::MAX;
 
-/// A message as it is handed to the node. A group keeps its records in memory: a small one would keep all alive
-/// that was read from the network with it.
+/// Copies a small Raft message out of the network buffer. A group keeps its records in memory, and
+/// a small record would otherwise keep the entire buffer alive.
 fn detach(subject: &Subject, payload: Bytes) -> Bytes {
     match subject.as_bytes().starts_with(b"$NRG.") && COPIED.contains(&payload.len()) {
         true => Bytes::copy_from_slice(&payload),
@@ -57,26 +62,30 @@ fn detach(subject: &Subject, payload: Bytes) -> Bytes {
     }
 }
 
-/// The role that a node says it has in a group, and whether it knows a leader.
+/// Extracts the node's role from a report, and whether it knows a leader.
 const fn role_in(report: &Report) -> Option<(Role, bool)> {
     match report {
         Report::Role { role, leader, .. } => Some((*role, leader.is_some())),
-        // Whatever it led, and whoever leads now: it has nothing to say any more.
+        // A halted member acts like a follower with a leader: it leaves clients to the other nodes.
         Report::StoodAside(_) => Some((Role::Follower, true)),
         _ => None,
     }
 }
 
-/// Performs the commands that concern the disk, and sends what comes of them as events.
+/// Performs the node's disk commands. [`Disk`] is the standard implementation.
+///
+/// Results are sent as events on the `disk` channel of [`Runtime::run`].
 pub trait Storage {
-    /// Begins to do what a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` asks. Does not wait.
+    /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. Must not
+    /// block.
     fn perform(&mut self, command: Command);
 
-    /// Called when a turn's commands have all been performed: what belongs together is
-    /// together now.
+    /// Called after the last command of each turn. An implementation that batches commands can
+    /// submit its batch here.
     fn turn_ends(&mut self) {}
 
-    /// Whether it has ended by itself, and answers nothing any more.
+    /// Whether the storage has failed and will complete no more commands. If so, the loop ends with
+    /// [`RuntimeError::Disk`].
     fn has_ended(&self) -> bool {
         false
     }
@@ -94,30 +103,30 @@ impl Storage for Disk {
     }
 }
 
-/// Sees all that a node is told and all that it asks, in order. This is where a trace is
-/// recorded.
+/// Observes every event and command of a node, in order.
+/// [`TraceFile`](crate::trace_file::TraceFile) uses this to record a trace.
 pub trait Observer {
-    /// The node is about to be told this.
+    /// Called before the node handles an event.
     fn event(&mut self, now: Time, event: &Event);
-    /// The node asked this.
+    /// Called for each command of the node, before it is performed.
     fn command(&mut self, command: &Command);
-    /// The node asks no more until it is told something.
+    /// Called when the node has no more commands until its next event.
     fn drained(&mut self);
 }
 
-/// Why the loop ended before it was asked to.
+/// The reason why the event loop ended before it was stopped.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum RuntimeError {
-    /// The disk's threads are gone.
+    /// The storage has failed, or its event channel was closed.
     #[error("the disk has stopped working")]
     Disk,
-    /// The listener is gone.
+    /// The transport's channel was closed.
     #[error("the transport has stopped working")]
     Transport,
 }
 
-/// A node with all that surrounds it.
+/// The event loop of one node, with its clock, transport and storage.
 pub struct Runtime<S> {
     node: Node,
     clock: Clock,
@@ -132,8 +141,11 @@ pub struct Runtime<S> {
 }
 
 impl<S: Storage> Runtime<S> {
-    /// Puts the parts together. The disk is open already; `told` is what the node is told before
-    /// `opened`, what the disk holds for each group of the node's configuration.
+    /// Assembles the event loop and initializes the node. The storage must already be open.
+    ///
+    /// The node first handles `initial_events` (see
+    /// [`Settings::assigned`](crate::settings::Settings::assigned)), and then `opened`: the stored
+    /// state of each group, in the order of the node's configuration.
     pub fn new(
         node: Node,
         clock: Clock,
@@ -168,11 +180,14 @@ impl<S: Storage> Runtime<S> {
         runtime
     }
 
-    /// Runs until `stop` comes true. Cancelling it drops the node where it stands, as a kill
-    /// would.
+    /// Runs the node until `stop` completes, and then transfers leadership of the groups that it
+    /// leads. Dropping the future instead stops the node abruptly, like a crash.
+    ///
+    /// `inbound` is the receiver from [`Transport::start`], and `disk` carries the storage's
+    /// events.
     ///
     /// # Errors
-    /// [`RuntimeError`] if a part that the node cannot do without is gone.
+    /// [`RuntimeError`] if the storage or the transport has stopped.
     pub async fn run(
         mut self,
         mut inbound: mpsc::Receiver<Inbound>,
@@ -214,7 +229,7 @@ impl<S: Storage> Runtime<S> {
             if let Some(probe) = probe.or_else(|| self.monitoring.as_mut()?.waiting()) {
                 self.answer_probe(probe);
             }
-            // Sockets get their turn, and gather what the next one takes.
+            // Let the socket tasks send this turn's output and read input for the next.
             tokio::task::yield_now().await;
         }
         self.step_down().await;
@@ -222,7 +237,7 @@ impl<S: Storage> Runtime<S> {
         Ok(())
     }
 
-    /// Gives up all leadership, so that the others need not wait for this node's silence.
+    /// Steps down in every group, so that the other members need not wait for an election timeout.
     async fn step_down(&mut self) {
         let now = self.clock.now();
         for group in (0..).map(GroupId).take(self.names.groups.len()) {
@@ -230,7 +245,7 @@ impl<S: Storage> Runtime<S> {
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
         }
         self.perform(now);
-        // Peers that do not read must not keep it from stopping.
+        // A peer that does not read must not block the shutdown.
         let _ = tokio::time::timeout(SHUTDOWN_FLUSH_TIMEOUT, self.transport.flushed()).await;
     }
 
@@ -375,7 +390,7 @@ impl<S: Storage> Runtime<S> {
     }
 }
 
-/// Upstream's error for a stream that is not there (`JSStreamNotFoundErr`).
+/// nats-server's error for an unknown stream. Upstream: `JSStreamNotFoundErr`.
 const STREAM_NOT_FOUND: &[u8] =
     br#"{"error":{"code":404,"err_code":10059,"description":"stream not found"}}"#;
 

@@ -1,4 +1,4 @@
-//! Puts a node together: settings, disk, sockets, core.
+//! Assembles a node from its settings: the core, the disk, the transport and the event loop.
 //!
 //! A server that can reload its peers and certificates, as `jetwake node` does on SIGHUP:
 //!
@@ -43,23 +43,23 @@ use crate::transport::Way;
 use crate::transport::tls::{Security, TlsError};
 use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
 
-/// Why a node cannot start, or cannot reload its settings.
+/// An error that prevents a node from starting or from reloading its settings.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The core does not accept its configuration.
+    /// The core rejected its configuration.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// The data folder cannot be used.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The certificates cannot be used.
+    /// The certificates or the key are unusable.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// The address cannot be listened on.
+    /// The node cannot listen on its address, or cannot connect to its NATS server.
     #[error(transparent)]
     Transport(#[from] TransportError),
-    /// The system does not let the process have as many files open as it needs.
+    /// The process's limit on open files is too low.
     #[error(
         "the system allows {allowed} open files, expected {expected} and one for each client: raise the hard \
          limit (`ulimit -Hn`)"
@@ -67,15 +67,15 @@ pub enum StartError {
     OpenFiles {
         /// The limit.
         allowed: usize,
-        /// What a node with these groups and peers may have open itself.
+        /// The number of files that the node needs for its groups and peers, without clients.
         expected: usize,
     },
-    /// The run cannot be recorded.
+    /// The trace file cannot be created.
     #[error("trace {}: {why}", .path.display())]
     Trace {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         why: std::io::Error,
     },
 }
@@ -85,18 +85,19 @@ pub struct Server {
     runtime: Runtime<Disk>,
     inbound: mpsc::Receiver<Inbound>,
     disk: mpsc::UnboundedReceiver<Event>,
-    /// Weak, as the loop has to learn when the disk is gone.
+    /// Weak, so that the channel closes when the disk's threads exit.
     events: mpsc::WeakUnboundedSender<Event>,
     address: SocketAddr,
     reloader: Reloader,
 }
 
 impl Server {
-    /// Opens the disk, listens, and tells the core what the disk holds. Reads the whole log, so
-    /// it may take its time. If a file for it is named, the run is recorded.
+    /// Opens the data directory, starts listening, and passes the stored state to the core. This
+    /// reads the entire log and blocks meanwhile, which can take a while. If `trace` is set, the
+    /// run is recorded in that file.
     ///
     /// # Errors
-    /// [`StartError`] names the field, file or address that stands in the way.
+    /// [`StartError`] names the field, file or address that prevents the start.
     pub async fn start(settings: &Settings, trace: Option<&Path>) -> Result<Self, StartError> {
         Self::start_with(&settings.clone().into(), trace).await
     }
@@ -142,7 +143,7 @@ impl Server {
         transport.bounds.clients = max_clients(&transport, names.len())?;
         let (events, disk_events) = mpsc::unbounded_channel();
         let weak = events.downgrade();
-        // Once the loop has ended nobody wants to know any more.
+        // Sending fails only after the loop has ended, when events no longer matter.
         let report = move |event| drop(events.send(event));
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let start_monitor = |address| Monitor::start(address, &settings.dir);
@@ -174,7 +175,7 @@ impl Server {
         Ok(Self { runtime, inbound, disk: disk_events, events: weak, address, reloader })
     }
 
-    /// Where it listens.
+    /// The address that the node listens on.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
@@ -184,21 +185,22 @@ impl Server {
         self.reloader.clone()
     }
 
-    /// Tells the node, while it runs, what its peers say that they can.
+    /// Returns a function that reports to the running node whether a peer supports binary stream
+    /// snapshots; see [`Event::Announced`].
     pub fn announcer(&self) -> impl Fn(PeerId, bool) + Send + 'static {
         let events = self.events.clone();
         move |peer, binary_snapshots| {
             if let Some(events) = events.upgrade() {
-                // Once the loop has ended nobody wants to know any more.
+                // Sending fails only after the loop has ended, when events no longer matter.
                 let _ = events.send(Event::Announced { peer, binary_snapshots });
             }
         }
     }
 
-    /// Runs until `stop` comes true.
+    /// Runs the node until `stop` completes; see [`Runtime::run`].
     ///
     /// # Errors
-    /// [`RuntimeError`] if a part that the node cannot do without is gone.
+    /// [`RuntimeError`] if the disk or the transport has stopped.
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
     }
@@ -249,7 +251,7 @@ fn check_certificate(settings: &Settings, security: &Security) -> Result<(), Tls
     }
 }
 
-/// How many clients may come, of those that the settings allow.
+/// The configured maximum number of clients, reduced to fit the limit on open files.
 fn max_clients(settings: &TransportSettings, groups: usize) -> Result<usize, StartError> {
     let (allowed, wanted) = (open_files::raise_limit(), settings.bounds.clients);
     let expected = open_files::without_clients(groups, settings.peers.len());

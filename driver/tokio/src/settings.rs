@@ -1,8 +1,12 @@
-//! A node's settings: a file in TOML, flags, or both. Flags take precedence.
+//! A node's settings, from a TOML file, from flags or from code.
 //!
-//! [`ServerConfig`] reads every option of a file. [`Given`] holds raw settings with the basic stream
-//! options, and [`Settings`] is their validated form. Every error names the file or flag, the field,
-//! what was found and what was expected.
+//! Most applications call [`ServerConfig::read`], which reads and validates every option of a file.
+//! To configure a node in code, fill in a [`RawSettings`], which has the basic stream options, and
+//! validate it with `Settings::try_from`. [`ServerConfig::load`] combines both sources; the file
+//! has the lower precedence.
+//!
+//! Every error names the file or flag, the field, the value found and the value expected.
+//! `docs/configuration.md` lists all keys.
 
 mod error;
 mod file;
@@ -46,80 +50,82 @@ pub use transport::RawTransport;
 #[doc(hidden)]
 pub use self::{RawSettings as Given, RawStream as GivenStream, RawTransport as GivenTransport};
 
-/// The cluster's name unless one is given.
+/// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
 
 /// Maximum bytes of a name, address or path.
 const MAX_TEXT_BYTES: usize = 1024;
 
-/// The error for an option that [`Given`] has no field for.
+/// The error for an option that [`RawSettings`] has no field for.
 const NOT_IN_RAW_SETTINGS: &str =
     "`Given` cannot hold this option: read the file with `ServerConfig::read`";
 
-/// Settings as they are given, with gaps.
+/// A node's settings before validation, with one field per TOML key. Convert them with
+/// `Settings::try_from`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RawSettings {
-    /// The server's name.
+    /// The server's name, unique in the cluster. Required.
     pub name: Option<String>,
-    /// The cluster's name.
+    /// The cluster's name. The default is [`DEFAULT_CLUSTER`].
     pub cluster: Option<String>,
-    /// Where to listen: host and port.
+    /// The address to listen on, as `HOST:PORT`. Required.
     pub listen: Option<String>,
-    /// Where the data lies.
+    /// The data directory. Required.
     pub dir: Option<PathBuf>,
-    /// Where all randomness comes from; for repeating a run.
+    /// The seed of the node's random choices, for reproducing a run. The default is random.
     pub seed: Option<u64>,
-    /// The other servers: names, and where they listen.
+    /// The other servers' addresses, by name. An entry for this server is ignored.
     pub peers: BTreeMap<String, String>,
-    /// The streams, the same on every server.
+    /// The cluster's streams, which should be the same on every server.
     #[serde(rename = "stream")]
     pub streams: Vec<RawStream>,
-    /// How servers reach each other: `tcp`, or `nats` for a NATS server between them.
+    /// The transport between servers. The default is TCP.
     pub transport: Option<RawTransport>,
-    /// The NATS server.
+    /// The NATS server that carries peer traffic if `transport` is `nats`.
     #[cfg(feature = "nats")]
     pub nats: Option<NatsAccess>,
-    /// The NATS server whose clients publish to the streams.
+    /// The NATS server through which NATS clients reach the streams.
     #[cfg(feature = "nats")]
     pub nats_clients: Option<NatsAccess>,
-    /// Certificates and key.
+    /// The CA, certificate and key files. Required unless `insecure_plaintext` is set.
     pub tls: Option<TlsFiles>,
-    /// Plain TCP instead of TLS.
+    /// Whether to use plain TCP instead of TLS.
     pub insecure_plaintext: bool,
-    /// Intervals, by the names of [`Timers`]' fields.
+    /// Overrides of the default [`Timers`], by field name.
     pub timers: BTreeMap<String, Span>,
-    /// Bounds, by the names of [`Limits`]' fields.
+    /// Overrides of the default [`Limits`], by field name.
     pub limits: toml::Table,
 }
 
-/// One stream as it is given.
+/// The basic options of one stream, before validation.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RawStream {
     /// The stream's name.
     pub name: String,
-    /// The subjects that it takes.
+    /// The subjects that the stream captures.
     pub subjects: Vec<String>,
-    /// Under which subjects its messages are stored, if not those that they were published to.
+    /// A transform applied to each message's subject before the message is stored.
     pub subject_transform: Option<SubjectTransform>,
-    /// How long a message id is remembered.
+    /// The time for which message IDs are remembered for deduplication.
     pub duplicate_window: Option<Span>,
-    /// Bytes of one message at most.
+    /// Maximum size of a message, in bytes.
     pub max_msg_size: Option<i32>,
-    /// Messages at most; the oldest give way.
+    /// Maximum number of messages. At the limit, the oldest are removed.
     pub max_msgs: Option<i64>,
-    /// Bytes of all messages at most; the oldest give way.
+    /// Maximum total size of the messages, in bytes. At the limit, the oldest are removed.
     pub max_bytes: Option<i64>,
-    /// Messages of one subject at most; its oldest give way.
+    /// Maximum number of messages per subject. At the limit, that subject's oldest are removed.
     pub max_msgs_per_subject: Option<i64>,
-    /// Whether it takes batches, which are stored whole or not at all.
+    /// Whether the stream accepts atomic batch publishes.
     #[serde(default)]
     pub allow_atomic: bool,
-    /// The servers that keep it from the beginning; all of them if none are named.
+    /// The initial members of the stream's group; all servers if empty.
     #[serde(default)]
     pub servers: Vec<String>,
-    /// Whether this server, which is not among them, waits to be added (`jetwake peer add`).
+    /// Whether this server, which must not be in `servers`, waits to be added to the group
+    /// (`jetwake peer add`).
     #[serde(default)]
     pub joins: bool,
 }
@@ -152,7 +158,7 @@ impl From<Span> for String {
 }
 
 impl RawSettings {
-    /// Reads a file. Relative paths in it start at its directory.
+    /// Reads a settings file without validating it. Relative paths in it start at its directory.
     ///
     /// # Errors
     /// [`SettingsError`] names the file and the line, or an option that only
@@ -166,8 +172,8 @@ impl RawSettings {
         Ok(Self { streams, ..file.raw })
     }
 
-    /// Fills the gaps from another source. Peers, timers and limits are joined one by one; streams
-    /// are those of the first source that has any.
+    /// Fills unset fields from `other`. Peers, timers and limits are merged by key, and `self`
+    /// wins. The streams of `other` are used only if `self` has none.
     #[must_use]
     pub fn or(mut self, other: Self) -> Self {
         let mut peers = other.peers;
@@ -176,7 +182,7 @@ impl RawSettings {
         timers.append(&mut self.timers);
         let mut limits = other.limits;
         limits.extend(self.limits);
-        // A kind of security that was chosen here is not mixed with that of the other source.
+        // `tls` and `insecure_plaintext` are one choice, so both come from the same source.
         let chosen = self.tls.is_some() || self.insecure_plaintext;
         let (tls, insecure_plaintext) = if chosen {
             (self.tls, self.insecure_plaintext)
@@ -204,37 +210,37 @@ impl RawSettings {
     }
 }
 
-/// What a node needs to know, complete and checked.
+/// A node's complete and validated settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The server's name.
     pub name: String,
     /// The cluster's name.
     pub cluster: String,
-    /// Where to listen: host and port.
+    /// The address to listen on, as `HOST:PORT`.
     pub listen: String,
-    /// Where the data lies.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Where all randomness comes from, if it was given.
+    /// The seed of the node's random choices. If `None`, the server picks one at startup.
     pub seed: Option<u64>,
-    /// The other servers: names, and where they listen.
+    /// The other servers' addresses, by name.
     pub peers: BTreeMap<String, String>,
-    /// The groups, which follow from the streams.
+    /// The Raft groups of the streams that this server stores or joins.
     pub groups: Vec<GroupConfig>,
-    /// Where catchups of a stream are asked for, of groups that others made.
+    /// The subject for stream catchup requests, for each group that a nats-server cluster created.
     pub catchups: BTreeMap<GroupName, Subject>,
-    /// Whether it never asks for votes, in any group.
+    /// Whether the node is an observer in every group, and so never starts an election.
     pub observes: bool,
-    /// How servers reach each other.
+    /// The transport between servers.
     pub way: Way,
-    /// What NATS clients are served, if they are.
+    /// The service for NATS clients, if enabled.
     #[cfg(feature = "nats")]
     pub nats_clients: Option<Service>,
-    /// The files of TLS; none for plain TCP.
+    /// The TLS files, or `None` for plain TCP.
     pub tls: Option<TlsFiles>,
-    /// Every bound of the core.
+    /// The core's limits.
     pub limits: Limits,
-    /// Every interval of the core.
+    /// The core's timers.
     pub timers: Timers,
 }
 
@@ -261,7 +267,8 @@ impl RawSettings {
         Ok(settings)
     }
 
-    /// The settings of a node whose groups are known from elsewhere.
+    /// Validates everything except the streams and `nats_clients`. The result has no groups: the
+    /// caller adds them.
     ///
     /// # Errors
     /// [`SettingsError`] names the field.
@@ -277,7 +284,7 @@ impl RawSettings {
             .ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
         let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the folder for the data"))?;
         let mut peers = raw.peers.clone();
-        // The same list of servers may be given to all of them.
+        // All servers may share one peer list, which then includes this server.
         peers.remove(&name);
         let servers: Vec<String> = std::iter::once(&name).chain(peers.keys()).cloned().collect();
         let tls = security(raw.tls.clone(), raw.insecure_plaintext, &servers)?;
@@ -324,7 +331,7 @@ impl Settings {
         ""
     }
 
-    /// What the core is told.
+    /// Builds the core's configuration.
     pub fn config(&self, seed: u64) -> Config {
         Config {
             name: self.name.clone(),
@@ -336,7 +343,8 @@ impl Settings {
         }
     }
 
-    /// What the core is told before its disk.
+    /// The events that the node must handle before [`Event::Opened`]; see
+    /// [`Runtime::new`](crate::runtime::Runtime::new).
     pub fn assigned(&self) -> Vec<Event> {
         let mut events = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
         for (group, config) in (0..).map(GroupId).zip(&self.groups) {
@@ -354,7 +362,7 @@ impl Settings {
         events
     }
 
-    /// What the transport is told.
+    /// Builds the transport's settings, with limits derived from the core's.
     pub fn transport(&self, security: Security, seed: u64) -> TransportSettings {
         let usable = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let defaults = Bounds::default();
@@ -363,7 +371,7 @@ impl Settings {
         let bounds = Bounds {
             peer_message: self.limits.peer_message.get(),
             request: defaults.request.max(message.saturating_mul(2)),
-            // All that the core sends on the strength of its windows finds room.
+            // The queue must hold everything that the core's flow control windows allow in flight.
             peer_queue: catchups.saturating_add(defaults.peer_queue / 3),
             read: usable(self.limits.load.get()),
             ..defaults
@@ -381,7 +389,7 @@ impl Settings {
     }
 }
 
-/// Settles between TLS, which is the rule, and plain TCP, which must be asked for.
+/// Chooses between TLS and plain TCP. Plain TCP must be requested explicitly.
 fn security(
     tls: Option<TlsFiles>,
     plaintext: bool,
@@ -402,7 +410,7 @@ fn security(
     }
 }
 
-/// Each peer has an address.
+/// Checks that every peer has a `HOST:PORT` address.
 fn check_dialable(peers: &BTreeMap<String, String>) -> Result<(), SettingsError> {
     match peers.iter().find(|(_, address)| !has_port(address)) {
         Some((peer, address)) if address.is_empty() => {
@@ -415,7 +423,7 @@ fn check_dialable(peers: &BTreeMap<String, String>) -> Result<(), SettingsError>
     }
 }
 
-/// Every server needs a peer id of its own.
+/// Checks that every server has a name and a distinct peer ID.
 fn check_distinct(servers: &[String]) -> Result<(), SettingsError> {
     let mut ids = BTreeMap::new();
     for name in servers {

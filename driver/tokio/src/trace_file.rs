@@ -13,10 +13,10 @@ use jetwake::trace::{Digest, Record, write_head, write_record};
 use crate::LOG;
 use crate::runtime::Observer;
 
-/// Bytes gathered before they are written; a kill loses no more than these.
+/// Bytes buffered before a write. A killed node loses at most this much of its trace.
 const BUFFER_BYTES: usize = 64 * 1024;
 
-/// The file that a run is recorded in.
+/// An [`Observer`] that records a node's run in a file.
 #[derive(Debug)]
 pub struct TraceFile {
     path: PathBuf,
@@ -27,10 +27,10 @@ pub struct TraceFile {
 }
 
 impl TraceFile {
-    /// Makes the file, or empties it, and writes down what the node is told at first.
+    /// Creates or truncates the file, and writes the header and the node's configuration.
     ///
     /// # Errors
-    /// What the operating system said.
+    /// The file cannot be created or written.
     pub fn create(path: &Path, config: &Config) -> io::Result<Self> {
         let file = Some(crate::disk::create_private(path)?);
         let mut buffer = Vec::new();

@@ -1,4 +1,4 @@
-//! Messages go out of a store: a bit beside their block, or the whole block.
+//! Removes messages from a store, by marking them in a bitmap or by deleting entire blocks.
 
 use std::collections::BTreeSet;
 
@@ -10,16 +10,17 @@ use super::super::engine::seal;
 use super::super::failure::into_damage;
 use super::{REMOVED, Stores, Summary, group_key, small_key};
 
-/// Blocks dropped in one batch, which takes memory for each.
+/// Maximum blocks deleted in one batch. Each deletion takes memory until the commit.
 const MAX_DROPS_PER_BATCH: usize = 1024;
-/// Blocks written anew in one change; what is left waits for the next removal.
+/// Maximum blocks rewritten in one change. Others wait for the next removal that affects them.
 const MAX_REWRITES: usize = 32;
-/// First byte of the key of ranges whose blocks are being dropped.
+/// Key prefix of the sequence ranges whose blocks are being deleted.
 const DROPPING: u8 = b'd';
 
 impl Stores {
-    /// Removes messages. If many blocks go, the batch says so, and they are handed back to be
-    /// [dropped](Self::drop_noted) behind it.
+    /// Removes the messages in `ranges`. If that covers too many blocks for one batch, the batch
+    /// only records the ranges, and the blocks are returned for [`drop_noted`](Self::drop_noted) to
+    /// delete after the commit.
     pub(super) fn remove(
         &mut self,
         group: usize,
@@ -47,7 +48,7 @@ impl Stores {
             } else if block.live() * 2 < block.count && rewrites < MAX_REWRITES {
                 rewrites += 1;
                 match self.rewrite(group, first, batch) {
-                    // It stays as it is: reads say that it is lost.
+                    // Keep the corrupt block. Reads report it as lost.
                     Err(Failure::Damaged(_)) => self.write_removed(group, first, batch),
                     done => done?,
                 }
@@ -66,7 +67,7 @@ impl Stores {
         Ok(Vec::new())
     }
 
-    /// Removes every message; as [`remove`](Self::remove).
+    /// Removes all messages. Returns blocks to delete, as [`remove`](Self::remove) does.
     pub(super) fn clear(
         &mut self,
         group: usize,
@@ -74,14 +75,15 @@ impl Stores {
     ) -> Result<Vec<Sequence>, Failure> {
         let gone = self.remove(group, &[(Sequence::ZERO, Sequence::MAX)], batch)?;
         if gone.is_empty() {
-            // Whatever was to be dropped, and could not be read.
+            // Discard any corrupt record of pending deletions.
             batch.remove(&self.engine.small, group_key(DROPPING, self.stores[group].number));
         }
         self.stores[group].last = Sequence::ZERO;
         Ok(gone)
     }
 
-    /// Forgets the blocks that lie wholly in `from..=to`.
+    /// Removes the summaries of the blocks that lie entirely in `from..=to`, and returns their
+    /// first sequences.
     fn take_inside(&mut self, group: usize, from: Sequence, to: Sequence) -> Vec<Sequence> {
         let inside = |block: &Summary| block.last <= to;
         let blocks = self.stores[group].blocks.extract_if(from..=to, |_, block| inside(block));
@@ -90,7 +92,7 @@ impl Stores {
         gone
     }
 
-    /// Drops blocks of which a batch before said that they are gone.
+    /// Deletes blocks whose removal an earlier batch recorded, and then that record.
     pub(super) fn drop_noted(&self, group: usize, blocks: &[Sequence]) -> Result<(), Failure> {
         for blocks in blocks.chunks(MAX_DROPS_PER_BATCH) {
             let mut batch = self.engine.batch();
@@ -104,7 +106,7 @@ impl Stores {
         self.engine.commit(batch)
     }
 
-    /// Drops what a crash left of such blocks; whether it is known which they are.
+    /// Finishes the deletions that a crash interrupted. Returns false if their record is corrupt.
     pub(super) fn drop_rest(
         &mut self,
         group: usize,
@@ -132,7 +134,7 @@ impl Stores {
         }
     }
 
-    /// Puts what is left of a block in its place.
+    /// Replaces a block with its remaining messages.
     fn rewrite(
         &mut self,
         group: usize,
@@ -144,7 +146,8 @@ impl Stores {
         let left = block.only(|at| !summary.removed.contains(at));
         self.evict(group, first);
         if left.first() == first {
-            // One batch must not write a key twice: the block is overwritten, its removals go.
+            // A batch must not write a key twice. The block is overwritten, so delete only its
+            // bitmap.
             let key = small_key(REMOVED, self.stores[group].number, first);
             batch.remove(&self.engine.small, key);
         } else {
@@ -154,7 +157,8 @@ impl Stores {
         Ok(())
     }
 
-    /// Which messages of a block that is not wholly in `from..=to` are: from the one place up to before the other.
+    /// The half-open range of positions of the messages in `from..=to`, for a block that overlaps
+    /// that range in part.
     fn positions(
         &mut self,
         group: usize,

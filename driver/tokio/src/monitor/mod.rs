@@ -2,7 +2,8 @@
 //!
 //! The server has its own thread, so it still answers while the event loop is stalled or the node
 //! is reading its disk. For each HTTP request it sends the loop a [`Probe`], and the loop replies
-//! with a [`Sample`] between two turns. Encoding and the directory walk happen outside the loop.
+//! with a [`Sample`] between two iterations. Encoding and the directory walk happen outside the
+//! loop.
 
 mod http;
 mod latency;
@@ -45,7 +46,7 @@ pub(crate) struct Probe {
     pub(crate) reply: oneshot::Sender<Sample>,
 }
 
-/// The state of a node between two turns of its event loop.
+/// The state of a node between two iterations of its event loop.
 #[derive(Debug)]
 pub(crate) struct Sample {
     pub(crate) groups: Vec<GroupSample>,

@@ -11,11 +11,11 @@ use jetwake::node::Node;
 use crate::LOG;
 use crate::text::printable;
 
-/// What people call the things that the core numbers.
+/// Maps group and peer IDs to their names.
 pub(super) struct Names {
     streams: BTreeMap<String, GroupId>,
     pub(super) groups: Vec<String>,
-    /// The groups that others began, which this server joins.
+    /// The groups that this server joins, because it is not an initial member.
     joined: BTreeSet<GroupId>,
     servers: BTreeMap<PeerId, String>,
 }
@@ -27,7 +27,7 @@ impl Names {
             streams: BTreeMap::new(),
             groups: Vec::new(),
             joined: BTreeSet::new(),
-            // One that joins is no member of its group's configuration.
+            // A joining server is not among its group's configured members.
             servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
         };
         for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
@@ -70,7 +70,7 @@ impl Names {
         self.servers.extend(names.iter().map(|name| (PeerId::from_name(name), name.clone())));
     }
 
-    /// Prepares a text of the core for people: known peer ids become server names, and control
+    /// Formats a text from the core for display: known peer IDs become server names, and control
     /// characters are escaped.
     pub(super) fn readable(&self, text: &dyn Display) -> String {
         let text = text.to_string();
@@ -92,7 +92,7 @@ impl Names {
         )
     }
 
-    /// Writes a report of the node into the log.
+    /// Logs a report from the node.
     pub(super) fn log_report(&self, group: Option<GroupId>, report: &Report) {
         let joined = group.is_some_and(|group| self.joined.contains(&group));
         let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));

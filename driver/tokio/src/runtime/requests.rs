@@ -11,8 +11,8 @@ use super::OWN_REQUEST;
 use crate::LOG;
 use crate::transport::Asker;
 
-/// The requests that the node has not answered yet, by slot; a slot is used again, and the
-/// number that the node sees tells its uses apart.
+/// The requests that the node has not answered yet. Slots are reused, so a request's ID combines
+/// its slot with a counter.
 #[derive(Default)]
 pub(super) struct OpenRequests {
     slots: Slab<OpenRequest>,
@@ -53,7 +53,8 @@ impl OpenRequests {
         self.slots.len()
     }
 
-    /// Passes an answer to its client. Returns the request's `publish`, or none if no client asked.
+    /// Passes an answer to its client. Returns the request's `publish`, or `None` if the request is
+    /// not open.
     pub(super) fn answer(&mut self, number: RequestId, answer: &Answer) -> Option<Option<Publish>> {
         let slot = usize::try_from(number.get() & SLOT).unwrap_or(usize::MAX);
         if self.slots.get(slot).is_some_and(|open| open.number == number) {
@@ -68,5 +69,5 @@ impl OpenRequests {
     }
 }
 
-/// The part of a request's number that is its slot.
+/// The bits of a request ID that hold its slot.
 const SLOT: u64 = u32::MAX as u64;

@@ -13,7 +13,7 @@ const MAX_CHARS: usize = 1000;
 /// Characters that are kept at each end of a longer text.
 const KEPT_CHARS: usize = 100;
 
-/// Settings that cannot work.
+/// An error in reading or validating settings.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SettingsError {
@@ -22,7 +22,7 @@ pub enum SettingsError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The I/O error.
         why: std::io::Error,
     },
     /// The file is not the TOML or JSON that was expected.
@@ -30,15 +30,15 @@ pub enum SettingsError {
     File {
         /// The file.
         path: PathBuf,
-        /// Where, and what was wrong.
+        /// The position and the cause.
         why: toml::de::Error,
     },
-    /// A field is missing or cannot work.
+    /// A field is missing or invalid.
     #[error("{field}: {why}")]
     Field {
-        /// The field, as it is called in the file; the flag is called likewise.
+        /// The field's name in the file. Its flag has a similar name.
         field: String,
-        /// What was found and what was expected.
+        /// The value found and the value expected.
         why: String,
     },
 }

@@ -16,7 +16,7 @@ use crate::text::read_file;
 /// The contents of a settings file, not yet validated.
 #[derive(Default)]
 pub(super) struct File {
-    /// Everything that [`Given`] can hold, except the streams.
+    /// Everything that [`RawSettings`] can hold, except the streams.
     pub(super) raw: RawSettings,
     pub(super) streams: Vec<Stream>,
     pub(super) http: Option<String>,

@@ -1,4 +1,4 @@
-//! The intervals and bounds of the core, by the names of their fields.
+//! Parses the core's timers and limits, by field name.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

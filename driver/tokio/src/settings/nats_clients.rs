@@ -1,4 +1,4 @@
-//! What NATS clients are served: every stream, at the server that they are at.
+//! Validates `[nats_clients]`, and lists the streams that are served to NATS clients.
 
 use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::subject::collide;
@@ -8,11 +8,12 @@ use super::{Settings, SettingsError, Stream, invalid_field};
 use crate::transport::Way;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
-/// Subjects that a stream must not take in: those of the API, of servers among themselves, and of
-/// answers.
+/// Subjects that a stream must not capture: the JetStream API, traffic between servers, and
+/// replies.
 const RESERVED: [&str; 5] = ["$JS.>", "$JSC.>", "$NRG.>", "$SYS.>", "_INBOX.>"];
 
-/// What is served; `all` are the cluster's streams.
+/// Builds the service. `all` holds the cluster's streams, including those that this node does not
+/// store.
 pub(super) fn service(
     access: NatsAccess,
     all: &[Stream],
@@ -49,7 +50,7 @@ pub(super) fn service(
         }
         streams.push(ServedStream { name, subjects, kept });
     }
-    // As lists tell them, and the same on every server.
+    // Stream lists are sorted by name, and are the same on every server.
     streams.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(Service { access, streams, api: true })
 }

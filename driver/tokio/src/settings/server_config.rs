@@ -37,7 +37,8 @@ impl ServerConfig {
         Self::load(Some(path), RawSettings::default(), &[])
     }
 
-    /// Combines a settings file with `overrides`, as [`Given::or`] does, and validates the result.
+    /// Combines a settings file with `overrides`, as [`RawSettings::or`] does, and validates the
+    /// result.
     ///
     /// Each of `stream_files` holds one stream in NATS's JSON and counts as a stream of
     /// `overrides`. If `file` is such a JSON file too, its stream is added to the others.

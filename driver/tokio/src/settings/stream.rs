@@ -1,5 +1,5 @@
-//! The options of one stream. TOML, JSON files and [`GivenStream`] all become options in NATS's
-//! JSON, which are validated in one place.
+//! The options of one stream. TOML, JSON files and [`RawStream`] all become options in NATS's JSON,
+//! which are validated in one place.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::LOG;
 
 type Options = Map<String, Value>;
 
-/// How TOML writes an option, or that nodes do not implement it.
+/// An option's syntax in TOML, or that nodes do not implement it.
 #[derive(Clone, Copy)]
 enum Kind {
     /// As in JSON.
@@ -208,7 +208,7 @@ impl Stream {
         Ok(config)
     }
 
-    /// The number of replicas, which is the number of members whatever `num_replicas` says.
+    /// The number of replicas, which always equals the number of members.
     fn replicas(&self, config: &StreamConfig, members: usize) -> Result<i64, SettingsError> {
         let members = i64::try_from(members).unwrap_or(i64::MAX);
         let rule = "one replica on each of its `servers`, or on every peer if those are omitted";
@@ -228,7 +228,7 @@ impl Stream {
         Ok(members)
     }
 
-    /// Converts a [`GivenStream`] at this place of its list.
+    /// Converts a [`RawStream`], given its index in the list of streams.
     pub(super) fn from_raw((place, raw): (usize, RawStream)) -> Self {
         let options = [
             ("name", json!(raw.name)),
@@ -251,7 +251,7 @@ impl Stream {
         }
     }
 
-    /// Converts to a [`GivenStream`], unless that has no field for one of the options.
+    /// Converts to a [`RawStream`], unless that has no field for one of the options.
     pub(super) fn into_raw(self) -> Result<RawStream, SettingsError> {
         let config = self.unchecked()?;
         let has = |key| self.options.contains_key(key);

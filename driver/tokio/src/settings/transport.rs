@@ -1,4 +1,4 @@
-//! How servers reach each other: told by a word, and by the access to what stands between them.
+//! Selects the transport between servers, from the `transport` key and the `[nats]` section.
 
 use serde::Deserialize;
 
@@ -7,14 +7,14 @@ use super::invalid_field;
 use super::{RawSettings, SettingsError};
 use crate::transport::Way;
 
-/// How servers reach each other, as it is given.
+/// The transport between servers, as named in the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum RawTransport {
-    /// Each dials the others.
+    /// Direct TCP connections.
     #[default]
     Tcp,
-    /// Through a NATS server.
+    /// Messages through a NATS server.
     #[cfg(feature = "nats")]
     Nats,
 }
@@ -31,7 +31,7 @@ impl std::str::FromStr for RawTransport {
     }
 }
 
-/// Settles how servers reach each other.
+/// Checks that `transport` and `[nats]` agree, and returns the transport.
 #[cfg(feature = "nats")]
 pub(super) fn select(raw: &RawSettings) -> Result<Way, SettingsError> {
     match (raw.transport.unwrap_or_default(), &raw.nats) {
