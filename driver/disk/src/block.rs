@@ -41,14 +41,14 @@ pub(super) fn cut(
         let (begin, length) = (place.offset as usize, place.length as usize);
         if begin.checked_add(length).is_none_or(|end| end > bytes.len()) {
             let what = format!(
-                "message {}: bytes {begin} and {length} more of {}",
+                "message {}: {length} bytes at offset {begin} exceed the block of {} bytes",
                 place.sequence,
                 bytes.len()
             );
             return Err(BadPlace(what));
         }
         if place.sequence <= before {
-            let what = format!("message {} comes after {before}", place.sequence);
+            let what = format!("message {} is out of order: it follows {before}", place.sequence);
             return Err(BadPlace(what));
         }
         before = place.sequence;

@@ -267,7 +267,7 @@ pub(super) fn catch_panic<T>(
 ) -> Result<T, Failure> {
     // After this failure, the caller does not rely on state that `work` may have left inconsistent.
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        let what = "the engine gave up on its files; it says more on standard error";
+        let what = "the storage engine panicked on its files; see standard error for details";
         Err(Failure::Damaged(damage(dir, None, what)))
     })
 }

@@ -62,9 +62,11 @@ pub(super) fn from_engine(dir: &Path, error: &fjall::Error) -> Failure {
         },
         // fjall stopped after an error in one of its worker threads.
         Error::Poisoned if space_left(dir) < MIN_FREE_BYTES => {
-            Failure::Full(damage(dir, None, "the engine stopped: no space left"))
+            Failure::Full(damage(dir, None, "the storage engine stopped: no space left"))
         }
-        Error::Poisoned => Failure::Io(damage(dir, None, "the engine stopped after an error")),
+        Error::Poisoned => {
+            Failure::Io(damage(dir, None, "the storage engine stopped after an error"))
+        }
         Error::JournalRecovery(_)
         | Error::InvalidVersion(_)
         | Error::Decompress(_)

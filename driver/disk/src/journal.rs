@@ -56,7 +56,7 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
         let end = walk(&journal, before).map_err(|error| from_io(&journal, &error))?;
         // fjall fsynced this journal before it started the next, so it cannot be torn.
         if let Some(bad) = end.bad {
-            return Err(Failure::Damaged(damage(&journal, Some(bad), "no whole batch")));
+            return Err(Failure::Damaged(damage(&journal, Some(bad), "corrupt journal batch")));
         }
         before = end.last;
     }
@@ -70,7 +70,7 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
         // batch after startup: it exceeds it by 2, but has its counter at a known offset.
         let from_before = || end.last.map_or(min, |last| min.min(last.syncs.number + 1));
         if max > own.unwrap_or_else(from_before) {
-            let what = "no whole batch, although there was a sync before one behind it";
+            let what = "corrupt journal batch: a later batch shows that it was fsynced";
             return Err(Failure::Damaged(damage(&journal, Some(bad), what)));
         }
     }

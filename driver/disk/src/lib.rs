@@ -75,7 +75,7 @@ type Report = Arc<dyn Fn(Event) + Send + Sync>;
 #[non_exhaustive]
 pub enum DiskError {
     /// Another process holds the directory's lock.
-    #[error("data folder {}: in use by another node (process {pid})", folder.display())]
+    #[error("data directory {}: in use by another node (process {pid})", folder.display())]
     InUse {
         /// The data directory.
         folder: PathBuf,
@@ -83,7 +83,7 @@ pub enum DiskError {
         pid: String,
     },
     /// The directory has a format that this release does not support.
-    #[error("{}: found {found:?}, expected {expected:?}: not a format of this version", file.display())]
+    #[error("{}: found {found:?}, expected {expected:?}: this release does not support the format", file.display())]
     Format {
         /// The `format` file.
         file: PathBuf,
@@ -93,7 +93,7 @@ pub enum DiskError {
         expected: &'static str,
     },
     /// The directory is not empty, but has no `format` file.
-    #[error("{}: found {file:?} but no file `format`: not a data folder", folder.display())]
+    #[error("{}: found {file:?} but no file `format`: not a data directory", folder.display())]
     Foreign {
         /// The directory.
         folder: PathBuf,
@@ -271,7 +271,7 @@ impl Disk {
 
     /// Reports a command as failed because its thread has panicked.
     fn report_failed(&self, command: Command) {
-        let what = "the thread of the disk ended unexpectedly";
+        let what = "a disk thread exited unexpectedly";
         let failure = Failure::Io(damage(self._dir.path(), None, what));
         (self.report)(match command {
             Command::Write { id, group, .. } => Event::WriteFailed { group, write: id, failure },

@@ -164,8 +164,7 @@ impl Logs {
             Some((u64::from_be_bytes(*before), u64::from_be_bytes(*last.first_chunk()?)))
         });
         let Some((before, last)) = bounds.filter(|(before, last)| before <= last) else {
-            let what =
-                format!("the bounds of the log of {}: wrong checksum", self.logs[group].name);
+            let what = format!("log bounds of {}: wrong checksum", self.logs[group].name);
             return Ok(Some(damage(self.engine.dir(), None, what)));
         };
         self.logs[group].before = Index::new(before);
@@ -182,7 +181,11 @@ impl Logs {
     ) -> Result<(), Failure> {
         let log = &mut self.logs[group];
         if index != log.last.next() || index == log.last {
-            let what = format!("record {index} for {}: expected {}", log.name, log.last.next());
+            let what = format!(
+                "cannot append record {index} to {}: expected {}",
+                log.name,
+                log.last.next()
+            );
             return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         log.last = index;
@@ -199,7 +202,7 @@ impl Logs {
         let log = &self.logs[group];
         if last < log.before {
             let what = format!(
-                "truncation of {} to {last}: the log begins behind {}",
+                "cannot truncate {} to {last}: the log starts after {}",
                 log.name, log.before
             );
             return Err(Failure::Io(damage(self.engine.dir(), None, what)));
@@ -258,7 +261,7 @@ impl Logs {
         let log = &self.logs[group];
         if first <= log.before || last > log.last || first > last {
             let what = format!(
-                "records {first} to {last} of {}: the log has those behind {} up to {}",
+                "cannot load records {first} to {last} of {}: the log starts after {} and ends at {}",
                 log.name, log.before, log.last
             );
             return Err(Failure::Io(damage(self.engine.dir(), None, what)));

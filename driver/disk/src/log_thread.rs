@@ -115,7 +115,8 @@ impl LogThread {
         if (group.0 as usize) < self.groups.len() {
             return Ok(());
         }
-        let what = format!("group {group}: the disk was opened with {}", self.groups.len());
+        let what =
+            format!("unknown group {group}: the disk was opened with {} groups", self.groups.len());
         Err(Failure::Io(damage("".as_ref(), None, what)))
     }
 
@@ -168,7 +169,7 @@ impl LogThread {
                 .write(&recovery)
                 .map_err(|error| from_io(files.recovery.path(), &error)),
             other => {
-                let what = format!("a change that this disk does not know: {other:?}");
+                let what = format!("unsupported log change: {other:?}");
                 Err(Failure::Io(damage("".as_ref(), None, what)))
             }
         }

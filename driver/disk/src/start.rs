@@ -121,16 +121,16 @@ fn note_logs(
     for (group, (files, opened)) in group_files.iter().zip(opened).enumerate() {
         let impaired = matches!(opened.standing, RecoveryStatus::Impaired(_));
         if logs.is_new(group) && !impaired && has_hard_state(opened) {
-            let lost = damage(at, None, "nothing of a group of which there are other files");
+            let lost = damage(at, None, "the log is missing, but other files of the group exist");
             impair(&files.recovery, opened, &lost)?;
             opened.damage.push(Damaged::Log(lost));
         }
         let before = logs.before(group);
         let what = match files.snapshots.index() {
             Some(index) if index < before => {
-                format!("the snapshot covers up to {index}, but the log begins behind {before}")
+                format!("the snapshot covers up to {index}, but the log starts after {before}")
             }
-            None if before.get() > 0 => format!("no snapshot, but the log begins behind {before}"),
+            None if before.get() > 0 => format!("no snapshot, but the log starts after {before}"),
             _ => continue,
         };
         opened.damage.push(Damaged::Snapshot(damage(files.snapshots.dir(), None, what)));
@@ -213,7 +213,7 @@ fn quarantine(at: &Path, found: &Damage) -> Result<Damage, DiskError> {
     let target = free_name(at);
     fs::rename(at, &target).map_err(io)?;
     at.parent().map_or(Ok(()), sync_dir).map_err(io)?;
-    let what = format!("{}; the whole database was moved to {}", found.what, target.display());
+    let what = format!("{}; the database was moved to {}", found.what, target.display());
     Ok(Damage { what, ..found.clone() })
 }
 

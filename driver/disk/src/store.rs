@@ -172,13 +172,13 @@ impl Stores {
                 self.stores[group].only_adds = value.is_some();
                 only_adds = value.flatten();
                 if only_adds.is_none() {
-                    let what = "until when it only adds: wrong checksum";
+                    let what = "catchup target: wrong checksum";
                     damage.push(into_damage(self.broken(group, what)));
                 }
             }
             let configured = self.read_value(group, CONFIGURED)?;
             if configured == Some(None) {
-                let what = "how its stream is: wrong checksum";
+                let what = "stream configuration: wrong checksum";
                 damage.push(into_damage(self.broken(group, what)));
             }
             // Corruption is ignored here, because the messages hold most of this information too.
@@ -209,7 +209,7 @@ impl Stores {
         let Some(value) = self.engine.get(&self.engine.small, &key)? else { return Ok(None) };
         let mark = unseal(&key, &value).and_then(|body| decode_mark(&body));
         if mark.is_none() {
-            found.push(into_damage(self.broken(group, "its mark: wrong checksum")));
+            found.push(into_damage(self.broken(group, "store mark: wrong checksum")));
         }
         Ok(mark)
     }
@@ -235,7 +235,7 @@ impl Stores {
                 let removed = Removed::default();
                 blocks.insert(first, Summary { last, count: 0, removed, unreadable: true });
                 if found.len() < MAX_FINDINGS {
-                    let what = format!("the table of messages from {first}: wrong checksum");
+                    let what = format!("table of the block at sequence {first}: wrong checksum");
                     found.push(into_damage(self.broken(group, &what)));
                 }
             }
@@ -249,7 +249,8 @@ impl Stores {
             } else {
                 block.unreadable = true;
                 if found.len() < MAX_FINDINGS {
-                    let what = format!("the removals among messages from {first}: wrong checksum");
+                    let what =
+                        format!("removal bitmap of the block at sequence {first}: wrong checksum");
                     found.push(into_damage(self.broken(group, &what)));
                 }
             }
@@ -321,7 +322,7 @@ impl Stores {
                 batch.insert(&self.engine.small, key, seal(&key, &[], &times));
             }
             other => {
-                let what = format!("a change that this disk does not know: {other:?}");
+                let what = format!("unsupported store change: {other:?}");
                 return Err(self.refused(group, &what));
             }
         }
@@ -359,7 +360,7 @@ impl Stores {
         let mut blocks = cut(&repair.block, &repair.places, repair.first.previous())
             .map_err(|BadPlace(what)| self.refused(group, &what))?;
         if repair.places.last().is_some_and(|place| place.sequence > repair.last) {
-            let what = format!("messages behind {} in their place", repair.last);
+            let what = format!("a repair has messages after the end of its range, {}", repair.last);
             return Err(self.refused(group, &what));
         }
         let overlapping = self.overlapping(group, repair.first, repair.last);
@@ -498,7 +499,7 @@ impl Stores {
         let key = small_key(TABLE, self.stores[group].number, first);
         let value = self.engine.get(&self.engine.small, &key)?;
         value.and_then(|value| Table::decode(&key, first, &value)).ok_or_else(|| {
-            self.broken(group, &format!("the table of messages from {first}: wrong checksum"))
+            self.broken(group, &format!("table of the block at sequence {first}: wrong checksum"))
         })
     }
 
@@ -509,7 +510,7 @@ impl Stores {
             return Ok(block.clone());
         }
         if self.stores[group].blocks.get(&first).is_some_and(|block| block.unreadable) {
-            let what = format!("the messages from {first}: nobody knows which there are");
+            let what = format!("block at sequence {first}: its table or removal bitmap is corrupt");
             return Err(self.broken(group, &what));
         }
         let table = self.table(group, first)?;
@@ -520,7 +521,7 @@ impl Stores {
             bytes => bytes?,
         };
         let block = bytes.and_then(|bytes| table.join(bytes)).ok_or_else(|| {
-            self.broken(group, &format!("the messages from {first}: wrong checksum"))
+            self.broken(group, &format!("block at sequence {first}: wrong checksum"))
         })?;
         let block = Arc::new(block);
         self.recent = Some((group, first, block.clone()));

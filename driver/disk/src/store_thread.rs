@@ -85,7 +85,8 @@ impl StoreThread {
         if (group.0 as usize) < self.failed.len() {
             return Ok(());
         }
-        let what = format!("group {group}: the disk was opened with {}", self.failed.len());
+        let what =
+            format!("unknown group {group}: the disk was opened with {} groups", self.failed.len());
         Err(Failure::Io(damage("".as_ref(), None, what)))
     }
 

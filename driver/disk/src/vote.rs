@@ -103,11 +103,12 @@ impl VoteFile {
             // was never reported as durable.
             (None, Some(start)) if bytes.len() as u64 <= SLOTS[1] => {
                 let intact = bytes.len() >= SLOT;
-                let found = intact.then(|| damage(&self.path, Some(start), "no slot is whole"));
+                let found =
+                    intact.then(|| damage(&self.path, Some(start), "the only slot is corrupt"));
                 (self, None, found)
             }
             (None, Some(start)) => {
-                let found = damage(&self.path, Some(start), "neither slot is whole");
+                let found = damage(&self.path, Some(start), "neither slot is valid");
                 (self, None, Some(found))
             }
             (None, None) => (self, None, None),

@@ -106,7 +106,7 @@ impl Clock {
 }
 
 /// Reads the monotonic clock and the wall clock.
-#[allow(clippy::disallowed_methods, reason = "time enters the program here, and nowhere else")]
+#[allow(clippy::disallowed_methods, reason = "the only place that reads the system clocks")]
 fn read() -> (Instant, Time) {
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     (Instant::now(), Time::ZERO + wall)

@@ -94,7 +94,7 @@ pub trait Storage {
 impl Storage for Disk {
     fn perform(&mut self, command: Command) {
         if let Some(other) = Self::perform(self, command) {
-            tracing::error!(target: LOG, "the disk has nothing that could do this: {other:?}");
+            tracing::error!(target: LOG, "the disk does not support this command: {other:?}");
         }
     }
 
@@ -379,7 +379,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::SyncStore { .. }
                 | Command::Read { .. } => self.storage.perform(command),
                 other => {
-                    tracing::error!(target: LOG, "this driver has nothing that could do this: {other:?}")
+                    tracing::error!(target: LOG, "the driver does not support this command: {other:?}")
                 }
             }
         }

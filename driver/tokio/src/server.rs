@@ -261,7 +261,7 @@ fn max_clients(settings: &TransportSettings, groups: usize) -> Result<usize, Sta
     }
     if capacity < wanted {
         tracing::warn!(
-            target: LOG, "the system allows {allowed} open files: {capacity} clients may come, and not {wanted}"
+            target: LOG, "the system allows {allowed} open files: accepting at most {capacity} clients instead of {wanted}"
         );
     }
     Ok(wanted.min(capacity))

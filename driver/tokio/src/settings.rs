@@ -58,7 +58,7 @@ const MAX_TEXT_BYTES: usize = 1024;
 
 /// The error for an option that [`RawSettings`] has no field for.
 const NOT_IN_RAW_SETTINGS: &str =
-    "`Given` cannot hold this option: read the file with `ServerConfig::read`";
+    "`RawSettings` cannot hold this option: read the file with `ServerConfig::read`";
 
 /// A node's settings before validation, with one field per TOML key. Convert them with
 /// `Settings::try_from`.
@@ -282,7 +282,7 @@ impl RawSettings {
             .listen
             .clone()
             .ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
-        let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the folder for the data"))?;
+        let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the data directory"))?;
         let mut peers = raw.peers.clone();
         // All servers may share one peer list, which then includes this server.
         peers.remove(&name);
@@ -400,11 +400,13 @@ fn security(
         (None, true) => Ok(None),
         (None, false) => invalid_field(
             "tls",
-            "missing, expected ca, certificate and key (`jetwake certify` makes them), or \
+            "missing, expected ca, certificate and key (`jetwake certify` creates them), or \
              insecure_plaintext = true outside of all sections",
         ),
         (Some(files), false) => match servers.iter().find(|name| !can_be_certified(name)) {
-            Some(name) => invalid_field("name", format!("{name:?} cannot stand in a certificate")),
+            Some(name) => {
+                invalid_field("name", format!("{name:?} is not a valid name for a certificate"))
+            }
             None => Ok(Some(files)),
         },
     }
@@ -584,18 +586,18 @@ mod tests {
             ("partition(8,1)", "shard(8,1)", "stream[0].subject_transform: "),
             ("\"ORDERS\"", "\"OR.DERS\"", "stream[0].name: group name \"OR.DERS\""),
             ("[tls]", "[tls]\nextra = 1", "config file node.toml: "),
-            ("n2 =", "\"n 2\" =", "name: \"n 2\" cannot stand in a certificate"),
+            ("n2 =", "\"n 2\" =", "name: \"n 2\" is not a valid name for a certificate"),
             ("[[stream]]", "[[stream]]\nservers = [\"n9\"]", "stream[0].servers: \"n9\" is not"),
-            ("[[stream]]", "[[stream]]\njoins = true", "stream[0].joins: the server is among"),
+            ("[[stream]]", "[[stream]]\njoins = true", "stream[0].joins: this server is already"),
             (
                 "\"orders.>\"",
                 "'orders.*', 'orders.new'",
-                "stream[0].subjects: \"orders.new\" meets",
+                "stream[0].subjects: \"orders.new\" overlaps",
             ),
             (
                 "[[stream]]",
                 "[[stream]]\nname = 'ALL'\nsubjects = ['*.new']\n[[stream]]",
-                "stream[1].subjects: \"orders.>\" meets \"*.new\" of stream \"ALL\"",
+                "stream[1].subjects: \"orders.>\" overlaps \"*.new\" of stream \"ALL\"",
             ),
         ];
         for (found, replaced, expected) in cases {

@@ -51,7 +51,7 @@ impl TraceFile {
 
     fn write_or_give_up(&mut self) {
         if let Err(error) = self.write() {
-            tracing::error!(target: LOG, "trace {}: {error}; recording ends", self.path.display());
+            tracing::error!(target: LOG, "trace {}: {error}; recording stopped", self.path.display());
             self.file = None;
             self.buffer.clear();
         }

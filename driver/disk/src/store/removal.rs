@@ -114,7 +114,7 @@ impl Stores {
     ) -> Result<bool, Failure> {
         let Some(ranges) = self.read_value(group, DROPPING)? else { return Ok(true) };
         let Some(ranges) = ranges else {
-            found.push(into_damage(self.broken(group, "what it drops: wrong checksum")));
+            found.push(into_damage(self.broken(group, "pending block deletions: wrong checksum")));
             return Ok(false);
         };
         let gone: Vec<_> = decode_ranges(&ranges)

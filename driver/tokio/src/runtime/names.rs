@@ -87,7 +87,7 @@ impl Names {
 
     fn server(&self, id: Option<PeerId>) -> String {
         id.map_or_else(
-            || "nobody".into(),
+            || "none".into(),
             |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
         )
     }
@@ -114,7 +114,7 @@ impl Names {
                 tracing::info!(target: LOG, group, "catchup: {}", self.readable(phase))
             }
             Report::Snapshot { index, installed: true } => {
-                tracing::info!(target: LOG, group, %index, "snapshot of the leader installed");
+                tracing::info!(target: LOG, group, %index, "installed the leader's snapshot");
             }
             Report::Snapshot { index, installed: false } => {
                 tracing::info!(target: LOG, group, %index, "snapshot taken");
@@ -124,16 +124,16 @@ impl Names {
                 tracing::info!(target: LOG, group, committed, "members: {}", members.join(", "));
             }
             Report::Impaired(impairment) if joined && impairment.is_of_empty_disk() => {
-                tracing::info!(target: LOG, group, "new here: takes the group's records from the others");
+                tracing::info!(target: LOG, group, "joining: fetching the log from the other members");
             }
             Report::Repaired { last } if joined => {
-                tracing::info!(target: LOG, group, %last, "has the group's records");
+                tracing::info!(target: LOG, group, %last, "joined: caught up with the group's log");
             }
             Report::Impaired(impairment) => {
                 tracing::error!(target: LOG, group, "impaired: {}", self.readable(impairment))
             }
             Report::Repaired { last } => {
-                tracing::warn!(target: LOG, group, %last, "repaired from the others")
+                tracing::warn!(target: LOG, group, %last, "recovered from the other members")
             }
             Report::Damaged(damaged) => {
                 tracing::error!(target: LOG, group, "damaged: {}", damaged.damage())
@@ -144,10 +144,10 @@ impl Names {
             Report::Differs { first, last, wrong } => {
                 let wrong: Vec<_> = wrong.iter().map(|id| self.server(Some(*id))).collect();
                 let wrong = wrong.join(", ");
-                tracing::error!(target: LOG, group, %first, %last, "replicas differ: {wrong} fetch them anew");
+                tracing::error!(target: LOG, group, %first, %last, "replicas differ: repairing these messages on {wrong}");
             }
             Report::StoodAside(why) => {
-                tracing::error!(target: LOG, group, "stands aside: {}", self.readable(why))
+                tracing::error!(target: LOG, group, "halted: {}", self.readable(why))
             }
             Report::SettingDiffers(difference) => {
                 let difference = difference.describe(|id| self.server(Some(id)));

@@ -63,7 +63,7 @@ impl OpenRequests {
             return Some(open.publish);
         }
         if number != OWN_REQUEST {
-            tracing::error!(target: LOG, "request {number} was answered twice, or never asked");
+            tracing::error!(target: LOG, "request {number} was answered twice, or was never made");
         }
         None
     }

@@ -24,7 +24,7 @@ pub(super) fn groups(
         let members = members(stream, &servers)?;
         let is_member = members.contains(&settings.name);
         if is_member && stream.joins {
-            let why = "the server is among those that keep the stream already";
+            let why = "this server is already an initial member of the stream";
             return Err(stream.error("joins", why));
         }
         if is_member || stream.joins {
@@ -64,18 +64,17 @@ fn check_distinct(streams: &[Stream]) -> Result<(), SettingsError> {
     for (place, StreamConfig { name, subjects, .. }) in configs.iter().enumerate() {
         let stream = &streams[place];
         if configs[..place].iter().any(|before| before.name == *name) {
-            return Err(stream.error("name", format!("{name:?} is there twice")));
+            return Err(stream.error("name", format!("{name:?} is defined twice")));
         }
         for subject in subjects {
             if !is_valid_filter(subject.as_bytes()) {
-                return Err(stream.error("subjects", format!("{subject:?} is no subject")));
+                return Err(stream.error("subjects", format!("{subject:?} is not a valid subject")));
             }
             let overlaps =
                 |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
             if let Some((owner, other)) = taken.iter().find(overlaps) {
                 let why = format!(
-                    "{subject:?} meets {other:?} of stream {owner:?}, expected subjects that have \
-                     no message in common"
+                    "{subject:?} overlaps {other:?} of stream {owner:?}, expected disjoint subjects"
                 );
                 return Err(stream.error("subjects", why));
             }

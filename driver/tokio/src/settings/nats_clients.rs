@@ -26,7 +26,10 @@ pub(super) fn service(
         );
     }
     if access.prefix.is_some() {
-        return invalid_field("nats_clients.prefix", "subjects of clients have none");
+        return invalid_field(
+            "nats_clients.prefix",
+            "not supported: client subjects have no prefix",
+        );
     }
     let peer_subjects = match &settings.way {
         Way::Nats(peers) => peers.prefix.as_ref().map(|prefix| format!("{prefix}.>")),
@@ -44,7 +47,7 @@ pub(super) fn service(
             if let Some(overlap) = overlap {
                 return invalid_field(
                     format!("stream {name}.subjects"),
-                    format!("{subject:?} meets {overlap:?}, which is no client's to publish on"),
+                    format!("{subject:?} overlaps the reserved subjects {overlap:?}"),
                 );
             }
         }
@@ -91,7 +94,7 @@ mod tests {
         let raw = format!("{FILE}stream = [{prefixed}]\n").replace("peers2 = []\n", "");
         let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
         let error = Settings::try_from(raw).expect_err("its peers are there").to_string();
-        assert!(error.contains("meets \"a.>\""), "{error}");
+        assert!(error.contains("overlaps the reserved subjects \"a.>\""), "{error}");
     }
 
     #[test]

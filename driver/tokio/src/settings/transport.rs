@@ -26,7 +26,7 @@ impl std::str::FromStr for RawTransport {
             "tcp" => Ok(Self::Tcp),
             #[cfg(feature = "nats")]
             "nats" => Ok(Self::Nats),
-            _ => Err("expected tcp, or nats if the program was built with the feature nats".into()),
+            _ => Err("expected tcp, or nats if built with the `nats` feature".into()),
         }
     }
 }
