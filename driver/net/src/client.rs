@@ -34,11 +34,11 @@ use crate::transport::{
 };
 
 /// Bytes of the largest answer that a client takes.
-const LARGEST_ANSWER: u64 = 64 * 1024 * 1024;
+const MAX_ANSWER_BYTES: u64 = 64 * 1024 * 1024;
 /// Bytes that may wait to be written to one node.
-const SEND_QUEUE: usize = 64 * 1024 * 1024;
+const SEND_QUEUE_BYTES: usize = 64 * 1024 * 1024;
 /// How long a node may take to become reachable, or to say who leads.
-const PATIENCE_WITH_A_NODE: Duration = Duration::from_secs(2);
+const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Where a node is: `HOST:PORT`, or `NAME=HOST:PORT`.
 ///
@@ -153,9 +153,9 @@ pub struct Client {
     outbox: Arc<Outbox>,
     writer: AbortHandle,
     /// Answers that came while another was awaited.
-    arrived: Vec<Answered<Answer>>,
+    received: Vec<Answered<Answer>>,
     /// Numbers of requests that are answered one at a time; they count down, callers' count up.
-    next: u64,
+    next_id: u64,
 }
 
 impl fmt::Debug for Client {
@@ -181,17 +181,17 @@ impl Client {
             name: access.name.clone(),
             cluster: access.cluster.clone(),
             role: Role::Client,
-            largest: LARGEST_ANSWER,
+            largest: MAX_ANSWER_BYTES,
         };
         let dialed = dial(&access.security, node.certified_name(), &node.address, &own);
-        let dialed = timeout(PATIENCE_WITH_A_NODE, dialed).await;
+        let dialed = timeout(NODE_TIMEOUT, dialed).await;
         let Dialed { frames, writer, hello } =
-            dialed.unwrap_or(Err(ConnectionError::Silent(PATIENCE_WITH_A_NODE))).map_err(failed)?;
+            dialed.unwrap_or(Err(ConnectionError::Silent(NODE_TIMEOUT))).map_err(failed)?;
         if let Some(expected) = node.name.as_ref().filter(|name| **name != hello.name) {
             let text = format!("found server {:?}, expected {expected:?}", hello.name);
             return Err(failed(ConnectionError::Identity(text)));
         }
-        let outbox = Arc::new(Outbox::new(SEND_QUEUE));
+        let outbox = Arc::new(Outbox::new(SEND_QUEUE_BYTES));
         outbox.open(hello.largest);
         let writing = Arc::clone(&outbox);
         // An error of the writer ends the connection, which the reader sees.
@@ -202,8 +202,8 @@ impl Client {
             frames,
             outbox,
             writer: writer.abort_handle(),
-            arrived: Vec::new(),
-            next: u64::MAX,
+            received: Vec::new(),
+            next_id: u64::MAX,
         })
     }
 
@@ -212,9 +212,9 @@ impl Client {
     /// # Errors
     /// [`ClientError`] if the node does not have the stream, or does not answer soon.
     pub async fn leader(&mut self, stream: &str) -> Result<String, ClientError> {
-        let info = timeout(PATIENCE_WITH_A_NODE, self.info(stream))
+        let info = timeout(NODE_TIMEOUT, self.info(stream))
             .await
-            .map_err(|_| self.failed(ConnectionError::Silent(PATIENCE_WITH_A_NODE)))??;
+            .map_err(|_| self.failed(ConnectionError::Silent(NODE_TIMEOUT)))??;
         let leader = info.pointer("/cluster/leader").and_then(Value::as_str);
         Ok(leader.unwrap_or_default().to_owned())
     }
@@ -247,21 +247,23 @@ impl Client {
         &mut self,
         answers: &mut Vec<Answered<Answer>>,
     ) -> Result<(), ClientError> {
-        if self.arrived.is_empty() {
+        if self.received.is_empty() {
             self.receive().await?;
         }
-        answers.append(&mut self.arrived);
+        answers.append(&mut self.received);
         Ok(())
     }
 
     /// Reads until there are answers.
     async fn receive(&mut self) -> Result<(), ClientError> {
-        let before = self.arrived.len();
+        let before = self.received.len();
         loop {
-            while let Some(frame) = self.frames.arrived().map_err(|why| self.failed(why.into()))? {
+            while let Some(frame) =
+                self.frames.buffered_frame().map_err(|why| self.failed(why.into()))?
+            {
                 let ended = match frame.kind {
                     Kind::Answers => {
-                        decode_answers(&frame, &mut self.arrived).err().map(Into::into)
+                        decode_answers(&frame, &mut self.received).err().map(Into::into)
                     }
                     Kind::Pong => None,
                     Kind::Refusal => Some(match decode_one(&frame) {
@@ -274,7 +276,7 @@ impl Client {
                     return Err(self.failed(why));
                 }
             }
-            if self.arrived.len() > before {
+            if self.received.len() > before {
                 return Ok(());
             }
             if let Err(why) = self.frames.read_more().await {
@@ -296,16 +298,16 @@ impl Client {
         stream: &str,
         request: &Request,
     ) -> Result<Answer, ClientError> {
-        let id = self.next;
-        self.next -= 1;
+        let id = self.next_id;
+        self.next_id -= 1;
         self.submit(id, stream, request)?;
         let mut seen = 0;
         loop {
-            let found = self.arrived.iter().skip(seen).position(|answered| answered.id == id);
-            if let Some(place) = found {
-                return Ok(self.arrived.remove(seen + place).answer);
+            let found = self.received.iter().skip(seen).position(|answered| answered.id == id);
+            if let Some(position) = found {
+                return Ok(self.received.remove(seen + position).answer);
             }
-            seen = self.arrived.len();
+            seen = self.received.len();
             self.receive().await?;
         }
     }
@@ -354,10 +356,10 @@ impl Client {
         &mut self,
         stream: &str,
         first: Sequence,
-        most: usize,
+        max_messages: usize,
         bytes: ByteCount,
     ) -> Result<(Vec<Message>, Option<Sequence>), ClientError> {
-        match self.request(stream, &Request::Read { first, most, bytes }).await? {
+        match self.request(stream, &Request::Read { first, most: max_messages, bytes }).await? {
             Answer::Messages { messages, next } => Ok((messages, next)),
             Answer::Json(json) => Err(match refusal(&json) {
                 Some(error) => ClientError::Refused(error),

@@ -25,15 +25,15 @@ use crate::transport::published_bytes;
 
 /// How long to wait before a message is sent again that the leader cannot store yet; twice as long each
 /// time that nothing became of any message meanwhile.
-const BUSY_PAUSE: Duration = Duration::from_millis(5);
+const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
 /// The longest such pause.
-const LONGEST_PAUSE: Duration = Duration::from_millis(320);
+const MAX_RETRY_DELAY: Duration = Duration::from_millis(320);
 /// Bytes of messages that are kept before no more are taken; the last may go beyond them.
-const KEPT_BYTES: usize = 32 * 1024 * 1024;
+const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
 /// The longest silence that is waited for: for good, or nearly.
-const LONGEST_SILENCE: Duration = Duration::from_secs(1 << 30);
+const MAX_SILENCE: Duration = Duration::from_secs(1 << 30);
 /// How long answers that have arrived may take to be read.
-const READING: Duration = Duration::from_millis(10);
+const READ_GRACE: Duration = Duration::from_millis(10);
 
 /// How a publisher behaves.
 #[derive(Clone, Debug)]
@@ -67,7 +67,7 @@ pub struct Publisher {
     /// Since when the leader is silent, though something waits: whoever asks for outcomes may ask often.
     silent_since: Instant,
     /// What is not acknowledged, and holes where something was; the front is never a hole.
-    kept: VecDeque<Option<Kept>>,
+    pending: VecDeque<Option<Pending>>,
     /// The number of the front.
     first: u64,
     /// Bytes of what is kept.
@@ -79,7 +79,7 @@ pub struct Publisher {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Pending {
     request: Request,
     /// Whether the present leader has it.
     sent: bool,
@@ -120,7 +120,7 @@ impl Publisher {
             settings,
             client: None,
             silent_since: Instant::now(),
-            kept: VecDeque::new(),
+            pending: VecDeque::new(),
             first: 0,
             bytes: 0,
             leaders: 0,
@@ -131,12 +131,12 @@ impl Publisher {
 
     /// Whether there is room for another message: in the window, and in the 32 MiB that are kept.
     pub fn has_room(&self) -> bool {
-        self.kept.len() < self.settings.window && self.bytes < KEPT_BYTES
+        self.pending.len() < self.settings.window && self.bytes < MAX_PENDING_BYTES
     }
 
     /// Whether everything that was offered is acknowledged or refused.
     pub fn is_done(&self) -> bool {
-        self.kept.is_empty()
+        self.pending.is_empty()
     }
 
     /// The number of the oldest message of which nothing became yet.
@@ -166,7 +166,7 @@ impl Publisher {
         if self.is_done() {
             self.silent_since = Instant::now();
         }
-        let number = self.first + self.kept.len() as u64;
+        let number = self.first + self.pending.len() as u64;
         let sent = match &mut self.client {
             // Nothing overtakes what waits to be sent.
             Some(client) if !self.unsent => client.submit(number, &self.stream, &request).is_ok(),
@@ -174,7 +174,7 @@ impl Publisher {
         };
         self.unsent |= !sent;
         self.bytes += published_bytes(&request).unwrap_or(0);
-        self.kept.push_back(Some(Kept { request, sent }));
+        self.pending.push_back(Some(Pending { request, sent }));
         Ok(number)
     }
 
@@ -185,19 +185,19 @@ impl Publisher {
     /// # Errors
     /// Those of [`Client::connect_to_leader`]. All that is kept stays kept.
     pub async fn outcomes(&mut self, outcomes: &mut Vec<Published>) -> Result<(), ClientError> {
-        let (before, mut pause) = (outcomes.len(), BUSY_PAUSE);
+        let (before, mut delay) = (outcomes.len(), MIN_RETRY_DELAY);
         while !self.is_done() && outcomes.len() == before {
             if self.client.is_none() {
                 self.find_leader().await?;
             }
-            self.send_again(outcomes);
-            self.forget_front();
+            self.send_unsent(outcomes);
+            self.pop_completed();
             if outcomes.len() > before {
                 break;
             }
             let Some(client) = &mut self.client else { continue };
-            let silence = self.settings.silence.min(LONGEST_SILENCE);
-            let until = (self.silent_since + silence).max(Instant::now() + READING);
+            let silence = self.settings.silence.min(MAX_SILENCE);
+            let until = (self.silent_since + silence).max(Instant::now() + READ_GRACE);
             let lost = match timeout_at(until, client.answers(&mut self.answers)).await {
                 Ok(Ok(())) => {
                     self.silent_since = Instant::now();
@@ -209,9 +209,9 @@ impl Publisher {
             if let Some(why) = lost {
                 self.lose_leader(&why);
             }
-            if self.take_answers(outcomes) && outcomes.len() == before {
-                sleep(pause).await;
-                pause = (pause * 2).min(LONGEST_PAUSE);
+            if self.process_answers(outcomes) && outcomes.len() == before {
+                sleep(delay).await;
+                delay = (delay * 2).min(MAX_RETRY_DELAY);
             }
         }
         Ok(())
@@ -231,24 +231,24 @@ impl Publisher {
         tracing::debug!(target: LOG, stream = self.stream, leader = self.leader(), "leader lost: {why}");
         self.client = None;
         self.unsent = true;
-        for kept in self.kept.iter_mut().flatten() {
-            kept.sent = false;
+        for pending in self.pending.iter_mut().flatten() {
+            pending.sent = false;
         }
     }
 
     /// Sends what the present leader does not have, and refuses what is larger than it reads.
-    fn send_again(&mut self, outcomes: &mut Vec<Published>) {
+    fn send_unsent(&mut self, outcomes: &mut Vec<Published>) {
         let Some(client) = self.client.as_mut().filter(|_| self.unsent) else { return };
-        for (number, slot) in (self.first..).zip(&mut self.kept) {
-            let Some(kept) = slot.as_mut().filter(|kept| !kept.sent) else { continue };
-            match client.submit(number, &self.stream, &kept.request) {
+        for (number, slot) in (self.first..).zip(&mut self.pending) {
+            let Some(pending) = slot.as_mut().filter(|pending| !pending.sent) else { continue };
+            match client.submit(number, &self.stream, &pending.request) {
                 Ok(()) => {
-                    kept.sent = true;
+                    pending.sent = true;
                     // It may have waited for whoever asks for outcomes; the leader has only now to answer.
                     self.silent_since = Instant::now();
                 }
                 Err(ClientError::NotSent { why: NotTaken::TooLarge, .. }) => {
-                    self.bytes -= published_bytes(&kept.request).unwrap_or(0);
+                    self.bytes -= published_bytes(&pending.request).unwrap_or(0);
                     *slot = None;
                     let outcome = Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
                     outcomes.push(Published { number, outcome });
@@ -261,39 +261,39 @@ impl Publisher {
     }
 
     /// Lets the holes at the front go.
-    fn forget_front(&mut self) {
-        while let Some(None) = self.kept.front() {
-            self.kept.pop_front();
+    fn pop_completed(&mut self) {
+        while let Some(None) = self.pending.front() {
+            self.pending.pop_front();
             self.first += 1;
         }
     }
 
     /// Sorts the answers; whether some must be sent again to the same leader.
-    fn take_answers(&mut self, outcomes: &mut Vec<Published>) -> bool {
-        let (mut leads, mut busy) = (true, false);
+    fn process_answers(&mut self, outcomes: &mut Vec<Published>) -> bool {
+        let (mut is_leader, mut busy) = (true, false);
         for Answered { id: number, answer } in std::mem::take(&mut self.answers) {
-            let place = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
-            let Some(slot) = place.and_then(|place| self.kept.get_mut(place)) else { continue };
-            let Some(kept) = slot else { continue };
+            let index = number.checked_sub(self.first).and_then(|at| usize::try_from(at).ok());
+            let Some(slot) = index.and_then(|index| self.pending.get_mut(index)) else { continue };
+            let Some(pending) = slot else { continue };
             match outcome(&answer) {
-                Err(error) if error.is(&ApiError::CLUSTER_NOT_LEADER) => leads = false,
-                Err(error) if is_passing(&error) => {
-                    kept.sent = false;
+                Err(error) if error.is(&ApiError::CLUSTER_NOT_LEADER) => is_leader = false,
+                Err(error) if is_transient(&error) => {
+                    pending.sent = false;
                     self.unsent = true;
                     busy = true;
                 }
                 outcome => {
-                    self.bytes -= published_bytes(&kept.request).unwrap_or(0);
+                    self.bytes -= published_bytes(&pending.request).unwrap_or(0);
                     *slot = None;
                     outcomes.push(Published { number, outcome });
                 }
             }
         }
-        self.forget_front();
-        if !leads {
+        self.pop_completed();
+        if !is_leader {
             self.lose_leader("it leads no more");
         }
-        busy || !leads
+        busy || !is_leader
     }
 }
 
@@ -314,7 +314,7 @@ fn outcome(answer: &Answer) -> Result<Stored, ApiError> {
 
 /// Whether the same leader may take the message a little later. One that was silent for long may still
 /// have in hand what is sent to it again.
-fn is_passing(error: &ApiError) -> bool {
+fn is_transient(error: &ApiError) -> bool {
     error.is(&ApiError::INSUFFICIENT_RESOURCES)
         || error.is(&ApiError::CLUSTER_NOT_AVAIL)
         || error.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT)

@@ -86,7 +86,7 @@ pub fn decode_one<'a, T: Deserialize<'a>>(frame: &'a Frame) -> Result<T, FrameEr
     let mut values = Values { frame, rest: &frame.body };
     let value = values.next_value()?;
     if !values.rest.is_empty() {
-        return Err(values.fault(&format!("{} bytes behind the end", values.rest.len())));
+        return Err(values.error(&format!("{} bytes behind the end", values.rest.len())));
     }
     Ok(value)
 }
@@ -102,9 +102,9 @@ pub fn decode_messages(frame: &Frame) -> Result<Vec<PeerMessage>, FrameError> {
         values.check_count(messages.len())?;
         let envelope: Envelope<'_> = values.next_value()?;
         messages.push(PeerMessage {
-            subject: Subject::from_bytes(values.own(envelope.subject)),
-            reply: envelope.reply.map(|reply| Subject::from_bytes(values.own(reply))),
-            payload: values.own(envelope.payload),
+            subject: Subject::from_bytes(values.share(envelope.subject)),
+            reply: envelope.reply.map(|reply| Subject::from_bytes(values.share(reply))),
+            payload: values.share(envelope.payload),
         });
     }
     Ok(messages)
@@ -116,16 +116,16 @@ pub fn decode_messages(frame: &Frame) -> Result<Vec<PeerMessage>, FrameError> {
 /// [`FrameError::Body`].
 pub fn decode_requests(
     frame: &Frame,
-    most: usize,
+    max: usize,
 ) -> Result<Vec<Asked<Bytes, Request>>, FrameError> {
     let mut values = Values { frame, rest: &frame.body };
     let mut requests = Vec::new();
     while !values.rest.is_empty() {
-        if requests.len() == most {
-            return Err(values.fault(&format!("more than {most} requests")));
+        if requests.len() == max {
+            return Err(values.error(&format!("more than {max} requests")));
         }
         let asked: Asked<&str, BorrowedRequest<'_>> = values.next_value()?;
-        let stream = values.own(asked.stream.as_bytes());
+        let stream = values.share(asked.stream.as_bytes());
         let request = asked.request.into_owned(&values);
         requests.push(Asked { id: asked.id, stream, request });
     }
@@ -151,7 +151,7 @@ pub fn decode_answers(
 }
 
 /// Items of a frame at most: who writes one ends it when it is full, and none has less than two bytes.
-const MOST_ITEMS: usize = FRAME_FULL / 2;
+const MAX_ITEMS: usize = FRAME_FULL / 2;
 
 /// What is left of a frame's body.
 struct Values<'a> {
@@ -162,7 +162,7 @@ struct Values<'a> {
 impl<'a> Values<'a> {
     fn next_value<T: Deserialize<'a>>(&mut self) -> Result<T, FrameError> {
         let (value, rest) = postcard::take_from_bytes(self.rest).map_err(|error| {
-            self.fault(&format!("{error} at byte {}", self.frame.body.len() - self.rest.len()))
+            self.error(&format!("{error} at byte {}", self.frame.body.len() - self.rest.len()))
         })?;
         self.rest = rest;
         Ok(value)
@@ -170,18 +170,18 @@ impl<'a> Values<'a> {
 
     /// That a frame with so many items may have one more: they take more memory than bytes.
     fn check_count(&self, items: usize) -> Result<(), FrameError> {
-        match items < MOST_ITEMS {
+        match items < MAX_ITEMS {
             true => Ok(()),
-            false => Err(self.fault(&format!("more than {MOST_ITEMS} items"))),
+            false => Err(self.error(&format!("more than {MAX_ITEMS} items"))),
         }
     }
 
     /// The same bytes, kept alive by the frame's memory.
-    fn own(&self, slice: &'a [u8]) -> Bytes {
+    fn share(&self, slice: &'a [u8]) -> Bytes {
         self.frame.body.slice_ref(slice)
     }
 
-    fn fault(&self, what: &str) -> FrameError {
+    fn error(&self, what: &str) -> FrameError {
         FrameError::Body { kind: self.frame.kind, what: what.to_owned() }
     }
 }
@@ -237,21 +237,21 @@ impl<'a> BorrowedRequest<'a> {
     fn into_owned(self, values: &Values<'a>) -> Request {
         match self {
             Self::Publish { subject, header, payload } => Request::Publish {
-                subject: values.own(subject),
-                header: values.own(header),
-                payload: values.own(payload),
+                subject: values.share(subject),
+                header: values.share(header),
+                payload: values.share(payload),
             },
             Self::Read { first, most, bytes } => Request::Read { first, most, bytes },
             Self::Delete { sequence, no_erase } => Request::Delete { sequence, no_erase },
             Self::Purge { filter, before, keep } => {
-                Request::Purge { filter: values.own(filter), before, keep }
+                Request::Purge { filter: values.share(filter), before, keep }
             }
             Self::Info => Request::Info,
             Self::Snapshot => Request::Snapshot,
             Self::StepDown { to } => Request::StepDown { to },
             Self::AddPeer { peer } => Request::AddPeer { peer },
             Self::RemovePeer { peer } => Request::RemovePeer { peer },
-            Self::Forward { payload } => Request::Forward { payload: values.own(payload) },
+            Self::Forward { payload } => Request::Forward { payload: values.share(payload) },
             Self::Campaign => Request::Campaign,
             Self::Observe { observer } => Request::Observe { observer },
         }
@@ -285,16 +285,16 @@ struct BorrowedMessage<'a> {
 impl<'a> BorrowedAnswer<'a> {
     fn into_owned(self, values: &Values<'a>) -> Answer {
         match self {
-            Self::Json(json) => Answer::Json(values.own(json)),
+            Self::Json(json) => Answer::Json(values.share(json)),
             Self::Messages { messages, next } => {
-                let own = |message: BorrowedMessage<'a>| Message {
+                let share = |message: BorrowedMessage<'a>| Message {
                     sequence: message.sequence,
                     time: message.time,
-                    subject: values.own(message.subject),
-                    header: values.own(message.header),
-                    payload: values.own(message.payload),
+                    subject: values.share(message.subject),
+                    header: values.share(message.header),
+                    payload: values.share(message.payload),
                 };
-                Answer::Messages { messages: messages.into_iter().map(own).collect(), next }
+                Answer::Messages { messages: messages.into_iter().map(share).collect(), next }
             }
         }
     }

@@ -117,7 +117,7 @@ impl Authority {
     pub fn open(dir: &Path, now: Time, days: u16) -> Result<Self, CertificateError> {
         fs::create_dir_all(dir).map_err(|why| file_error(dir, why))?;
         let (ca, key) = (dir.join("ca.pem"), dir.join("ca.key"));
-        let failed = |why| made(&ca, why);
+        let failed = |why| rcgen_error(&ca, why);
         let date = OffsetDateTime::UNIX_EPOCH + now.since(Time::ZERO);
         if !ca.exists() && !key.exists() {
             let pair = KeyPair::generate().map_err(failed)?;
@@ -129,7 +129,7 @@ impl Authority {
         }
         let mut authorities = pem::certificates(&ca)?;
         let lists = pem::sections(&ca, REVOCATIONS)?;
-        let pair = KeyPair::try_from(&pem::key(&key)?).map_err(|why| made(&key, why))?;
+        let pair = KeyPair::try_from(&pem::key(&key)?).map_err(|why| rcgen_error(&key, why))?;
         let own = authorities.iter().enumerate().find_map(|(index, der)| {
             let found = parse(der).ok()?;
             let name = common_name(found.subject()).to_owned();
@@ -294,7 +294,7 @@ fn file_error(path: &Path, why: std::io::Error) -> CertificateError {
     CertificateError::File { path: path.to_owned(), why }
 }
 
-fn made(path: &Path, why: rcgen::Error) -> CertificateError {
+fn rcgen_error(path: &Path, why: rcgen::Error) -> CertificateError {
     CertificateError::Made { what: path.display().to_string(), why }
 }
 

@@ -12,13 +12,13 @@ use jetwake::event::Request;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
-use super::backpressure::Room;
+use super::backpressure::RequestWindow;
 use super::body::{Answered, Asked, decode_requests};
 use super::connection::{ConnectionError, FrameReader};
 use super::counters::{Counters, Drops};
 use super::frame::{FrameError, Kind};
 use super::outbox::{Lane, NotTaken, Outbox};
-use super::requester::{Asker, ClientRequest, published_bytes};
+use super::requester::{ClientRequest, Requester, published_bytes};
 use super::rights::Rights;
 use super::{Bounds, Inbound};
 use crate::LOG;
@@ -31,7 +31,7 @@ pub struct ClientLink {
     /// Where it is.
     pub address: SocketAddr,
     outbox: Outbox,
-    room: Room,
+    window: RequestWindow,
     bounds: Arc<Bounds>,
     rights: Rights,
     drops: Arc<Drops>,
@@ -43,14 +43,23 @@ impl ClientLink {
     pub(super) fn new(
         name: String,
         address: SocketAddr,
-        largest: u64,
+        max_answer: u64,
         bounds: Arc<Bounds>,
     ) -> Self {
         // What is open is bounded, and so are the answers to it.
         let outbox = Outbox::new(usize::MAX);
-        outbox.open(largest);
+        outbox.open(max_answer);
         let (rights, drops, first_denial) = (Rights::Full, Arc::default(), Once::new());
-        Self { name, address, outbox, room: Room::default(), bounds, rights, drops, first_denial }
+        Self {
+            name,
+            address,
+            outbox,
+            window: RequestWindow::default(),
+            bounds,
+            rights,
+            drops,
+            first_denial,
+        }
     }
 
     /// Limits the client to `rights`, and counts its other requests in `drops`.
@@ -66,10 +75,10 @@ impl ClientLink {
         inbound: &mpsc::Sender<Inbound>,
         counters: &Counters,
     ) -> Result<(), ConnectionError> {
-        frames.take_items_of(self.bounds.request);
+        frames.set_max_item(self.bounds.request);
         let sent = |length| {
             counters.bytes_sent.add(length as u64);
-            self.room.look_again();
+            self.window.wake();
         };
         let ended = tokio::select! {
             read = self.read(&mut frames, inbound, counters) => read,
@@ -86,21 +95,21 @@ impl ClientLink {
         counters: &Counters,
     ) -> Result<(), ConnectionError> {
         loop {
-            while let Some(frame) = frames.arrived()? {
+            while let Some(frame) = frames.buffered_frame()? {
                 match frame.kind {
                     Kind::Requests => {
                         let requests = decode_requests(&frame, self.bounds.client_requests)?;
                         counters.requests.add(requests.len() as u64);
                         let mut requests = requests.into_iter().peekable();
                         while requests.peek().is_some() {
-                            self.wait_for_room().await;
-                            let Some(batch) = self.open(&mut requests) else { continue };
+                            self.wait_for_capacity().await;
+                            let Some(batch) = self.admit(&mut requests) else { continue };
                             inbound.send(batch).await.map_err(|_| ConnectionError::Stopping)?;
                         }
                     }
                     Kind::Ping => {
                         // Who reads no answers is not read either.
-                        self.wait_for_room().await;
+                        self.wait_for_capacity().await;
                         self.outbox.push_empty(Kind::Pong);
                     }
                     found => return Err(FrameError::Unexpected { found }.into()),
@@ -113,25 +122,25 @@ impl ClientLink {
 
     /// Opens the next requests, until they weigh as much as a client may have open: a few of them can ask
     /// for much. Answers those that the client's rights deny, and returns none if that is all of them.
-    fn open(
+    fn admit(
         self: &Arc<Self>,
-        asked: &mut impl Iterator<Item = Asked<Bytes, Request>>,
+        incoming: &mut impl Iterator<Item = Asked<Bytes, Request>>,
     ) -> Option<Inbound> {
-        let mut requests = Vec::with_capacity(asked.size_hint().0);
+        let mut requests = Vec::with_capacity(incoming.size_hint().0);
         let mut weight: usize = 0;
         while weight < self.bounds.client_bytes
-            && let Some(Asked { id, stream, request }) = asked.next()
+            && let Some(Asked { id, stream, request }) = incoming.next()
         {
             if let Some(why) = self.rights.denial(&request) {
                 self.deny(id, &why);
                 continue;
             }
-            let own = self.weight(&request);
-            weight = weight.saturating_add(own);
-            requests.push(ClientRequest { weight: own, id, stream, request });
+            let request_weight = self.weight(&request);
+            weight = weight.saturating_add(request_weight);
+            requests.push(ClientRequest { weight: request_weight, id, stream, request });
         }
-        self.room.take(requests.len(), weight);
-        let client: Arc<dyn Asker> = self.clone();
+        self.window.acquire(requests.len(), weight);
+        let client: Arc<dyn Requester> = self.clone();
         (!requests.is_empty()).then_some(Inbound::Requests { client, requests })
     }
 
@@ -142,7 +151,7 @@ impl ClientLink {
         });
         let json = serde_json::json!({ "error": { "code": 403, "description": why } }).to_string();
         self.drops.count_refusal(json.as_bytes());
-        self.room.take(1, 0);
+        self.window.acquire(1, 0);
         self.answer(id, 0, &Answer::Json(json.into()));
     }
 
@@ -154,23 +163,23 @@ impl ClientLink {
         }
     }
 
-    async fn wait_for_room(&self) {
+    async fn wait_for_capacity(&self) {
         let Bounds { client_requests, client_bytes, .. } = *self.bounds;
-        let has_room = |count, weight: usize| {
+        let has_capacity = |count, weight: usize| {
             count < client_requests && weight.saturating_add(self.outbox.waiting()) < client_bytes
         };
-        self.room.wait(has_room).await;
+        self.window.wait(has_capacity).await;
     }
 }
 
-impl Asker for ClientLink {
+impl Requester for ClientLink {
     fn answer(&self, id: u64, weight: usize, answer: &Answer) {
         // Our own clients wait for an answer to each request.
-        let told = match answer {
+        let explicit = match answer {
             Answer::Silent(json) => Some(Answer::Json(json.clone())),
             _ => None,
         };
-        let answer = told.as_ref().unwrap_or(answer);
+        let answer = explicit.as_ref().unwrap_or(answer);
         let sent = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
         if sent.is_err() {
             self.drops.answers.add(1);
@@ -180,7 +189,7 @@ impl Asker for ClientLink {
             // A client that does not even take this much has asked for silence.
             let _ = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
         }
-        self.room.give_back(weight);
+        self.window.release(weight);
     }
 }
 
@@ -208,10 +217,12 @@ mod tests {
             let request = Request::Read { first, most: 10, bytes };
             Asked { id, stream: Bytes::from_static(b"S"), request }
         };
-        let mut asked = (0..5).map(read).collect::<Vec<_>>().into_iter();
+        let mut incoming = (0..5).map(read).collect::<Vec<_>>().into_iter();
         let mut pieces = Vec::new();
-        while asked.len() > 0 {
-            let Some(Inbound::Requests { requests, .. }) = link.open(&mut asked) else { panic!() };
+        while incoming.len() > 0 {
+            let Some(Inbound::Requests { requests, .. }) = link.admit(&mut incoming) else {
+                panic!()
+            };
             pieces.push(requests.len());
         }
         assert_eq!(pieces, [2, 2, 1]);
@@ -222,12 +233,12 @@ mod tests {
         let address = "127.0.0.1:1".parse().expect("an address");
         let link = ClientLink::new("c".into(), address, 1_000, Arc::default());
         let link = Arc::new(link.with_rights(Rights::ReadOnly, Arc::default()));
-        let asked = |request| Asked { id: 0, stream: Bytes::from_static(b"S"), request };
-        link.open(
-            &mut [Request::Snapshot, Request::Info, Request::Campaign].map(asked).into_iter(),
+        let incoming = |request| Asked { id: 0, stream: Bytes::from_static(b"S"), request };
+        link.admit(
+            &mut [Request::Snapshot, Request::Info, Request::Campaign].map(incoming).into_iter(),
         );
         assert_eq!(link.drops.requests_denied.get(), 2);
-        assert!(link.room.wait(|open, _| open == 1).now_or_never().is_some());
+        assert!(link.window.wait(|open, _| open == 1).now_or_never().is_some());
     }
 
     /// Red when a client that asks whether the node is there, and reads no answer, takes all its memory.
@@ -257,7 +268,7 @@ mod tests {
         let address = "127.0.0.1:1".parse().expect("an address");
         let link = ClientLink::new("c".into(), address, 1_000, bounds);
         let json = Bytes::from_static(b"{\"stream\":\"S\",\"seq\":1}");
-        link.room.take(1, 5);
+        link.window.acquire(1, 5);
         link.answer(7, 5, &Answer::Silent(json.clone()));
         let mut written = Vec::new();
         let writing = link.outbox.write_to(&mut written, |_| link.outbox.close());

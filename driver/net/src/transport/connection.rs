@@ -17,7 +17,7 @@ const HELLO_LIMIT: usize = 4096;
 /// What a read asks of the system at most, and the unit in which memory is taken.
 const READ_BLOCK: usize = 256 * 1024;
 /// A block with less room than this is not read into any more.
-const READ_LEAST: usize = 16 * 1024;
+const MIN_READ_SPACE: usize = 16 * 1024;
 
 /// Why a connection ended, or did not come about.
 #[derive(Debug, Error)]
@@ -76,20 +76,20 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 
     /// Sets the bound for the frames that follow, from that of an item.
-    pub(crate) fn take_items_of(&mut self, largest: u64) {
-        let largest = usize::try_from(largest).unwrap_or(usize::MAX);
+    pub(crate) fn set_max_item(&mut self, max_item: u64) {
+        let max_item = usize::try_from(max_item).unwrap_or(usize::MAX);
         // A frame that an item did not fill may take one more.
-        self.limit = largest.saturating_add(super::frame::FRAME_FULL);
+        self.limit = max_item.saturating_add(super::frame::FRAME_FULL);
     }
 
     /// The next frame that has arrived whole; none until more is read.
-    pub(crate) fn arrived(&mut self) -> Result<Option<Frame>, FrameError> {
+    pub(crate) fn buffered_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         frame::decode(&mut self.buffer, self.limit)
     }
 
     /// Reads once. Cancelling loses nothing.
     pub(crate) async fn read_more(&mut self) -> Result<usize, ConnectionError> {
-        if self.buffer.capacity() - self.buffer.len() < READ_LEAST {
+        if self.buffer.capacity() - self.buffer.len() < MIN_READ_SPACE {
             self.buffer.reserve(READ_BLOCK);
         }
         match self.reader.read_buf(&mut self.buffer).await {
@@ -106,7 +106,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The next frame, however long it takes. Cancelling loses nothing.
     pub(crate) async fn next_frame(&mut self) -> Result<Frame, ConnectionError> {
         loop {
-            if let Some(frame) = self.arrived()? {
+            if let Some(frame) = self.buffered_frame()? {
                 return Ok(frame);
             }
             self.read_more().await?;

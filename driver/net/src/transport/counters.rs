@@ -11,8 +11,8 @@ pub struct Count(AtomicU64);
 
 impl Count {
     #[doc(hidden)]
-    pub fn add(&self, many: u64) {
-        self.0.fetch_add(many, Ordering::Relaxed);
+    pub fn add(&self, amount: u64) {
+        self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
     /// The count as it stands.

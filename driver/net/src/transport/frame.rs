@@ -69,7 +69,7 @@ pub struct Frame {
 #[non_exhaustive]
 pub enum FrameError {
     /// Not ours at all.
-    #[error("frame begins with {}, expected \"jtwk\"{}", .found.escape_ascii(), guess(.found))]
+    #[error("frame begins with {}, expected \"jtwk\"{}", .found.escape_ascii(), protocol_hint(.found))]
     Magic {
         /// The first bytes, four at most.
         found: Vec<u8>,
@@ -114,7 +114,7 @@ pub enum FrameError {
 }
 
 /// What first bytes that are no frame come from, if that is known.
-fn guess(found: &[u8]) -> &'static str {
+fn protocol_hint(found: &[u8]) -> &'static str {
     match found {
         // A record of any kind, by its first byte, and of any version.
         [0x14..=0x17, 3, ..] => ": the other side speaks TLS (--ca, --certificate, --key)",

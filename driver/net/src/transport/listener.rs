@@ -27,13 +27,13 @@ use crate::LOG;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// After how long a handshake gives way to others.
-const LONG: Duration = Duration::from_secs(1);
+const EVICTION_AGE: Duration = Duration::from_secs(1);
 
 /// How long nothing has to be said before the other side is asked whether it is there, how long it is waited
 /// for an answer, and how often it is asked.
-const QUIET: Duration = Duration::from_secs(60);
-const ASK_AGAIN: Duration = Duration::from_secs(10);
-const QUESTIONS: u32 = 3;
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Accepts connections until it is dropped, and ends them then.
 pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
@@ -75,7 +75,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                                 Err(error)
                             }
                         };
-                        tell(&shared, address, ended);
+                        log_closed(&shared, address, ended);
                     });
                 }
                 Err(error) => {
@@ -88,7 +88,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-fn tell(shared: &Shared, address: SocketAddr, ended: Result<(), ConnectionError>) {
+fn log_closed(shared: &Shared, address: SocketAddr, ended: Result<(), ConnectionError>) {
     match ended {
         Err(ConnectionError::Frame(error)) => {
             shared.counters.frames_refused.add(1);
@@ -113,7 +113,7 @@ impl Handshakes {
     fn begin(&mut self) -> Option<oneshot::Receiver<()>> {
         self.0.retain(|(_, handshake)| !handshake.is_closed());
         if self.0.len() >= MAX_HANDSHAKES {
-            let (_, oldest) = self.0.pop_front_if(|(since, _)| since.elapsed() >= LONG)?;
+            let (_, oldest) = self.0.pop_front_if(|(since, _)| since.elapsed() >= EVICTION_AGE)?;
             // It may have come to its end just now.
             let _ = oldest.send(());
         }
@@ -129,7 +129,7 @@ struct Incoming(Mutex<BTreeMap<PeerId, Arc<Notify>>>);
 
 impl Incoming {
     /// Takes the place of the peer's older connection, if there is one: it is most likely dead.
-    fn take_place(&self, peer: PeerId) -> Arc<Notify> {
+    fn register(&self, peer: PeerId) -> Arc<Notify> {
         let replaced = Arc::new(Notify::new());
         let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(older) = connections.insert(peer, Arc::clone(&replaced)) {
@@ -180,9 +180,9 @@ async fn handshake(
 /// long as it likes, but one that lost its power would keep its place for ever.
 fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, QUIET)?;
-    sockopt::set_tcp_keepintvl(stream, ASK_AGAIN)?;
-    Ok(sockopt::set_tcp_keepcnt(stream, QUESTIONS)?)
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    Ok(sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?)
 }
 
 /// Whether the other side may come in.
@@ -214,8 +214,8 @@ impl Accepted {
             Role::Peer => {
                 let peer = PeerId::from_name(&hello.name);
                 tracing::debug!(target: LOG, peer = hello.name, %address, "accepted");
-                let replaced = peers.take_place(peer);
-                frames.take_items_of(shared.hello.largest);
+                let replaced = peers.register(peer);
+                frames.set_max_item(shared.hello.largest);
                 let mut known = shared.peers.subscribe();
                 tokio::select! {
                     ended = receive(peer, &mut frames, &mut writer, shared) => ended,
@@ -250,7 +250,7 @@ async fn receive(
 ) -> Result<(), ConnectionError> {
     let silence = shared.bounds.ping * 4;
     loop {
-        while let Some(frame) = frames.arrived()? {
+        while let Some(frame) = frames.buffered_frame()? {
             match frame.kind {
                 Kind::Messages => {
                     let messages = decode_messages(&frame)?;
@@ -280,6 +280,6 @@ mod tests {
         let (stream, _) = listener.accept().await.unwrap();
         keep_alive(&stream).unwrap();
         assert!(sockopt::socket_keepalive(&stream).unwrap());
-        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), QUIET);
+        assert_eq!(sockopt::tcp_keepidle(&stream).unwrap(), KEEPALIVE_IDLE);
     }
 }

@@ -56,8 +56,10 @@ pub(crate) use peer_link::{Dialed, dial};
 pub use redact::redact_urls;
 pub use reload::Reloader;
 #[doc(hidden)]
+pub use requester::Requester as Asker;
+#[doc(hidden)]
 pub use requester::published_bytes;
-pub use requester::{Asker, ClientRequest};
+pub use requester::{ClientRequest, Requester};
 pub use rights::Rights;
 pub(crate) use tls::Connection;
 
@@ -138,7 +140,7 @@ pub struct TransportSettings {
     /// through a NATS server.
     pub peers: BTreeMap<String, String>,
     /// How peers are reached.
-    pub way: Way,
+    pub way: PeerTransport,
     /// Plain or TLS.
     pub security: Security,
     /// Every bound.
@@ -150,7 +152,7 @@ pub struct TransportSettings {
 /// How the servers of a cluster reach each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Way {
+pub enum PeerTransport {
     /// Each dials each of the others.
     #[default]
     Direct,
@@ -158,6 +160,9 @@ pub enum Way {
     #[cfg(feature = "nats")]
     Nats(Box<nats::NatsAccess>),
 }
+
+#[doc(hidden)]
+pub use PeerTransport as Way;
 
 /// The transport cannot begin.
 #[derive(Debug, Error)]
@@ -194,7 +199,7 @@ pub enum Inbound {
     /// A client asks these.
     Requests {
         /// Who asks, and is answered.
-        client: Arc<dyn Asker>,
+        client: Arc<dyn Requester>,
         /// What is asked, in order.
         requests: Vec<ClientRequest>,
     },
@@ -250,7 +255,7 @@ impl Transport {
             hello: Hello { name, cluster, role: Role::Peer, largest: bounds.peer_message },
             peers: watch::Sender::default(),
             peer_names: watch::Sender::default(),
-            dials_peers: way == Way::Direct,
+            dials_peers: way == PeerTransport::Direct,
             drops: Arc::default(),
             security: watch::Sender::new(security),
             bounds: Arc::new(bounds),
@@ -264,8 +269,10 @@ impl Transport {
         let mut tasks = JoinSet::new();
         #[cfg(feature = "nats")]
         let nats = match &way {
-            Way::Direct => None,
-            Way::Nats(access) => Some(nats::NatsLink::start(access, &shared, &mut tasks).await?),
+            PeerTransport::Direct => None,
+            PeerTransport::Nats(access) => {
+                Some(nats::NatsLink::start(access, &shared, &mut tasks).await?)
+            }
         };
         tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
         tasks.spawn(reload::dial_peers(Arc::clone(&shared)));
@@ -358,7 +365,7 @@ impl Transport {
     pub fn listen(&self, subject: &Subject) {
         #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
-            nats.listen(subject.clone());
+            nats.subscribe(subject.clone());
         }
         #[cfg(not(feature = "nats"))]
         let _ = subject;
@@ -368,7 +375,7 @@ impl Transport {
     pub fn listen_no_longer(&self, subject: &Subject) {
         #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
-            nats.listen_no_longer(subject.clone());
+            nats.unsubscribe(subject.clone());
         }
         #[cfg(not(feature = "nats"))]
         let _ = subject;

@@ -16,9 +16,9 @@ use tokio::sync::Notify;
 use super::frame::{self, FRAME_FULL, HEADER, Kind};
 
 /// Buffers that grew beyond this are not kept for the next use.
-const KEPT_CAPACITY: usize = 2 * FRAME_FULL;
+const MAX_SPARE_CAPACITY: usize = 2 * FRAME_FULL;
 /// Buffers kept for the next use.
-const KEPT: usize = 4;
+const MAX_SPARE_BUFFERS: usize = 4;
 
 /// Why an item was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -50,7 +50,7 @@ pub enum Lane {
 pub struct Outbox {
     state: Mutex<State>,
     filled: Notify,
-    bound: usize,
+    limit: usize,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +58,7 @@ struct State {
     open: bool,
     lanes: [Queue; 2],
     /// Bytes of the largest item that the other side takes.
-    largest: usize,
+    max_item: usize,
     spare: Vec<BytesMut>,
 }
 
@@ -75,21 +75,21 @@ struct Queue {
 
 impl Outbox {
     /// An outbox each of whose lanes refuses items once this many bytes wait in it.
-    pub fn new(bound: usize) -> Self {
-        Self { state: Mutex::default(), filled: Notify::new(), bound }
+    pub fn new(limit: usize) -> Self {
+        Self { state: Mutex::default(), filled: Notify::new(), limit }
     }
 
     /// Begins anew, empty, for a connection whose other side takes items of up to `largest` bytes.
-    pub fn open(&self, largest: u64) {
+    pub fn open(&self, max_item: u64) {
         let mut state = self.state();
-        state.forget();
+        state.reset();
         state.open = true;
-        state.largest = usize::try_from(largest).unwrap_or(usize::MAX);
+        state.max_item = usize::try_from(max_item).unwrap_or(usize::MAX);
     }
 
     /// Drops what waits and refuses all that follows, until it is opened again. The writer ends.
     pub fn close(&self) {
-        self.state().forget();
+        self.state().reset();
         self.filled.notify_one();
     }
 
@@ -112,13 +112,13 @@ impl Outbox {
         if !state.open {
             return Err(NotTaken::Closed);
         }
-        let State { lanes, largest, spare, .. } = &mut *state;
+        let State { lanes, max_item, spare, .. } = &mut *state;
         let queue = &mut lanes[lane as usize];
-        if queue.waiting >= self.bound {
+        if queue.waiting >= self.limit {
             return Err(NotTaken::Full);
         }
         let was_empty = queue.waiting == 0;
-        queue.push(kind, item, *largest, spare)?;
+        queue.push(kind, item, *max_item, spare)?;
         drop(state);
         if was_empty {
             self.filled.notify_one();
@@ -160,7 +160,7 @@ impl Outbox {
                 Some((lane, buffer)) => {
                     writer.write_all(&buffer).await?;
                     let length = buffer.len();
-                    let drained = self.state().give_back(lane, buffer);
+                    let drained = self.state().recycle(lane, buffer);
                     if drained {
                         writer.flush().await?;
                     }
@@ -178,7 +178,7 @@ impl Outbox {
 }
 
 impl State {
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.open = false;
         self.lanes = Default::default();
     }
@@ -194,10 +194,10 @@ impl State {
     }
 
     /// Takes a buffer back that was written; whether nothing is left to write.
-    fn give_back(&mut self, lane: Lane, mut buffer: BytesMut) -> bool {
+    fn recycle(&mut self, lane: Lane, mut buffer: BytesMut) -> bool {
         let queue = &mut self.lanes[lane as usize];
         queue.waiting = queue.waiting.saturating_sub(buffer.len());
-        if buffer.capacity() <= KEPT_CAPACITY && self.spare.len() < KEPT {
+        if buffer.capacity() <= MAX_SPARE_CAPACITY && self.spare.len() < MAX_SPARE_BUFFERS {
             buffer.clear();
             self.spare.push(buffer);
         }
@@ -210,7 +210,7 @@ impl Queue {
         &mut self,
         kind: Kind,
         item: &T,
-        largest: usize,
+        max_item: usize,
         spare: &mut Vec<BytesMut>,
     ) -> Result<(), NotTaken> {
         if self.frame.is_some_and(|(open, _)| open != kind) {
@@ -225,7 +225,7 @@ impl Queue {
         };
         let before = buffer.len();
         let fits = frame::append(buffer, kind, item).is_ok()
-            && buffer.len().saturating_sub(before) <= largest;
+            && buffer.len().saturating_sub(before) <= max_item;
         if !fits {
             buffer.truncate(before);
             if before == start + HEADER {
@@ -287,7 +287,7 @@ mod tests {
                 frames.push(frame);
             }
             assert!(buffer.is_empty(), "a buffer ends in half a frame");
-            outbox.state().give_back(lane, written);
+            outbox.state().recycle(lane, written);
         }
         frames
     }

@@ -79,7 +79,7 @@ async fn handshake(
         let text = format!("found a server of cluster {found:?}, expected {expected:?}");
         return Err(ConnectionError::Identity(text));
     }
-    frames.take_items_of(own.largest);
+    frames.set_max_item(own.largest);
     Ok((Dialed { frames, writer, hello }, proof))
 }
 
@@ -142,7 +142,7 @@ impl PeerLink {
                 }
                 Err(error) => {
                     failures = failures.saturating_add(1);
-                    self.tell(failures, &error);
+                    self.log_failure(failures, &error);
                 }
             }
             sleep(random.duration(pause / 2..pause * 3 / 2)).await;
@@ -151,7 +151,7 @@ impl PeerLink {
     }
 
     /// Tells of the first failure and of every further one that doubles their number.
-    fn tell(&self, failures: u32, error: &ConnectionError) {
+    fn log_failure(&self, failures: u32, error: &ConnectionError) {
         let (peer, address) = (&self.name, &self.address);
         if failures.is_power_of_two() {
             tracing::warn!(target: LOG, peer, address, failures, "cannot connect: {error}");

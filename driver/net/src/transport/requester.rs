@@ -7,7 +7,7 @@ use jetwake::command::Answer;
 use jetwake::event::Request;
 
 /// A client, or what stands for many of them.
-pub trait Asker: Debug + Send + Sync {
+pub trait Requester: Debug + Send + Sync {
     /// Takes the answer to a request of this number and weight; it goes nowhere if the client is gone.
     /// Each request is answered once.
     fn answer(&self, id: u64, weight: usize, answer: &Answer);

@@ -9,7 +9,7 @@ use time::{Duration, OffsetDateTime};
 use x509_parser::num_bigint::BigUint;
 use x509_parser::prelude::{CertificateRevocationList, ParsedExtension, parse_x509_crl};
 
-use super::{Authority, CertificateError, file_error, made};
+use super::{Authority, CertificateError, file_error, rcgen_error};
 use crate::transport::identity::parse;
 use crate::transport::pem;
 
@@ -50,7 +50,8 @@ impl Authority {
             revoked_certs: revoked.into_iter().map(entry).collect(),
             key_identifier_method: self.key_identifier(),
         };
-        let list = params.signed_by(&self.issuer).map_err(|why| made(&self.ca_file(), why))?;
+        let list =
+            params.signed_by(&self.issuer).map_err(|why| rcgen_error(&self.ca_file(), why))?;
         let others = self.lists.iter().filter(|der| self.own_list(der).is_none());
         self.lists = others.cloned().chain([list.der().clone()]).collect();
         self.save()?;

@@ -21,11 +21,11 @@ const RECONNECT_MIN: Duration = Duration::from_millis(50);
 /// The largest such pause.
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
 /// How often the server must show that it is alive.
-const PING: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// Bytes around a published message when its leader sends it to the others, at most: mostly its subject.
-const AROUND_MESSAGE: u64 = 66 * 1024;
+const REPLICATION_OVERHEAD: u64 = 66 * 1024;
 /// Messages that may wait in one subscription; at the bound further ones are dropped.
-pub(super) const SUBSCRIPTION: usize = 8 * 1024;
+pub(super) const SUBSCRIPTION_CAPACITY: usize = 8 * 1024;
 
 /// Where a NATS server is, and what proves who we are. At most one kind of proof is used: the
 /// first that is given, in the order of the fields, then the credentials in a URL, then the
@@ -108,7 +108,7 @@ pub enum NatsError {
     #[error(
         "NATS server {servers}: takes messages of {found} bytes at most (max_payload), expected more \
          than {}",
-        AROUND_MESSAGE
+        REPLICATION_OVERHEAD
     )]
     SmallMessages {
         /// Where the server is.
@@ -166,15 +166,15 @@ impl NatsAccess {
     pub async fn connect(
         &self,
         name: &str,
-        happened: impl Fn(&Event) + Send + Sync + 'static,
+        on_event: impl Fn(&Event) + Send + Sync + 'static,
     ) -> Result<Client, NatsError> {
         let Urls { servers, user_info } = Urls::parse(&self.servers)?;
         let options = self
             .options(user_info)?
             .name(name)
             .no_echo()
-            .ping_interval(PING)
-            .subscription_capacity(SUBSCRIPTION)
+            .ping_interval(PING_INTERVAL)
+            .subscription_capacity(SUBSCRIPTION_CAPACITY)
             .reconnect_delay_callback(|attempts| {
                 let doublings = u32::try_from(attempts).unwrap_or(u32::MAX).min(16);
                 RECONNECT_MIN.saturating_mul(1 << doublings).min(RECONNECT_MAX)
@@ -182,7 +182,7 @@ impl NatsAccess {
             // The core's subjects are sound, and a client's reply is checked by the server.
             .skip_subject_validation(true)
             .event_callback(move |event| {
-                happened(&event);
+                on_event(&event);
                 std::future::ready(())
             });
         options
@@ -201,17 +201,17 @@ impl NatsAccess {
     pub async fn bound(&self, name: &str, limits: Limits) -> Result<Limits, NatsError> {
         let client = self.connect(name, |_| {}).await?;
         let found = client.max_payload() as u64;
-        let most = found.saturating_sub(AROUND_MESSAGE);
-        if most == 0 {
+        let max = found.saturating_sub(REPLICATION_OVERHEAD);
+        if max == 0 {
             return Err(NatsError::SmallMessages { servers: self.shown_servers(), found });
         }
-        let most = ByteCount::new(most);
-        if limits.message > most {
-            tracing::info!(target: LOG, "messages may have {most} bytes, by the max_payload of the server");
+        let max = ByteCount::new(max);
+        if limits.message > max {
+            tracing::info!(target: LOG, "messages may have {max} bytes, by the max_payload of the server");
         }
         Ok(Limits {
-            message: limits.message.min(most),
-            append_entry_bytes: limits.append_entry_bytes.min(most),
+            message: limits.message.min(max),
+            append_entry_bytes: limits.append_entry_bytes.min(max),
             ..limits
         })
     }
@@ -256,11 +256,11 @@ impl NatsAccess {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let in_environment = variable("JETWAKE_NATS_USER")
             .map(|name| UserInfo { name, password: variable("JETWAKE_NATS_PASSWORD") });
-        let given = self.user.clone().map(|name| UserInfo { name, password: None });
-        let may_be_token = given.is_none() && in_url.is_some();
+        let in_fields = self.user.clone().map(|name| UserInfo { name, password: None });
+        let may_be_token = in_fields.is_none() && in_url.is_some();
         // A password without a user in the environment is for any user.
         let for_any = variable("JETWAKE_NATS_PASSWORD").filter(|_| in_environment.is_none());
-        let sources: Vec<_> = [given, in_url, in_environment].into_iter().flatten().collect();
+        let sources: Vec<_> = [in_fields, in_url, in_environment].into_iter().flatten().collect();
         let Some(UserInfo { name, .. }) = sources.first() else {
             if self.password.is_some() {
                 tracing::warn!(target: LOG, "the NATS password is not used, because there is no user");

@@ -28,7 +28,7 @@ pub(super) fn prefix(domain: Option<&str>) -> String {
 
 /// What is to be done about a request.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Asked<'a> {
+pub(super) enum Action<'a> {
     /// Ask this stream, whose leader answers.
     Stream {
         /// Its name.
@@ -61,7 +61,7 @@ pub(super) enum Asked<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
     /// It is the client's answer as it stands.
-    AsItIs,
+    Unchanged,
     /// What the node adds to upstream's information is left out.
     Info,
     /// One message, of this sequence if it is given, with or without its header.
@@ -74,9 +74,9 @@ pub(super) enum Shape {
 }
 
 /// Names in one answer (upstream: `JSApiNamesLimit`).
-const NAMES: usize = 1024;
+const MAX_NAMES: usize = 1024;
 /// Streams told of in one answer (upstream: `JSApiListLimit`).
-const TOLD: usize = 256;
+const MAX_INFOS: usize = 256;
 
 /// A request for one message.
 #[derive(Default, Deserialize)]
@@ -100,47 +100,47 @@ struct Delete {
 }
 
 /// Reads a request, whose subject is given without the prefix.
-pub(super) fn read<'a>(subject: &'a str, payload: &Bytes) -> Asked<'a> {
+pub(super) fn parse_request<'a>(subject: &'a str, payload: &Bytes) -> Action<'a> {
     use ResponseType::{MessageDelete, MessageGet, StreamInfo, StreamPurge};
     let tokens: Vec<&str> = subject.split('.').collect();
-    let (stream, kind, asked) = match tokens[..] {
+    let (stream, kind, parsed) = match tokens[..] {
         ["STREAM", "INFO", stream] => (stream, StreamInfo, Ok((Request::Info, Shape::Info))),
         ["STREAM", "PURGE", stream] => (stream, StreamPurge, purge(payload)),
         ["STREAM", "MSG", "GET", stream] => (stream, MessageGet, get(payload)),
         ["STREAM", "MSG", "DELETE", stream] => (stream, MessageDelete, delete(payload)),
         _ => return other(subject, &tokens, payload),
     };
-    match asked {
-        Ok((request, shape)) => Asked::Stream { stream, request, shape, kind },
-        Err(error) => Asked::Refused { stream, answer: refusal(kind, error), kind },
+    match parsed {
+        Ok((request, shape)) => Action::Stream { stream, request, shape, kind },
+        Err(error) => Action::Refused { stream, answer: refusal(kind, error), kind },
     }
 }
 
 /// What concerns all streams, or is not served.
-fn other<'a>(subject: &'a str, tokens: &[&'a str], payload: &Bytes) -> Asked<'a> {
-    let whole = [PREFIX, subject].concat();
-    match ApiRequest::parse(whole.as_bytes(), payload, &Limits::default()) {
-        Ok(ApiRequest::StreamNames(part)) => Asked::Names(part),
-        Ok(ApiRequest::StreamList(part)) => Asked::List(part),
+fn other<'a>(subject: &'a str, tokens: &[&'a str], payload: &Bytes) -> Action<'a> {
+    let full = [PREFIX, subject].concat();
+    match ApiRequest::parse(full.as_bytes(), payload, &Limits::default()) {
+        Ok(ApiRequest::StreamNames(part)) => Action::Names(part),
+        Ok(ApiRequest::StreamList(part)) => Action::List(part),
         Ok(known) => not_served(tokens, known.response_type(), ApiError::BAD_REQUEST),
         Err(refused) => match refused.response_type {
             Some(kind) => not_served(tokens, kind, refused.error),
-            None => Asked::Answer(unknown()),
+            None => Action::Answer(unknown()),
         },
     }
 }
 
 /// Streams are made by a node's settings, and nobody delivers to consumers.
-fn not_served<'a>(tokens: &[&'a str], kind: ResponseType, error: ApiError) -> Asked<'a> {
+fn not_served<'a>(tokens: &[&'a str], kind: ResponseType, error: ApiError) -> Action<'a> {
     let creates = kind == ResponseType::StreamCreate;
-    let place = if tokens.first() == Some(&"CONSUMER") && tokens.get(1) == Some(&"DURABLE") {
+    let index = if tokens.first() == Some(&"CONSUMER") && tokens.get(1) == Some(&"DURABLE") {
         3
     } else {
         2
     };
-    match tokens.get(place) {
-        Some(stream) if !creates => Asked::Refused { stream, answer: refusal(kind, error), kind },
-        _ => Asked::Answer(refusal(kind, error)),
+    match tokens.get(index) {
+        Some(stream) if !creates => Action::Refused { stream, answer: refusal(kind, error), kind },
+        _ => Action::Answer(refusal(kind, error)),
     }
 }
 
@@ -166,7 +166,7 @@ fn purge(payload: &Bytes) -> Parsed {
         let why = format!("json: unknown field {field:?}");
         return Err(ApiError::INVALID_JSON.with(&[("err", &why)]));
     }
-    Ok((Request::Purge { filter: filter.into(), before, keep }, Shape::AsItIs))
+    Ok((Request::Purge { filter: filter.into(), before, keep }, Shape::Unchanged))
 }
 
 fn delete(payload: &Bytes) -> Parsed {
@@ -174,28 +174,28 @@ fn delete(payload: &Bytes) -> Parsed {
         return Err(ApiError::BAD_REQUEST);
     }
     let Delete { seq, no_erase } = parse(payload)?;
-    Ok((Request::Delete { sequence: Sequence::new(seq), no_erase }, Shape::AsItIs))
+    Ok((Request::Delete { sequence: Sequence::new(seq), no_erase }, Shape::Unchanged))
 }
 
 fn get(payload: &Bytes) -> Parsed {
     if is_empty(payload) {
         return Err(ApiError::BAD_REQUEST);
     }
-    let asked: Get = parse(payload)?;
-    let by_sequence = asked.seq > 0;
-    let not_served = asked.batch > 0
-        || asked.max_bytes > 0
-        || asked.start_time.is_some()
-        || !asked.next_by_subj.is_empty();
-    if not_served || by_sequence != asked.last_by_subj.is_empty() {
+    let parsed: Get = parse(payload)?;
+    let by_sequence = parsed.seq > 0;
+    let not_served = parsed.batch > 0
+        || parsed.max_bytes > 0
+        || parsed.start_time.is_some()
+        || !parsed.next_by_subj.is_empty();
+    if not_served || by_sequence != parsed.last_by_subj.is_empty() {
         return Err(ApiError::BAD_REQUEST);
     }
-    let sequence = by_sequence.then_some(Sequence::new(asked.seq));
+    let sequence = by_sequence.then_some(Sequence::new(parsed.seq));
     let request = match sequence {
         Some(first) => Request::Read { first, most: 1, bytes: ByteCount::new(1) },
-        None => Request::ReadLast { filter: asked.last_by_subj.into() },
+        None => Request::ReadLast { filter: parsed.last_by_subj.into() },
     };
-    Ok((request, Shape::Message { sequence, header: !asked.no_hdr }))
+    Ok((request, Shape::Message { sequence, header: !parsed.no_hdr }))
 }
 
 fn parse<T: DeserializeOwned>(payload: &[u8]) -> Result<T, ApiError> {
@@ -244,7 +244,7 @@ impl Shape {
         match self {
             Self::Info => refusal(ResponseType::StreamInfo, error),
             Self::Message { .. } => refusal(ResponseType::MessageGet, error),
-            Self::AsItIs => json(&serde_json::json!({ "error": error })),
+            Self::Unchanged => json(&serde_json::json!({ "error": error })),
         }
     }
 }
@@ -307,7 +307,7 @@ fn message(found: &Message, header: bool) -> Bytes {
 
 /// The names of streams, as the API gives them.
 pub(super) fn names(all: Vec<&str>, offset: u64) -> Bytes {
-    list(ResponseType::StreamNames, all, offset, NAMES, Untold::default())
+    list(ResponseType::StreamNames, all, offset, MAX_NAMES, Untold::default())
 }
 
 /// What is known of streams, each as [`Shape::Info`] gave it, and the names of the others.
@@ -315,8 +315,8 @@ pub(super) fn infos(all: &[Bytes], missing: &[&str], offset: u64) -> Bytes {
     let read = |info: &Bytes| {
         let mut info = serde_json::from_slice::<Value>(info).ok()?;
         let object = info.as_object_mut()?;
-        for beside in ["type", "total", "offset", "limit"] {
-            object.remove(beside);
+        for key in ["type", "total", "offset", "limit"] {
+            object.remove(key);
         }
         Some(info)
     };
@@ -325,7 +325,7 @@ pub(super) fn infos(all: &[Bytes], missing: &[&str], offset: u64) -> Bytes {
     for name in missing {
         untold.add(name, None);
     }
-    list(ResponseType::StreamList, all, offset, TOLD, untold)
+    list(ResponseType::StreamList, all, offset, MAX_INFOS, untold)
 }
 
 fn list<T: Serialize>(
@@ -352,13 +352,13 @@ fn json(value: &impl Serialize) -> Bytes {
 mod tests {
     use super::*;
 
-    fn asked<'a>(subject: &'a str, payload: &'static str) -> Asked<'a> {
-        read(subject, &Bytes::from_static(payload.as_bytes()))
+    fn parsed<'a>(subject: &'a str, payload: &'static str) -> Action<'a> {
+        parse_request(subject, &Bytes::from_static(payload.as_bytes()))
     }
 
     fn stream(subject: &str, payload: &'static str) -> Request {
-        match asked(subject, payload) {
-            Asked::Stream { stream: "S", request, .. } => request,
+        match parsed(subject, payload) {
+            Action::Stream { stream: "S", request, .. } => request,
             other => panic!("{subject} {payload}: {other:?}"),
         }
     }
@@ -416,8 +416,8 @@ mod tests {
             ("CONSUMER.DURABLE.CREATE.S.c", r#"{"stream_name":"S"}"#, "consumer_create_response"),
             ("CONSUMER.INFO.S.c", "", "consumer_info_response"),
         ] {
-            match asked(subject, payload) {
-                Asked::Refused { stream: "S", answer, .. } => {
+            match parsed(subject, payload) {
+                Action::Refused { stream: "S", answer, .. } => {
                     assert!(text(&answer).contains(expected), "{subject}: {}", text(&answer));
                 }
                 other => panic!("{subject} {payload}: {other:?}"),
@@ -427,7 +427,7 @@ mod tests {
         for subject in
             ["", ".", "STREAM", "STREAM.MSG.GET.S.x", "SERVER.REMOVE", "\u{e9}.\u{1f600}"]
         {
-            let Asked::Answer(answer) = asked(subject, "") else { panic!("{subject} is known") };
+            let Action::Answer(answer) = parsed(subject, "") else { panic!("{subject} is known") };
             assert_eq!(text(&answer), unknown);
         }
     }
@@ -448,8 +448,8 @@ mod tests {
         };
         let kind = r#"{"type":"io.nats.jetstream.api.v1.stream_msg_get_response","#;
         let time = r#""time":"2017-07-14T02:40:00.000000001Z"}}"#;
-        let whole = r#""message":{"subject":"a.b","seq":7,"hdrs":"TkFUUy8xLjANCg0K","#;
-        assert_eq!(text(&shape(None, true).of(&messages, "ours")), [kind, whole, time].concat());
+        let full = r#""message":{"subject":"a.b","seq":7,"hdrs":"TkFUUy8xLjANCg0K","#;
+        assert_eq!(text(&shape(None, true).of(&messages, "ours")), [kind, full, time].concat());
         let without = r#""message":{"subject":"a.b","seq":7,"#;
         assert_eq!(
             text(&shape(Some(7), false).of(&messages, "ours")),

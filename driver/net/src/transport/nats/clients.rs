@@ -23,18 +23,18 @@ use slab::Slab;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use super::BATCH;
+use super::MAX_BATCH;
 use super::access::{NatsAccess, NatsError};
-use super::api::{self, Asked, Shape};
-use super::responder::{Late, Standings, Turn};
+use super::api::{self, Action, Shape};
+use super::responder::{DeferredRequests, Respond, StreamLeaders};
 use crate::LOG;
 use crate::transport::Drops;
-use crate::transport::backpressure::Room;
-use crate::transport::requester::{Asker, ClientRequest, published_bytes};
+use crate::transport::backpressure::RequestWindow;
+use crate::transport::requester::{ClientRequest, Requester, published_bytes};
 use crate::transport::{Bounds, Inbound, Shared};
 
 /// How long to wait for a JetStream that answers where ours would.
-const PROBE: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What NATS clients are served, and where.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -72,27 +72,36 @@ impl ClientsLink {
         shared: &Shared,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, NatsError> {
-        let Service { access, streams, api: answers } = service;
+        let Service { access, streams, api: serves_api } = service;
         let name = format!("{} for clients", shared.hello.name);
         let drops = Arc::clone(&shared.drops);
-        let client = access.connect(&name, move |event| tell(event, &drops)).await?;
+        let client = access.connect(&name, move |event| log_event(event, &drops)).await?;
         let prefix = api::prefix(access.domain.as_deref());
-        if answers {
+        if serves_api {
             check_no_jetstream(&client, &access, &prefix).await?;
         }
-        let (orders, work) = mpsc::unbounded_channel();
-        let standings = Standings::new(streams.len());
+        let (operations, work) = mpsc::unbounded_channel();
+        let leaders = StreamLeaders::new(streams.len());
         let bounds = Arc::clone(&shared.bounds);
-        let (open, room) = (Mutex::default(), Room::default());
+        let (pending, window) = (Mutex::default(), RequestWindow::default());
         let cluster = shared.hello.cluster.clone();
         let drops = Arc::clone(&shared.drops);
-        let clients =
-            Clients { streams, standings, cluster, prefix, orders, open, room, bounds, drops };
+        let clients = Clients {
+            streams,
+            leaders,
+            cluster,
+            prefix,
+            operations,
+            pending,
+            window,
+            bounds,
+            drops,
+        };
         let clients = Arc::new(clients);
-        if answers {
-            let listened = format!("{}>", clients.prefix);
-            let asked = client.subscribe(listened).await.map_err(|why| ended(&access, &why))?;
-            tasks.spawn(Arc::clone(&clients).take_questions(asked, shared.inbound.clone()));
+        if serves_api {
+            let subject = format!("{}>", clients.prefix);
+            let subscriber = client.subscribe(subject).await.map_err(|why| ended(&access, &why))?;
+            tasks.spawn(Arc::clone(&clients).serve_api(subscriber, shared.inbound.clone()));
         }
         let worker = Worker {
             client,
@@ -106,15 +115,15 @@ impl ClientsLink {
 
     /// This node has a role in a stream, and knows a leader or none.
     pub(in crate::transport) fn note_role(&self, stream: &str, role: Role, has_leader: bool) {
-        let Some(place) = self.clients.place(stream) else { return };
-        if let Some(leads) = self.clients.standings.note(place, role, has_leader) {
-            self.clients.order(Order::Leads { place, leads });
+        let Some(index) = self.clients.index(stream) else { return };
+        if let Some(leads) = self.clients.leaders.note(index, role, has_leader) {
+            self.clients.enqueue(Operation::Leadership { index, leads });
         }
     }
 }
 
 /// Says what became of the connection.
-fn tell(event: &Event, drops: &Drops) {
+fn log_event(event: &Event, drops: &Drops) {
     if let Event::SlowConsumer(_) = event {
         drops.client_messages.add(1);
     }
@@ -135,9 +144,9 @@ async fn check_no_jetstream(
     access: &NatsAccess,
     prefix: &str,
 ) -> Result<(), NatsError> {
-    let asked = client.request(format!("{prefix}INFO"), Bytes::new());
+    let probe = client.request(format!("{prefix}INFO"), Bytes::new());
     // Nobody is there, or only others of ours that do not lead.
-    let Ok(Ok(answer)) = tokio::time::timeout(PROBE, asked).await else { return Ok(()) };
+    let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await else { return Ok(()) };
     let not_enabled = [ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
     match api::error_in(&Answer::Json(answer.payload.clone())) {
         // Another of ours.
@@ -156,20 +165,20 @@ async fn check_no_jetstream(
 struct Clients {
     streams: Vec<ServedStream>,
     /// Who leads them.
-    standings: Standings,
+    leaders: StreamLeaders,
     /// The name of our cluster.
     cluster: String,
     prefix: String,
-    orders: mpsc::UnboundedSender<Order>,
-    open: Mutex<Slab<Open>>,
-    room: Room,
+    operations: mpsc::UnboundedSender<Operation>,
+    pending: Mutex<Slab<PendingRequest>>,
+    window: RequestWindow,
     bounds: Arc<Bounds>,
     drops: Arc<Drops>,
 }
 
 /// A request that the node has not answered yet.
 #[derive(Debug)]
-struct Open {
+struct PendingRequest {
     reply: Reply,
     shape: Shape,
 }
@@ -190,30 +199,30 @@ struct List {
     offset: u64,
     parts: Mutex<Vec<Bytes>>,
     /// How many parts there will be.
-    whole: usize,
+    expected_parts: usize,
     /// The names of those that are not kept here.
     missing: Vec<String>,
 }
 
 /// What is to be done on the connection, in order.
 #[derive(Debug)]
-enum Order {
-    Leads { place: usize, leads: bool },
+enum Operation {
+    Leadership { index: usize, leads: bool },
     Answer { to: async_nats::Subject, answer: Bytes, shape: Shape },
 }
 
 impl Clients {
-    fn order(&self, order: Order) {
+    fn enqueue(&self, operation: Operation) {
         // The worker ends with the transport.
-        let _ = self.orders.send(order);
+        let _ = self.operations.send(operation);
     }
 
     /// Gives an answer of the node to whoever waits for it.
-    fn pass_on(&self, answer: &Answer, reply: Reply, shape: Shape) {
+    fn route_answer(&self, answer: &Answer, reply: Reply, shape: Shape) {
         match reply {
             Reply::List(list) => {
-                if let Some(whole) = list.add(shape.of(answer, &self.cluster)) {
-                    self.say(list.reply.clone(), whole, Shape::AsItIs);
+                if let Some(complete) = list.add(shape.of(answer, &self.cluster)) {
+                    self.reply(list.reply.clone(), complete, Shape::Unchanged);
                 }
             }
             Reply::Client(None) => {}
@@ -222,47 +231,47 @@ impl Clients {
             Reply::Client(_) if not_leading(answer) => {}
             Reply::Client(reply) => {
                 let answer = shape.of(answer, &self.cluster);
-                self.say(reply, answer, shape);
+                self.reply(reply, answer, shape);
             }
         }
     }
 
-    fn say(&self, reply: Option<async_nats::Subject>, answer: Bytes, shape: Shape) {
+    fn reply(&self, reply: Option<async_nats::Subject>, answer: Bytes, shape: Shape) {
         if let Some(to) = reply {
             // Until it has left.
-            self.room.take(1, answer.len());
-            self.order(Order::Answer { to, answer, shape });
+            self.window.acquire(1, answer.len());
+            self.enqueue(Operation::Answer { to, answer, shape });
         }
     }
 
-    fn open(&self, place: usize, request: Request, reply: Reply, shape: Shape) -> ClientRequest {
+    fn admit(&self, index: usize, request: Request, reply: Reply, shape: Shape) -> ClientRequest {
         let weight = published_bytes(&request).unwrap_or(self.bounds.read);
-        let open = Open { reply, shape };
-        let id = self.open.lock().unwrap_or_else(PoisonError::into_inner).insert(open);
-        self.room.take(1, weight);
-        let stream = Bytes::copy_from_slice(self.streams[place].name.as_bytes());
+        let pending = PendingRequest { reply, shape };
+        let id = self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(pending);
+        self.window.acquire(1, weight);
+        let stream = Bytes::copy_from_slice(self.streams[index].name.as_bytes());
         ClientRequest { id: id as u64, stream, request, weight }
     }
 
-    async fn wait_for_room(&self) {
+    async fn wait_for_capacity(&self) {
         let Bounds { client_requests, client_bytes, .. } = *self.bounds;
-        self.room.wait(|count, weight| count < client_requests && weight < client_bytes).await;
+        self.window.wait(|count, weight| count < client_requests && weight < client_bytes).await;
         // Others may wait for the same.
-        self.room.look_again();
+        self.window.wake();
     }
 
     /// Hands messages of clients to the node until it no longer leads.
-    async fn take_messages(
+    async fn forward_publishes(
         self: Arc<Self>,
-        place: usize,
+        index: usize,
         mut subscriber: Subscriber,
         inbound: mpsc::Sender<Inbound>,
     ) {
         while let Some(first) = subscriber.next().await {
-            self.wait_for_room().await;
+            self.wait_for_capacity().await;
             // Nothing is waited for from here on: with the leadership this ends where it waits, and what is
             // open by then would stay so.
-            let Ok(turn) = inbound.reserve().await else { return };
+            let Ok(permit) = inbound.reserve().await else { return };
             let mut requests = Vec::new();
             let mut next = Some(first);
             while let Some(message) = next {
@@ -270,125 +279,125 @@ impl Clients {
                 let header = headers.as_ref().map_or_else(Bytes::new, header_block);
                 let subject = Bytes::from(subject.into_string());
                 let request = Request::Publish { subject, header, payload };
-                requests.push(self.open(place, request, Reply::Client(reply), Shape::AsItIs));
-                let more = requests.len() < BATCH;
+                requests.push(self.admit(index, request, Reply::Client(reply), Shape::Unchanged));
+                let more = requests.len() < MAX_BATCH;
                 next = if more { subscriber.next().now_or_never().flatten() } else { None };
             }
-            let client: Arc<dyn Asker> = self.clone();
-            turn.send(Inbound::Requests { client, requests });
+            let client: Arc<dyn Requester> = self.clone();
+            permit.send(Inbound::Requests { client, requests });
         }
     }
 
     /// Hands requests to the API to the node, or answers them.
-    async fn take_questions(
+    async fn serve_api(
         self: Arc<Self>,
         mut subscriber: Subscriber,
         inbound: mpsc::Sender<Inbound>,
     ) {
-        let mut late = Late::default();
+        let mut deferred = DeferredRequests::default();
         loop {
             let (message, waited) = tokio::select! {
                 message = subscriber.next() => match message {
                     Some(message) => (message, false),
                     None => return,
                 },
-                message = late.due() => (message, true),
+                message = deferred.due() => (message, true),
             };
-            self.wait_for_room().await;
-            let Ok(turn) = inbound.reserve().await else { return };
-            let Some(requests) = self.take_question(&message, waited) else {
-                late.add(message, &self.bounds);
+            self.wait_for_capacity().await;
+            let Ok(permit) = inbound.reserve().await else { return };
+            let Some(requests) = self.handle_api_request(&message, waited) else {
+                deferred.add(message, &self.bounds);
                 continue;
             };
-            let client: Arc<dyn Asker> = self.clone();
+            let client: Arc<dyn Requester> = self.clone();
             if !requests.is_empty() {
-                turn.send(Inbound::Requests { client, requests });
+                permit.send(Inbound::Requests { client, requests });
             }
         }
     }
 
     /// What the node is asked for the answer; none if that waits for who leads, as this question has not yet.
-    fn take_question(&self, message: &Message, waited: bool) -> Option<Vec<ClientRequest>> {
+    fn handle_api_request(&self, message: &Message, waited: bool) -> Option<Vec<ClientRequest>> {
         let nothing = Some(Vec::new());
         let Some(subject) = message.subject.strip_prefix(&self.prefix) else { return nothing };
         let reply = message.reply.clone();
         // Who starts wants to know at once whether somebody else is there.
         if subject == "INFO" {
-            self.say(reply, api::unknown(), Shape::AsItIs);
+            self.reply(reply, api::unknown(), Shape::Unchanged);
             return nothing;
         }
-        let asked = api::read(subject, &message.payload);
-        let place = match &asked {
-            Asked::Stream { stream, .. } | Asked::Refused { stream, .. } => self.place(stream),
-            Asked::Names(_) | Asked::List(_) | Asked::Answer(_) => None,
+        let action = api::parse_request(subject, &message.payload);
+        let index = match &action {
+            Action::Stream { stream, .. } | Action::Refused { stream, .. } => self.index(stream),
+            Action::Names(_) | Action::List(_) | Action::Answer(_) => None,
         };
-        let turn = match place {
-            Some(place) => self.standings.turn_for(place),
-            None => self.standings.turn_for_others(),
+        let respond = match index {
+            Some(index) => self.leaders.for_stream(index),
+            None => self.leaders.for_cluster(),
         };
-        let led = match turn {
-            Turn::Never => return nothing,
-            Turn::Later if !waited => return None,
-            Turn::Later => false,
-            Turn::Now => true,
+        let is_leader = match respond {
+            Respond::Never => return nothing,
+            Respond::Later if !waited => return None,
+            Respond::Later => false,
+            Respond::Now => true,
         };
-        let answer = match (asked, place) {
-            (Asked::Stream { request, shape, kind, .. }, Some(place))
-                if led || kind == ResponseType::StreamInfo =>
+        let answer = match (action, index) {
+            (Action::Stream { request, shape, kind, .. }, Some(index))
+                if is_leader || kind == ResponseType::StreamInfo =>
             {
-                return Some(vec![self.open(place, request, Reply::Client(reply), shape)]);
+                return Some(vec![self.admit(index, request, Reply::Client(reply), shape)]);
             }
-            (Asked::Refused { answer, .. }, Some(_)) if led => answer,
-            (Asked::Stream { kind, .. } | Asked::Refused { kind, .. }, Some(_)) => {
+            (Action::Refused { answer, .. }, Some(_)) if is_leader => answer,
+            (Action::Stream { kind, .. } | Action::Refused { kind, .. }, Some(_)) => {
                 refusal(kind, ApiError::CLUSTER_NOT_AVAIL)
             }
-            (Asked::Stream { kind, .. } | Asked::Refused { kind, .. }, None) => {
+            (Action::Stream { kind, .. } | Action::Refused { kind, .. }, None) => {
                 refusal(kind, ApiError::STREAM_NOT_FOUND)
             }
-            (Asked::Answer(answer), _) => answer,
-            (Asked::Names(part), _) => {
-                let meant = self.meant(&part);
-                let names = meant.map(|(_, stream)| &stream.name[..]).collect();
+            (Action::Answer(answer), _) => answer,
+            (Action::Names(part), _) => {
+                let matching = self.matching(&part);
+                let names = matching.map(|(_, stream)| &stream.name[..]).collect();
                 api::names(names, part.offset)
             }
-            (Asked::List(part), _) => return Some(self.list(reply, &part)),
+            (Action::List(part), _) => return Some(self.list(reply, &part)),
         };
         self.drops.count_refusal(&answer);
-        self.say(reply, answer, Shape::AsItIs);
+        self.reply(reply, answer, Shape::Unchanged);
         nothing
     }
 
     /// The streams that take messages of a subject, if one is given.
-    fn meant<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (usize, &'a ServedStream)> {
+    fn matching<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (usize, &'a ServedStream)> {
         let subject = part.subject.as_bytes();
-        let takes = move |stream: &ServedStream| {
+        let overlaps = move |stream: &ServedStream| {
             let subjects = &mut stream.subjects.iter();
             subject.is_empty() || subjects.any(|one| collide(one.as_bytes(), subject))
         };
-        self.streams.iter().enumerate().filter(move |(_, stream)| takes(stream))
+        self.streams.iter().enumerate().filter(move |(_, stream)| overlaps(stream))
     }
 
     /// Asks for what is known of each stream that is kept here.
     fn list(&self, reply: Option<async_nats::Subject>, part: &Part) -> Vec<ClientRequest> {
         let (kept, others): (Vec<_>, Vec<_>) =
-            self.meant(part).partition(|(_, stream)| stream.kept);
+            self.matching(part).partition(|(_, stream)| stream.kept);
         let list = Arc::new(List {
             reply,
             offset: part.offset,
             parts: Mutex::default(),
-            whole: kept.len(),
+            expected_parts: kept.len(),
             missing: others.into_iter().map(|(_, stream)| stream.name.clone()).collect(),
         });
         if kept.is_empty() {
-            self.say(list.reply.clone(), list.answer(&[]), Shape::AsItIs);
+            self.reply(list.reply.clone(), list.answer(&[]), Shape::Unchanged);
         }
-        let ask = |(place, _)| {
-            self.open(place, Request::Info, Reply::List(Arc::clone(&list)), Shape::Info)
+        let request_info = |(index, _)| {
+            self.admit(index, Request::Info, Reply::List(Arc::clone(&list)), Shape::Info)
         };
-        kept.into_iter().map(ask).collect()
+        kept.into_iter().map(request_info).collect()
     }
 
-    fn place(&self, stream: &str) -> Option<usize> {
+    fn index(&self, stream: &str) -> Option<usize> {
         self.streams.iter().position(|one| one.name == stream)
     }
 }
@@ -398,7 +407,7 @@ impl List {
     fn add(&self, part: Bytes) -> Option<Bytes> {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         parts.push(part);
-        (parts.len() == self.whole).then(|| self.answer(&parts))
+        (parts.len() == self.expected_parts).then(|| self.answer(&parts))
     }
 
     fn answer(&self, parts: &[Bytes]) -> Bytes {
@@ -407,14 +416,14 @@ impl List {
     }
 }
 
-impl Asker for Clients {
+impl Requester for Clients {
     fn answer(&self, id: u64, weight: usize, answer: &Answer) {
         let slot = usize::try_from(id).unwrap_or(usize::MAX);
-        let open = self.open.lock().unwrap_or_else(PoisonError::into_inner).try_remove(slot);
-        if let Some(Open { reply, shape }) = open {
-            self.pass_on(answer, reply, shape);
+        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).try_remove(slot);
+        if let Some(PendingRequest { reply, shape }) = pending {
+            self.route_answer(answer, reply, shape);
         }
-        self.room.give_back(weight);
+        self.window.release(weight);
     }
 }
 
@@ -451,35 +460,41 @@ struct Worker {
 }
 
 impl Worker {
-    async fn run(mut self, mut work: mpsc::UnboundedReceiver<Order>) {
-        while let Some(order) = work.recv().await {
-            match order {
-                Order::Leads { place, leads: true } => self.listen(place).await,
-                Order::Leads { place, leads: false } => drop(self.listeners.remove(&place)),
-                Order::Answer { to, answer, shape } => {
+    async fn run(mut self, mut work: mpsc::UnboundedReceiver<Operation>) {
+        while let Some(operation) = work.recv().await {
+            match operation {
+                Operation::Leadership { index, leads: true } => self.subscribe(index).await,
+                Operation::Leadership { index, leads: false } => {
+                    self.listeners.remove(&index);
+                }
+                Operation::Answer { to, answer, shape } => {
                     let weight = answer.len();
                     self.answer(to, answer, &shape).await;
-                    self.clients.room.give_back(weight);
+                    self.clients.window.release(weight);
                 }
             }
         }
     }
 
-    async fn listen(&mut self, place: usize) {
-        let stream = &self.clients.streams[place];
+    async fn subscribe(&mut self, index: usize) {
+        let stream = &self.clients.streams[index];
         let mut listeners = JoinSet::new();
         for subject in &stream.subjects {
             match self.client.subscribe(subject.clone()).await {
                 Ok(subscriber) => {
                     let clients = Arc::clone(&self.clients);
-                    listeners.spawn(clients.take_messages(place, subscriber, self.inbound.clone()));
+                    listeners.spawn(clients.forward_publishes(
+                        index,
+                        subscriber,
+                        self.inbound.clone(),
+                    ));
                 }
                 Err(why) => {
                     tracing::error!(target: LOG, stream = stream.name, subject, "cannot be listened to: {why}");
                 }
             }
         }
-        self.listeners.insert(place, listeners);
+        self.listeners.insert(index, listeners);
     }
 
     async fn answer(&self, to: async_nats::Subject, answer: Bytes, shape: &Shape) {
@@ -487,8 +502,8 @@ impl Worker {
             // Once it is back, who asked has given up.
             return self.clients.drops.answers.add(1);
         }
-        let most = self.client.max_payload();
-        let answer = if answer.len() > most { shape.too_large() } else { answer };
+        let max_payload = self.client.max_payload();
+        let answer = if answer.len() > max_payload { shape.too_large() } else { answer };
         if let Err(why) = self.client.publish(to, answer).await {
             self.clients.drops.answers.add(1);
             tracing::error!(target: LOG, "an answer was dropped: {why}");
@@ -500,18 +515,18 @@ impl Worker {
 mod tests {
     use super::*;
 
-    fn clients(bounds: Bounds) -> (Clients, mpsc::UnboundedReceiver<Order>) {
-        let (orders, work) = mpsc::unbounded_channel();
+    fn clients(bounds: Bounds) -> (Clients, mpsc::UnboundedReceiver<Operation>) {
+        let (operations, work) = mpsc::unbounded_channel();
         let stream = ServedStream { name: "S".into(), subjects: Vec::new(), kept: true };
         let clients = Clients {
             drops: Arc::default(),
             streams: vec![stream],
-            standings: Standings::new(1),
+            leaders: StreamLeaders::new(1),
             cluster: String::new(),
             prefix: String::new(),
-            orders,
-            open: Mutex::default(),
-            room: Room::default(),
+            operations,
+            pending: Mutex::default(),
+            window: RequestWindow::default(),
             bounds: Arc::new(bounds),
         };
         (clients, work)
@@ -520,8 +535,8 @@ mod tests {
     fn publish(clients: &Clients, answer: &Answer) {
         let [subject, header, payload] = [&b"s"[..], b"", b"x"].map(Bytes::from_static);
         let request = Request::Publish { subject, header, payload };
-        let asked = clients.open(0, request, Reply::Client(Some("r".into())), Shape::AsItIs);
-        clients.answer(asked.id, asked.weight, answer);
+        let admitted = clients.admit(0, request, Reply::Client(Some("r".into())), Shape::Unchanged);
+        clients.answer(admitted.id, admitted.weight, answer);
     }
 
     /// Red when publishers to a stream that does not acknowledge are answered.
@@ -531,10 +546,10 @@ mod tests {
         let json = Bytes::from_static(b"{\"stream\":\"S\",\"seq\":1}");
         for answer in [Answer::Silent(json.clone()), Answer::Json(json)] {
             publish(&clients, &answer);
-            let told = matches!(work.try_recv(), Ok(Order::Answer { .. }));
-            assert_eq!(told, matches!(answer, Answer::Json(_)));
+            let answered = matches!(work.try_recv(), Ok(Operation::Answer { .. }));
+            assert_eq!(answered, matches!(answer, Answer::Json(_)));
         }
-        assert!(clients.open.lock().expect("nobody has panicked").is_empty());
+        assert!(clients.pending.lock().expect("nobody has panicked").is_empty());
     }
 
     /// Red when a server that takes answers slowly has the node keep them all.
@@ -543,13 +558,16 @@ mod tests {
         let (clients, mut work) = clients(Bounds { client_bytes: 100, ..Bounds::default() });
         let answer = Answer::Json(Bytes::from_static(&[b' '; 60]));
         publish(&clients, &answer);
-        assert!(clients.wait_for_room().now_or_never().is_some(), "there is room for another");
+        assert!(clients.wait_for_capacity().now_or_never().is_some(), "there is room for another");
         publish(&clients, &answer);
-        assert!(clients.wait_for_room().now_or_never().is_none(), "two answers of 60 bytes wait");
-        let Ok(Order::Answer { answer, .. }) = work.try_recv() else {
+        assert!(
+            clients.wait_for_capacity().now_or_never().is_none(),
+            "two answers of 60 bytes wait"
+        );
+        let Ok(Operation::Answer { answer, .. }) = work.try_recv() else {
             panic!("nobody is answered")
         };
-        clients.room.give_back(answer.len());
-        assert!(clients.wait_for_room().now_or_never().is_some(), "one of them has left");
+        clients.window.release(answer.len());
+        assert!(clients.wait_for_capacity().now_or_never().is_some(), "one of them has left");
     }
 }

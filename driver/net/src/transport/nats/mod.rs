@@ -39,25 +39,25 @@ use super::{Inbound, Shared};
 use crate::LOG;
 
 /// Messages of one subscription that are handed on together at most.
-const BATCH: usize = 256;
+const MAX_BATCH: usize = 256;
 
 /// The way to all peers.
 #[derive(Debug)]
 pub(super) struct NatsLink {
     client: Client,
-    orders: mpsc::UnboundedSender<Order>,
+    operations: mpsc::UnboundedSender<Operation>,
     waiting: Arc<AtomicUsize>,
     /// Bytes that may wait to be published.
-    bound: usize,
+    queue_limit: usize,
     counters: Arc<Counters>,
 }
 
 /// What is to be done on the connection, in order.
 #[derive(Debug)]
-enum Order {
+enum Operation {
     Publish { subject: Subject, reply: Option<Subject>, payload: Bytes },
-    Listen(Subject),
-    ListenNoLonger(Subject),
+    Subscribe(Subject),
+    Unsubscribe(Subject),
 }
 
 impl NatsLink {
@@ -68,44 +68,46 @@ impl NatsLink {
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, NatsError> {
         let counters = Arc::clone(&shared.counters);
-        let happened = move |event: &Event| tell(event, &counters);
-        let client = access.connect(&shared.hello.name, happened).await?;
-        let (orders, work) = mpsc::unbounded_channel();
+        let on_event = move |event: &Event| log_event(event, &counters);
+        let client = access.connect(&shared.hello.name, on_event).await?;
+        let (operations, work) = mpsc::unbounded_channel();
         let waiting = Arc::new(AtomicUsize::new(0));
         let worker = Worker {
             client: client.clone(),
-            names: Names { prefix: access.prefix.as_ref().map(|prefix| format!("{prefix}.")) },
+            subjects: SubjectMap {
+                prefix: access.prefix.as_ref().map(|prefix| format!("{prefix}.")),
+            },
             inbound: shared.inbound.clone(),
             waiting: Arc::clone(&waiting),
             counters: Arc::clone(&shared.counters),
             drops: Arc::clone(&shared.drops),
-            listening: BTreeMap::new(),
+            subscriptions: BTreeMap::new(),
             listeners: JoinSet::new(),
         };
         tasks.spawn(worker.run(work));
-        let (bound, counters) = (shared.bounds.peer_queue, Arc::clone(&shared.counters));
-        Ok(Self { client, orders, waiting, bound, counters })
+        let (queue_limit, counters) = (shared.bounds.peer_queue, Arc::clone(&shared.counters));
+        Ok(Self { client, operations, waiting, queue_limit, counters })
     }
 
     /// Publishes a message once for all whom it is for. At the bound it is dropped.
     pub(super) fn send(&self, subject: &Subject, reply: Option<&Subject>, payload: &Bytes) {
         let length = weight(subject, payload);
-        if self.waiting.load(Ordering::Relaxed).saturating_add(length) > self.bound {
+        if self.waiting.load(Ordering::Relaxed).saturating_add(length) > self.queue_limit {
             return self.counters.messages_over_bound.add(1);
         }
         self.waiting.fetch_add(length, Ordering::Relaxed);
         let (subject, reply, payload) = (subject.clone(), reply.cloned(), payload.clone());
-        self.order(Order::Publish { subject, reply, payload });
+        self.enqueue(Operation::Publish { subject, reply, payload });
     }
 
     /// Listens to a subject.
-    pub(super) fn listen(&self, subject: Subject) {
-        self.order(Order::Listen(subject));
+    pub(super) fn subscribe(&self, subject: Subject) {
+        self.enqueue(Operation::Subscribe(subject));
     }
 
     /// Listens to a subject no longer.
-    pub(super) fn listen_no_longer(&self, subject: Subject) {
-        self.order(Order::ListenNoLonger(subject));
+    pub(super) fn unsubscribe(&self, subject: Subject) {
+        self.enqueue(Operation::Unsubscribe(subject));
     }
 
     /// Waits until all that was sent has left.
@@ -118,9 +120,9 @@ impl NatsLink {
         }
     }
 
-    fn order(&self, order: Order) {
+    fn enqueue(&self, operation: Operation) {
         // The worker ends with the transport.
-        let _ = self.orders.send(order);
+        let _ = self.operations.send(operation);
     }
 }
 
@@ -130,7 +132,7 @@ fn weight(subject: &Subject, payload: &Bytes) -> usize {
 }
 
 /// Says what became of the connection.
-fn tell(event: &Event, counters: &Counters) {
+fn log_event(event: &Event, counters: &Counters) {
     match event {
         Event::Connected => tracing::info!(target: LOG, "connected to the NATS server"),
         Event::SlowConsumer(_) => counters.messages_over_bound.add(1),
@@ -142,26 +144,26 @@ fn tell(event: &Event, counters: &Counters) {
 /// Does what is ordered, in order: whoever is asked for an answer finds its inbox open.
 struct Worker {
     client: Client,
-    names: Names,
+    subjects: SubjectMap,
     inbound: mpsc::Sender<Inbound>,
     waiting: Arc<AtomicUsize>,
     counters: Arc<Counters>,
     drops: Arc<Drops>,
-    listening: BTreeMap<Subject, AbortHandle>,
+    subscriptions: BTreeMap<Subject, AbortHandle>,
     listeners: JoinSet<()>,
 }
 
 impl Worker {
-    async fn run(mut self, mut work: mpsc::UnboundedReceiver<Order>) {
-        while let Some(order) = work.recv().await {
-            match order {
-                Order::Publish { subject, reply, payload } => {
+    async fn run(mut self, mut work: mpsc::UnboundedReceiver<Operation>) {
+        while let Some(operation) = work.recv().await {
+            match operation {
+                Operation::Publish { subject, reply, payload } => {
                     self.publish(&subject, reply.as_ref(), payload.clone()).await;
                     self.waiting.fetch_sub(weight(&subject, &payload), Ordering::Relaxed);
                 }
-                Order::Listen(subject) => self.listen(subject).await,
-                Order::ListenNoLonger(subject) => {
-                    if let Some(listener) = self.listening.remove(&subject) {
+                Operation::Subscribe(subject) => self.subscribe(subject).await,
+                Operation::Unsubscribe(subject) => {
+                    if let Some(listener) = self.subscriptions.remove(&subject) {
                         listener.abort();
                     }
                 }
@@ -176,8 +178,8 @@ impl Worker {
             return self.counters.messages_unconnected.add(1);
         }
         let length = payload.len();
-        let to = self.names.outside(subject);
-        let reply = reply.map(|reply| self.names.outside(reply)).transpose();
+        let to = self.subjects.to_server(subject);
+        let reply = reply.map(|reply| self.subjects.to_server(reply)).transpose();
         let (Ok(to), Ok(reply)) = (to, reply) else {
             self.drops.messages_unsendable.add(1);
             return tracing::error!(target: LOG, %subject, "message dropped: a subject is no text");
@@ -198,18 +200,18 @@ impl Worker {
         }
     }
 
-    async fn listen(&mut self, subject: Subject) {
-        let Ok(listened) = self.names.outside(&subject) else { return };
-        match self.client.subscribe(listened).await {
+    async fn subscribe(&mut self, subject: Subject) {
+        let Ok(server_subject) = self.subjects.to_server(&subject) else { return };
+        match self.client.subscribe(server_subject).await {
             Ok(subscriber) => {
                 let (inbound, counters) = (self.inbound.clone(), Arc::clone(&self.counters));
-                let listener = self.listeners.spawn(hand_on(
+                let listener = self.listeners.spawn(forward(
                     subscriber,
-                    self.names.clone(),
+                    self.subjects.clone(),
                     inbound,
                     counters,
                 ));
-                if let Some(before) = self.listening.insert(subject, listener) {
+                if let Some(before) = self.subscriptions.insert(subject, listener) {
                     before.abort();
                 }
             }
@@ -219,9 +221,9 @@ impl Worker {
 }
 
 /// Hands on what a subscription brings. When it is aborted the subscription ends.
-async fn hand_on(
+async fn forward(
     mut subscriber: Subscriber,
-    names: Names,
+    subjects: SubjectMap,
     inbound: mpsc::Sender<Inbound>,
     counters: Arc<Counters>,
 ) {
@@ -231,9 +233,9 @@ async fn hand_on(
         while let Some(message) = next {
             // The server answers for those who are not there; silence says as much.
             if message.status.is_none() {
-                messages.push(names.of_peer(message));
+                messages.push(subjects.peer_message(message));
             }
-            let more = messages.len() < BATCH;
+            let more = messages.len() < MAX_BATCH;
             next = if more { subscriber.next().now_or_never().flatten() } else { None };
         }
         let length: usize = messages.iter().map(|message| message.payload.len()).sum();
@@ -247,13 +249,13 @@ async fn hand_on(
 
 /// What subjects of the core are called on the server.
 #[derive(Clone, Debug)]
-struct Names {
+struct SubjectMap {
     /// With its last dot.
     prefix: Option<String>,
 }
 
-impl Names {
-    fn outside(&self, subject: &Subject) -> Result<async_nats::Subject, Utf8Error> {
+impl SubjectMap {
+    fn to_server(&self, subject: &Subject) -> Result<async_nats::Subject, Utf8Error> {
         match &self.prefix {
             None => async_nats::Subject::from_utf8(subject.as_bytes().clone()),
             Some(prefix) => {
@@ -263,7 +265,7 @@ impl Names {
         }
     }
 
-    fn inside(&self, subject: async_nats::Subject) -> Subject {
+    fn to_core(&self, subject: async_nats::Subject) -> Subject {
         let mut name = subject.into_string();
         if let Some(prefix) = &self.prefix
             && name.starts_with(prefix)
@@ -273,10 +275,10 @@ impl Names {
         Subject::from(name)
     }
 
-    fn of_peer(&self, message: Message) -> PeerMessage {
+    fn peer_message(&self, message: Message) -> PeerMessage {
         PeerMessage {
-            subject: self.inside(message.subject),
-            reply: message.reply.map(|reply| self.inside(reply)),
+            subject: self.to_core(message.subject),
+            reply: message.reply.map(|reply| self.to_core(reply)),
             payload: message.payload,
         }
     }

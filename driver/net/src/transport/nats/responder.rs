@@ -20,16 +20,16 @@ use tokio::time::{Instant, sleep_until};
 use crate::transport::Bounds;
 
 /// How long who does not lead waits before it answers.
-const LEADERS_FIRST: Duration = Duration::from_millis(500);
+const RESPONSE_DELAY: Duration = Duration::from_millis(500);
 
 /// Who leads a stream, as far as this node knows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Led {
+enum Leader {
     /// It does not keep the stream, or has not read its disk.
     #[default]
     Unknown,
     /// It has just started, and could not have heard of anybody.
-    Unheard,
+    Starting,
     Nowhere,
     Elsewhere,
     Here,
@@ -37,7 +37,7 @@ enum Led {
 
 /// When a node answers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Turn {
+pub(super) enum Respond {
     /// At once.
     Now,
     /// If nobody leads a while later either.
@@ -48,65 +48,65 @@ pub(super) enum Turn {
 
 /// Who leads the streams of the cluster, in their order.
 #[derive(Debug)]
-pub(super) struct Standings {
-    streams: Mutex<Vec<Led>>,
+pub(super) struct StreamLeaders {
+    streams: Mutex<Vec<Leader>>,
 }
 
-impl Standings {
+impl StreamLeaders {
     pub(super) fn new(streams: usize) -> Self {
-        Self { streams: Mutex::new(vec![Led::default(); streams]) }
+        Self { streams: Mutex::new(vec![Leader::default(); streams]) }
     }
 
     /// This node has a role in a stream, and knows a leader or none; whether it leads now, if that is news.
-    pub(super) fn note(&self, place: usize, role: Role, has_leader: bool) -> Option<bool> {
+    pub(super) fn note(&self, index: usize, role: Role, has_leader: bool) -> Option<bool> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = streams[place];
+        let before = streams[index];
         let now = match (role, has_leader, before) {
-            (Role::Leader, ..) => Led::Here,
-            (_, true, _) => Led::Elsewhere,
-            (_, false, Led::Unknown) => Led::Unheard,
-            (_, false, _) => Led::Nowhere,
+            (Role::Leader, ..) => Leader::Here,
+            (_, true, _) => Leader::Elsewhere,
+            (_, false, Leader::Unknown) => Leader::Starting,
+            (_, false, _) => Leader::Nowhere,
         };
-        streams[place] = now;
-        ((now == Led::Here) != (before == Led::Here)).then_some(now == Led::Here)
+        streams[index] = now;
+        ((now == Leader::Here) != (before == Leader::Here)).then_some(now == Leader::Here)
     }
 
     /// When it answers what is asked about a stream.
-    pub(super) fn turn_for(&self, place: usize) -> Turn {
-        match self.streams.lock().unwrap_or_else(PoisonError::into_inner)[place] {
-            Led::Here => Turn::Now,
-            Led::Nowhere => Turn::Later,
-            Led::Unknown | Led::Unheard | Led::Elsewhere => Turn::Never,
+    pub(super) fn for_stream(&self, index: usize) -> Respond {
+        match self.streams.lock().unwrap_or_else(PoisonError::into_inner)[index] {
+            Leader::Here => Respond::Now,
+            Leader::Nowhere => Respond::Later,
+            Leader::Unknown | Leader::Starting | Leader::Elsewhere => Respond::Never,
         }
     }
 
     /// When it answers what concerns no stream.
-    pub(super) fn turn_for_others(&self) -> Turn {
+    pub(super) fn for_cluster(&self) -> Respond {
         let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
-        let led = streams.iter().position(|led| matches!(led, Led::Here | Led::Elsewhere));
+        let led = streams.iter().position(|led| matches!(led, Leader::Here | Leader::Elsewhere));
         match led {
-            Some(first) if streams[first] == Led::Elsewhere => Turn::Never,
-            Some(0) => Turn::Now,
-            _ if streams.is_empty() => Turn::Never,
-            _ => Turn::Later,
+            Some(first) if streams[first] == Leader::Elsewhere => Respond::Never,
+            Some(0) => Respond::Now,
+            _ if streams.is_empty() => Respond::Never,
+            _ => Respond::Later,
         }
     }
 }
 
 /// Questions that wait for a leader, each for as long as the others.
 #[derive(Debug, Default)]
-pub(super) struct Late {
+pub(super) struct DeferredRequests {
     waiting: VecDeque<(Instant, Message)>,
     bytes: usize,
 }
 
-impl Late {
+impl DeferredRequests {
     /// Keeps a question; not one for which there is no room, and which nobody answers then.
     pub(super) fn add(&mut self, message: Message, bounds: &Bounds) {
         let bytes = self.bytes + message.payload.len();
         if self.waiting.len() < bounds.client_requests && bytes <= bounds.client_bytes {
             self.bytes = bytes;
-            self.waiting.push_back((Instant::now() + LEADERS_FIRST, message));
+            self.waiting.push_back((Instant::now() + RESPONSE_DELAY, message));
         }
     }
 
@@ -128,35 +128,35 @@ mod tests {
     /// Red when clients get no answer about a stream that nobody leads, or two at once.
     #[test]
     fn members_answer_later_while_nobody_leads() {
-        let standings = Standings::new(2);
-        let turns = || (standings.turn_for(0), standings.turn_for(1), standings.turn_for_others());
-        assert_eq!(turns(), (Turn::Never, Turn::Never, Turn::Later), "it keeps neither");
-        assert_eq!(standings.note(0, Role::Follower, false), None);
-        assert_eq!(turns().0, Turn::Never, "it has just started");
-        standings.note(0, Role::Follower, true);
-        assert_eq!(turns(), (Turn::Never, Turn::Never, Turn::Never));
-        standings.note(0, Role::Candidate, false);
-        assert_eq!(turns(), (Turn::Later, Turn::Never, Turn::Later));
-        assert_eq!(standings.note(0, Role::Leader, true), Some(true));
-        assert_eq!(turns(), (Turn::Now, Turn::Never, Turn::Now));
-        assert_eq!(standings.note(0, Role::Follower, false), Some(false));
-        assert_eq!(turns().0, Turn::Later);
-        standings.note(0, Role::Leader, true);
-        assert_eq!(standings.note(0, Role::Follower, true), Some(false));
-        assert_eq!(turns(), (Turn::Never, Turn::Never, Turn::Never));
+        let leaders = StreamLeaders::new(2);
+        let turns = || (leaders.for_stream(0), leaders.for_stream(1), leaders.for_cluster());
+        assert_eq!(turns(), (Respond::Never, Respond::Never, Respond::Later), "it keeps neither");
+        assert_eq!(leaders.note(0, Role::Follower, false), None);
+        assert_eq!(turns().0, Respond::Never, "it has just started");
+        leaders.note(0, Role::Follower, true);
+        assert_eq!(turns(), (Respond::Never, Respond::Never, Respond::Never));
+        leaders.note(0, Role::Candidate, false);
+        assert_eq!(turns(), (Respond::Later, Respond::Never, Respond::Later));
+        assert_eq!(leaders.note(0, Role::Leader, true), Some(true));
+        assert_eq!(turns(), (Respond::Now, Respond::Never, Respond::Now));
+        assert_eq!(leaders.note(0, Role::Follower, false), Some(false));
+        assert_eq!(turns().0, Respond::Later);
+        leaders.note(0, Role::Leader, true);
+        assert_eq!(leaders.note(0, Role::Follower, true), Some(false));
+        assert_eq!(turns(), (Respond::Never, Respond::Never, Respond::Never));
     }
 
     /// Red when nobody says which streams there are as long as the first one has no leader.
     #[test]
     fn the_first_stream_that_is_led_speaks_for_all() {
-        let standings = Standings::new(3);
-        standings.note(1, Role::Leader, true);
-        assert_eq!(standings.turn_for_others(), Turn::Later, "others may lead the first one");
-        standings.note(2, Role::Follower, true);
-        assert_eq!(standings.turn_for_others(), Turn::Later);
-        standings.note(0, Role::Follower, true);
-        assert_eq!(standings.turn_for_others(), Turn::Never);
-        standings.note(0, Role::Candidate, false);
-        assert_eq!(standings.turn_for_others(), Turn::Later);
+        let leaders = StreamLeaders::new(3);
+        leaders.note(1, Role::Leader, true);
+        assert_eq!(leaders.for_cluster(), Respond::Later, "others may lead the first one");
+        leaders.note(2, Role::Follower, true);
+        assert_eq!(leaders.for_cluster(), Respond::Later);
+        leaders.note(0, Role::Follower, true);
+        assert_eq!(leaders.for_cluster(), Respond::Never);
+        leaders.note(0, Role::Candidate, false);
+        assert_eq!(leaders.for_cluster(), Respond::Later);
     }
 }
