@@ -1,8 +1,9 @@
-//! Speaks to nodes: publishes, reads, deletes, purges, asks.
+//! The client for jetwake nodes: publishes, reads, deletes, purges and administers streams.
 //!
-//! A [`Client`] is one connection to one node. Requests are numbered by the caller, any number of
-//! them may be open, and answers come back in batches, in the order in which the node gave them.
-//! A [`Publisher`](publisher::Publisher) builds on it, follows the leader and loses nothing.
+//! A [`Client`] is one connection to one node. The caller numbers the requests, any number of them
+//! may be in flight, and answers arrive in batches, in the order in which the node sent them. A
+//! [`Publisher`](publisher::Publisher) builds on it, follows leader changes and retries
+//! unacknowledged messages.
 
 mod leader;
 pub mod publisher;
@@ -33,16 +34,16 @@ use crate::transport::{
     Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
 };
 
-/// Bytes of the largest answer that a client takes.
+/// Maximum size of an answer that a client accepts, in bytes.
 const MAX_ANSWER_BYTES: u64 = 64 * 1024 * 1024;
-/// Bytes that may wait to be written to one node.
+/// Maximum bytes queued for writing to one node.
 const SEND_QUEUE_BYTES: usize = 64 * 1024 * 1024;
-/// How long a node may take to become reachable, or to say who leads.
+/// Timeout for connecting to a node, and for asking it for a stream's leader.
 const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Where a node is: `HOST:PORT`, or `NAME=HOST:PORT`.
+/// The address of a node: `HOST:PORT`, or `NAME=HOST:PORT`.
 ///
-/// Under TLS the node's certificate must hold the name, or the host if no name is given.
+/// Under TLS the node's certificate must contain the name, or the host if no name is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeAddress {
     /// The server's name.
@@ -82,34 +83,34 @@ impl fmt::Display for NodeAddress {
 }
 
 impl NodeAddress {
-    /// What the node's certificate must hold.
+    /// The name that the node's certificate must contain.
     fn certified_name(&self) -> &str {
         let host = || self.address.rsplit_once(':').map_or(&*self.address, |(host, _)| host);
         self.name.as_deref().unwrap_or_else(|| host().trim_matches(['[', ']']))
     }
 }
 
-/// How a client introduces itself.
+/// The identity and TLS settings with which a client connects.
 #[derive(Clone, Debug)]
 pub struct Access {
     /// The client's name, for the node's log.
     pub name: String,
-    /// The cluster that it means to speak to.
+    /// The name of the cluster that the client expects to reach.
     pub cluster: String,
-    /// Plain or TLS.
+    /// Plain TCP or TLS.
     pub security: Security,
 }
 
-/// Why a client did not get what it asked for.
+/// An error from a client's connection or request.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// The connection ended, or did not come about.
+    /// The connection ended, or could not be established.
     #[error("node {node}: {}", printable(&.why.to_string()))]
     Connection {
         /// The node.
         node: String,
-        /// What happened.
+        /// The cause.
         why: ConnectionError,
     },
     /// The request cannot be sent.
@@ -117,30 +118,31 @@ pub enum ClientError {
     NotSent {
         /// The node.
         node: String,
-        /// Why it was not taken.
+        /// The reason that the send queue rejected the request.
         why: NotTaken,
     },
-    /// The node refused, with upstream's code and text.
+    /// The node refused the request, with nats-server's error code and text.
     #[error("{}", printable(&.0.to_string()))]
     Refused(ApiError),
-    /// The answer is of another kind than the request asks for.
+    /// The answer is not of the kind that the request calls for.
     #[error("node {node}: found {}, expected {expected}", printable(.found))]
     Answer {
         /// The node.
         node: String,
-        /// What came, shortened.
+        /// The answer that arrived, truncated.
         found: String,
-        /// What should have come.
+        /// The expected kind of answer.
         expected: &'static str,
     },
-    /// Nobody leads, or the leader cannot be reached.
+    /// The stream has no leader, or the leader is unreachable.
     #[error("no leader of stream {stream:?} within {patience:?}; last: {last}")]
     NoLeader {
         /// The stream.
         stream: String,
-        /// How long it was looked for.
+        /// The timeout of the search.
+        #[doc(alias = "timeout")]
         patience: Duration,
-        /// What came of the last attempt.
+        /// The error from the last attempt.
         last: String,
     },
 }
@@ -152,9 +154,10 @@ pub struct Client {
     frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
     outbox: Arc<Outbox>,
     writer: AbortHandle,
-    /// Answers that came while another was awaited.
+    /// Answers that were received and not yet returned to the caller.
     received: Vec<Answered<Answer>>,
-    /// Numbers of requests that are answered one at a time; they count down, callers' count up.
+    /// The next ID for [`Self::request`]. It counts down, so that it cannot collide with the IDs
+    /// that callers choose.
     next_id: u64,
 }
 
@@ -207,10 +210,10 @@ impl Client {
         })
     }
 
-    /// The server that leads a stream, as this one knows; empty if it knows of none.
+    /// Returns the stream's leader according to this node; empty if the node knows of none.
     ///
     /// # Errors
-    /// [`ClientError`] if the node does not have the stream, or does not answer soon.
+    /// [`ClientError`] if the node does not have the stream, or does not answer within two seconds.
     pub async fn leader(&mut self, stream: &str) -> Result<String, ClientError> {
         let info = timeout(NODE_TIMEOUT, self.info(stream))
             .await
@@ -224,25 +227,26 @@ impl Client {
         &self.server
     }
 
-    /// Sends a request without waiting for anything. `id` comes back with its answer; ids are
-    /// the caller's business, from 0 to 2^63.
+    /// Sends a request without waiting. The caller chooses `id`, from 0 to 2^63, and the answer
+    /// carries it.
     ///
-    /// The connection has no window of its own: keep count of what is open. A node stops reading
-    /// from a client with more than 32 Ki open requests, or 16 MiB of them.
+    /// The client has no flow control of its own, so the caller must track the requests in flight.
+    /// A node stops reading from a client with more than 32 Ki requests in flight, or 16 MiB of
+    /// them.
     ///
     /// # Errors
-    /// [`ClientError::NotSent`] if it is too large, if too much waits to be written, or if the
-    /// connection is gone.
+    /// [`ClientError::NotSent`] if the request is too large, the send queue is full, or the
+    /// connection is closed.
     pub fn submit(&mut self, id: u64, stream: &str, request: &Request) -> Result<(), ClientError> {
         self.outbox
             .push(Lane::Live, Kind::Requests, &Asked { id, stream, request })
             .map_err(|why| ClientError::NotSent { node: self.node.clone(), why })
     }
 
-    /// Waits until answers have come, and adds them to the list. Cancelling loses none.
+    /// Waits for at least one answer, and appends all received answers to `answers`. Cancel safe.
     ///
     /// # Errors
-    /// [`ClientError::Connection`]; the open requests may or may not have been done.
+    /// [`ClientError::Connection`]; the requests in flight may or may not have taken effect.
     pub async fn answers(
         &mut self,
         answers: &mut Vec<Answered<Answer>>,
@@ -254,7 +258,7 @@ impl Client {
         Ok(())
     }
 
-    /// Reads until there are answers.
+    /// Reads until at least one more answer has arrived.
     async fn receive(&mut self) -> Result<(), ClientError> {
         let before = self.received.len();
         loop {
@@ -289,7 +293,7 @@ impl Client {
         ClientError::Connection { node: self.node.clone(), why }
     }
 
-    /// Sends one request and waits for its answer; others may be open.
+    /// Sends one request and waits for its answer. Other requests may be in flight.
     ///
     /// # Errors
     /// [`ClientError::NotSent`], [`ClientError::Connection`].
@@ -315,7 +319,8 @@ impl Client {
     /// Sends one request and waits for the JSON of its answer.
     ///
     /// # Errors
-    /// [`ClientError::Refused`] if that is an error, and those of [`request`](Self::request).
+    /// [`ClientError::Refused`] if the answer is an API error, and those of
+    /// [`request`](Self::request).
     pub async fn request_json(
         &mut self,
         stream: &str,
@@ -339,7 +344,7 @@ impl Client {
         ClientError::Answer { node: self.node.clone(), found, expected }
     }
 
-    /// The stream as this node sees it: upstream's stream info.
+    /// Returns this node's view of the stream, in the format of nats-server's stream info.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -347,8 +352,9 @@ impl Client {
         self.request_json(stream, &Request::Info).await
     }
 
-    /// Messages of this node's replica from `first` on: at most so many messages and bytes, but
-    /// at least one if there is one. With them, where to read on; none at the end of the stream.
+    /// Reads messages from this node's replica, starting at `first`: up to `max_messages` messages
+    /// and `bytes` bytes, but at least one message if there is one. Also returns the sequence at
+    /// which to continue, or `None` at the end of the stream.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -369,7 +375,7 @@ impl Client {
         }
     }
 
-    /// Deletes one message; only the leader does.
+    /// Deletes one message. The node must be the leader.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -377,8 +383,8 @@ impl Client {
         self.request_json(stream, &Request::Delete { sequence, no_erase: false }).await
     }
 
-    /// Removes messages whose subject matches the filter (all if it is empty), that lie below
-    /// `before` (all if it is zero), but for the newest `keep`; only the leader does.
+    /// Removes the messages that match `filter` (all if it is empty) and have a sequence below
+    /// `before` (all if it is zero), except for the newest `keep`. The node must be the leader.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -393,7 +399,7 @@ impl Client {
         self.request_json(stream, &request).await
     }
 
-    /// Has the node take a snapshot and compact its log.
+    /// Makes the node take a snapshot and compact its log.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -401,8 +407,8 @@ impl Client {
         self.request_json(stream, &Request::Snapshot).await
     }
 
-    /// Adds a server to those that keep the stream, or removes one; answered when that is committed.
-    /// Only the leader adds.
+    /// Adds a server to the stream's group or removes one, and returns once the change is
+    /// committed. Only the leader can add a server.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -418,7 +424,7 @@ impl Client {
         self.request_json(stream, &request).await
     }
 
-    /// Has the leader hand over, to a certain server if one is named.
+    /// Makes the leader step down, and transfer leadership to the server `to` if one is given.
     ///
     /// # Errors
     /// Those of [`request_json`](Self::request_json).
@@ -432,7 +438,7 @@ impl Client {
     }
 }
 
-/// The error in an answer, if it is one.
+/// Returns the API error in a JSON answer, if there is one.
 pub fn refusal(json: &[u8]) -> Option<ApiError> {
     #[derive(Deserialize)]
     struct Refusal {

@@ -1,4 +1,4 @@
-//! The network of a jetwake node, and the client that talks to it.
+//! The network layer of a jetwake node, and its client.
 //!
 //! [`transport`] connects a node to its peers, over TCP with mutual TLS or through a NATS server,
 //! and accepts clients. [`client`] publishes, reads and administers streams.

@@ -1,12 +1,12 @@
-//! The one place where the driver takes randomness from the system.
+//! The driver's only source of system randomness.
 
 use tokio_rustls::rustls::crypto::ring;
 
-/// A number that nobody else draws, or can guess.
+/// Returns an unpredictable random number.
 pub fn draw() -> u64 {
     let mut bytes = [0; 8];
     if ring::default_provider().secure_random.fill(&mut bytes).is_err() {
-        // A system without randomness still has a clock and process ids.
+        // Fall back to the clock and the process ID.
         return crate::wall_clock().as_nanos() ^ u64::from(std::process::id());
     }
     u64::from_le_bytes(bytes)

@@ -62,7 +62,7 @@ impl Client {
 }
 
 /// Implements [`Client::connect_to_leader`]. If the stream is known to exist, unreachable nodes may
-/// be the ones that keep it, and get the whole `patience`.
+/// be its replicas, and get the full `patience`.
 pub(super) async fn find(
     nodes: &[NodeAddress],
     access: &Access,

@@ -1,11 +1,13 @@
-//! Publishes to whoever leads, and goes on with the next leader where the last one stopped.
+//! Publishes to a stream's leader, and resumes with the next leader after a failover.
 //!
-//! Every message is kept until it is acknowledged. When the leader is lost, or says that it leads
-//! no more, all that are kept are sent again to the next one, in their order. A message that has
-//! a `Nats-Msg-Id` is stored once all the same; one that has none may be stored twice then. The
-//! stream has the messages in their order unless a leader is lost, or has no room for a while: what was
-//! stored by then may have gaps, which are filled later. Whoever needs them in order all the time has one
-//! message on its way at a time.
+//! The publisher retains every message until it is acknowledged. When the leader is lost or reports
+//! that it is no longer the leader, the publisher resends all retained messages to the next leader,
+//! in order. The stream deduplicates a resent message that has a `Nats-Msg-Id`; one without may be
+//! stored twice.
+//!
+//! Messages are stored in order unless a leader is lost or is temporarily out of capacity: a
+//! retried message may then be stored after later ones. For strict ordering, keep only one message
+//! in flight.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,26 +25,29 @@ use crate::transport::NotTaken;
 use crate::transport::body::Answered;
 use crate::transport::published_bytes;
 
-/// How long to wait before a message is sent again that the leader cannot store yet; twice as long each
-/// time that nothing became of any message meanwhile.
+/// Initial delay before resending a message that the leader cannot store yet. It doubles after each
+/// retry that completes no message.
 const MIN_RETRY_DELAY: Duration = Duration::from_millis(5);
-/// The longest such pause.
+/// Maximum delay between retries.
 const MAX_RETRY_DELAY: Duration = Duration::from_millis(320);
-/// Bytes of messages that are kept before no more are taken; the last may go beyond them.
+/// Bytes of retained messages at which no more are accepted. The last message may exceed the limit.
 const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
-/// The longest silence that is waited for: for good, or nearly.
+/// Upper limit on [`PublisherSettings::silence`]: effectively forever, without overflowing
+/// `Instant`.
 const MAX_SILENCE: Duration = Duration::from_secs(1 << 30);
-/// How long answers that have arrived may take to be read.
+/// Minimum time allowed for reading answers that have already arrived.
 const READ_GRACE: Duration = Duration::from_millis(10);
 
-/// How a publisher behaves.
+/// The window and timeouts of a [`Publisher`].
 #[derive(Clone, Debug)]
 pub struct PublisherSettings {
-    /// Messages sent and not acknowledged, at most. A node reads no more than 32 Ki ahead.
+    /// Maximum unacknowledged messages. A node reads no more than 32 Ki messages ahead.
     pub window: usize,
-    /// How long to look for a leader.
+    /// Timeout for finding a leader.
+    #[doc(alias = "timeout")]
     pub patience: Duration,
-    /// How long a leader may be silent while messages wait, before another is looked for.
+    /// Time without an answer, while messages are pending, after which the publisher looks for
+    /// another leader.
     pub silence: Duration,
 }
 
@@ -64,16 +69,17 @@ pub struct Publisher {
     stream: String,
     settings: PublisherSettings,
     client: Option<Client>,
-    /// Since when the leader is silent, though something waits: whoever asks for outcomes may ask often.
+    /// Start of the leader's silence while messages are pending. It is kept across calls, so that
+    /// frequent calls of `outcomes` do not restart the timeout.
     silent_since: Instant,
-    /// What is not acknowledged, and holes where something was; the front is never a hole.
+    /// Unacknowledged messages, with `None` in place of completed ones. The front is never `None`.
     pending: VecDeque<Option<Pending>>,
-    /// The number of the front.
+    /// The number of the message at the front of `pending`.
     first: u64,
-    /// Bytes of what is kept.
+    /// Total bytes of the pending messages.
     bytes: usize,
     leaders: u64,
-    /// Whether something kept was not sent to the present leader.
+    /// Whether any pending message still has to be sent to the current leader.
     unsent: bool,
     answers: Vec<Answered<Answer>>,
 }
@@ -81,32 +87,33 @@ pub struct Publisher {
 #[derive(Debug)]
 struct Pending {
     request: Request,
-    /// Whether the present leader has it.
+    /// Whether the message was sent to the current leader.
     sent: bool,
 }
 
-/// What became of one message.
+/// The outcome of publishing one message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Published {
-    /// The message, as [`Publisher::offer`] numbered it.
+    /// The number that [`Publisher::offer`] returned for the message.
     pub number: u64,
-    /// Where it was stored, or why it was refused.
+    /// The acknowledgement, or the reason that the message was refused.
     pub outcome: Result<Stored, ApiError>,
 }
 
-/// Where a message was stored.
+/// The acknowledgement of a stored message.
+#[doc(alias = "PubAck")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub struct Stored {
-    /// Its sequence.
+    /// The message's stream sequence.
     #[serde(rename = "seq")]
     pub sequence: u64,
-    /// Whether it had been stored before.
+    /// Whether the message was already stored.
     #[serde(default)]
     pub duplicate: bool,
 }
 
 impl Publisher {
-    /// A publisher that connects when it has something to send.
+    /// Creates a publisher. It connects once it has a message to send.
     pub fn new(
         nodes: Vec<NodeAddress>,
         access: Access,
@@ -129,36 +136,37 @@ impl Publisher {
         }
     }
 
-    /// Whether there is room for another message: in the window, and in the 32 MiB that are kept.
+    /// Whether another message fits into the window and into the 32 MiB limit on retained messages.
+    #[doc(alias = "has_capacity")]
     pub fn has_room(&self) -> bool {
         self.pending.len() < self.settings.window && self.bytes < MAX_PENDING_BYTES
     }
 
-    /// Whether everything that was offered is acknowledged or refused.
+    /// Whether every offered message has been acknowledged or refused.
     pub fn is_done(&self) -> bool {
         self.pending.is_empty()
     }
 
-    /// The number of the oldest message of which nothing became yet.
+    /// The number of the oldest message that has no outcome yet.
     pub fn oldest(&self) -> Option<u64> {
         (!self.is_done()).then_some(self.first)
     }
 
-    /// The server that takes the messages now, if one is known.
+    /// The name of the current leader, if one is known.
     pub fn leader(&self) -> Option<&str> {
         self.client.as_ref().map(Client::server)
     }
 
-    /// How many times a leader was found: one more than the leaders that were lost.
+    /// The number of times that a leader was found: one more than the number of failovers.
     pub fn leaders(&self) -> u64 {
         self.leaders
     }
 
-    /// Takes a message; it leaves with the next [`outcomes`](Self::outcomes), or at once if a
-    /// leader is known. Numbers count up from 0.
+    /// Queues a message and returns its number, counting from 0. The message is sent at once if a
+    /// leader is known, and otherwise by the next call of [`outcomes`](Self::outcomes).
     ///
     /// # Errors
-    /// Gives the message back if there is no room.
+    /// Returns the message if [`has_room`](Self::has_room) is false.
     pub fn offer(&mut self, request: Request) -> Result<u64, Request> {
         if !self.has_room() {
             return Err(request);
@@ -168,7 +176,7 @@ impl Publisher {
         }
         let number = self.first + self.pending.len() as u64;
         let sent = match &mut self.client {
-            // Nothing overtakes what waits to be sent.
+            // A new message must not overtake unsent ones.
             Some(client) if !self.unsent => client.submit(number, &self.stream, &request).is_ok(),
             _ => false,
         };
@@ -178,12 +186,12 @@ impl Publisher {
         Ok(number)
     }
 
-    /// Waits until something became of some messages, and adds it to the list; finds the leader
-    /// and sends again as often as it takes. Returns at once if nothing is kept. Cancelling loses
-    /// nothing.
+    /// Waits until at least one message has an outcome, and appends the outcomes to `outcomes`.
+    /// Finds the leader and resends as often as necessary. Returns at once if no message is
+    /// pending. Cancel safe.
     ///
     /// # Errors
-    /// Those of [`Client::connect_to_leader`]. All that is kept stays kept.
+    /// Those of [`Client::connect_to_leader`]. Pending messages stay pending.
     pub async fn outcomes(&mut self, outcomes: &mut Vec<Published>) -> Result<(), ClientError> {
         let (before, mut delay) = (outcomes.len(), MIN_RETRY_DELAY);
         while !self.is_done() && outcomes.len() == before {
@@ -236,7 +244,7 @@ impl Publisher {
         }
     }
 
-    /// Sends what the present leader does not have, and refuses what is larger than it reads.
+    /// Sends the unsent messages to the current leader, and fails those that exceed its size limit.
     fn send_unsent(&mut self, outcomes: &mut Vec<Published>) {
         let Some(client) = self.client.as_mut().filter(|_| self.unsent) else { return };
         for (number, slot) in (self.first..).zip(&mut self.pending) {
@@ -244,7 +252,8 @@ impl Publisher {
             match client.submit(number, &self.stream, &pending.request) {
                 Ok(()) => {
                     pending.sent = true;
-                    // It may have waited for whoever asks for outcomes; the leader has only now to answer.
+                    // The message may have waited for a call of `outcomes`; the leader's timeout
+                    // starts only now.
                     self.silent_since = Instant::now();
                 }
                 Err(ClientError::NotSent { why: NotTaken::TooLarge, .. }) => {
@@ -253,14 +262,14 @@ impl Publisher {
                     let outcome = Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
                     outcomes.push(Published { number, outcome });
                 }
-                // What waits to be written leaves first; a lost connection shows when it is read.
+                // A full send queue has to drain first; the next read detects a lost connection.
                 Err(_) => return,
             }
         }
         self.unsent = false;
     }
 
-    /// Lets the holes at the front go.
+    /// Removes completed messages from the front of `pending`.
     fn pop_completed(&mut self) {
         while let Some(None) = self.pending.front() {
             self.pending.pop_front();
@@ -268,7 +277,8 @@ impl Publisher {
         }
     }
 
-    /// Sorts the answers; whether some must be sent again to the same leader.
+    /// Processes the received answers. Returns whether any message must be resent, because the
+    /// leader is busy or is no longer the leader.
     fn process_answers(&mut self, outcomes: &mut Vec<Published>) -> bool {
         let (mut is_leader, mut busy) = (true, false);
         for Answered { id: number, answer } in std::mem::take(&mut self.answers) {
@@ -305,22 +315,22 @@ fn outcome(answer: &Answer) -> Result<Stored, ApiError> {
         return Err(ApiError::new(400, 0, "only to be traced: it was checked, and not stored"));
     }
     match serde_json::from_slice(json) {
-        // A refusal has a sequence too, and it is zero.
+        // A refusal also has a sequence, which is zero.
         Ok(stored @ Stored { sequence: 1.., .. }) => Ok(stored),
         _ => Err(refusal(json)
             .unwrap_or_else(|| ApiError::new(500, 0, "the answer to a publish cannot be read"))),
     }
 }
 
-/// Whether the same leader may take the message a little later. One that was silent for long may still
-/// have in hand what is sent to it again.
+/// Whether the same leader may accept the message later. A duplicate conflict is transient because
+/// a leader that was silent for a long time may still have the first copy in flight.
 fn is_transient(error: &ApiError) -> bool {
     error.is(&ApiError::INSUFFICIENT_RESOURCES)
         || error.is(&ApiError::CLUSTER_NOT_AVAIL)
         || error.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT)
 }
 
-/// A NATS header block with a message id, by which a stream knows a message again.
+/// Builds a NATS header block with a `Nats-Msg-Id`, which the stream uses for deduplication.
 pub fn message_id_header(id: &str) -> Bytes {
     let mut block = BytesMut::with_capacity(id.len() + 32);
     block.put_slice(b"NATS/1.0\r\nNats-Msg-Id: ");

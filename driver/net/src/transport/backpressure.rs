@@ -1,11 +1,10 @@
-//! How much of clients' requests is open, for whoever reads no more of them at a bound.
+//! Backpressure for client requests: counts those in flight, so that reading pauses at a limit.
 
 use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::Notify;
 
-/// Requests that are not answered yet, and answers that wait to leave: how many, and the bytes that they
-/// are counted with.
+/// The count and total weight, in bytes, of unanswered requests and of answers not yet sent.
 #[derive(Debug, Default)]
 pub(super) struct RequestWindow {
     in_flight: Mutex<InFlight>,
@@ -19,7 +18,7 @@ struct InFlight {
 }
 
 impl RequestWindow {
-    /// So many more are open, of this weight together.
+    /// Adds `count` items with a total weight of `weight`.
     pub(super) fn acquire(&self, count: usize, weight: usize) {
         self.update(|in_flight| {
             in_flight.count = in_flight.count.saturating_add(count);
@@ -27,7 +26,7 @@ impl RequestWindow {
         });
     }
 
-    /// One of this weight was answered.
+    /// Removes one item of this weight, and wakes a waiter.
     pub(super) fn release(&self, weight: usize) {
         self.update(|in_flight| {
             in_flight.count = in_flight.count.saturating_sub(1);
@@ -36,12 +35,12 @@ impl RequestWindow {
         self.wake();
     }
 
-    /// Something else that was waited for may have changed.
+    /// Wakes a waiter to check its condition again, which may depend on state outside the window.
     pub(super) fn wake(&self) {
         self.changed.notify_one();
     }
 
-    /// Waits until the count and the weight of what is open leave room.
+    /// Waits until `has_capacity` accepts the current count and weight.
     pub(super) async fn wait(&self, has_capacity: impl Fn(usize, usize) -> bool) {
         while !self.update(|in_flight| has_capacity(in_flight.count, in_flight.weight)) {
             self.changed.notified().await;
@@ -49,7 +48,7 @@ impl RequestWindow {
     }
 
     fn update<T>(&self, update: impl FnOnce(&mut InFlight) -> T) -> T {
-        // Two numbers that no statement can leave half changed.
+        // Poisoning is harmless: no update of the two counters can panic halfway.
         update(&mut self.in_flight.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -1,8 +1,8 @@
-//! The values that frames hold.
+//! The values in frame bodies.
 //!
-//! What is sent is serialized from the core's own types. What arrives is decoded into twins of
-//! them that borrow from the frame, and every payload becomes a slice of it: no payload is
-//! copied. A test holds the twins together.
+//! The sender serializes the core's own types. The receiver decodes into mirror types that borrow
+//! from the frame, so every payload is a slice of the frame and none is copied. Tests check that
+//! the mirror types match the core's.
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Message};
@@ -14,29 +14,29 @@ use serde::{Deserialize, Serialize};
 
 use super::frame::{FRAME_FULL, Frame, FrameError};
 
-/// Who speaks, and what is bearable for it.
+/// The first frame in each direction: the sender's identity and size limit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    /// The name; for a server the one that its peer id follows from.
+    /// The sender's name. A server's peer ID is derived from it.
     pub name: String,
-    /// The cluster that the speaker belongs to, or wants to speak to.
+    /// The cluster that the sender belongs to, or expects to reach.
     pub cluster: String,
-    /// What the speaker is.
+    /// Whether the sender is a peer or a client.
     pub role: Role,
-    /// Bytes of the largest item in a frame that the speaker takes.
+    /// Maximum size of one item in a frame that the sender accepts, in bytes.
     pub largest: u64,
 }
 
-/// What stands at the end of a connection.
+/// The role of one end of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Role {
     /// A server of the cluster. The dialing server sends messages, the other only receives.
     Peer,
-    /// Somebody who asks, and is answered.
+    /// A client, which sends requests and receives answers.
     Client,
 }
 
-/// A message between peers, to be sent.
+/// An outgoing message between peers.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Envelope<'a> {
     #[serde(borrow, with = "serde_bytes")]
@@ -47,38 +47,40 @@ pub(super) struct Envelope<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// A message between peers, as it arrived.
+/// A message received from a peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerMessage {
-    /// Where it arrived.
+    /// The subject.
     pub subject: Subject,
-    /// Where its sender awaits an answer.
+    /// The reply subject, if the sender expects a response.
     pub reply: Option<Subject>,
-    /// Its bytes.
+    /// The payload.
     pub payload: Bytes,
 }
 
-/// A client's request, to be sent or as it arrived.
+/// A client's request in a frame.
+#[doc(alias = "RequestEnvelope")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Asked<S, R> {
-    /// The client's own number, which the answer carries.
+    /// The ID that the client chose. The answer carries it.
     pub id: u64,
-    /// The stream that it is for.
+    /// The name of the target stream.
     pub stream: S,
-    /// What is asked.
+    /// The request.
     pub request: R,
 }
 
-/// An answer to a client, to be sent or as it arrived.
+/// An answer to a client in a frame.
+#[doc(alias = "AnswerEnvelope")]
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answered<A> {
-    /// The number of the request.
+    /// The ID of the request.
     pub id: u64,
     /// The answer.
     pub answer: A,
 }
 
-/// Decodes the body of a hello or refusal: one value, and nothing behind it.
+/// Decodes the body of a hello or refusal: exactly one value, without trailing bytes.
 ///
 /// # Errors
 /// [`FrameError::Body`].
@@ -110,7 +112,7 @@ pub fn decode_messages(frame: &Frame) -> Result<Vec<PeerMessage>, FrameError> {
     Ok(messages)
 }
 
-/// Decodes the requests of a client, `most` at most.
+/// Decodes up to `max` requests from a client. A frame with more is an error.
 ///
 /// # Errors
 /// [`FrameError::Body`].
@@ -132,7 +134,7 @@ pub fn decode_requests(
     Ok(requests)
 }
 
-/// Decodes answers to a client and adds them to a list.
+/// Decodes answers to a client and appends them to `answers`.
 ///
 /// # Errors
 /// [`FrameError::Body`].
@@ -150,10 +152,11 @@ pub fn decode_answers(
     Ok(())
 }
 
-/// Items of a frame at most: who writes one ends it when it is full, and none has less than two bytes.
+/// Maximum items in a frame. The sender closes a frame at `FRAME_FULL` bytes, and every item takes
+/// at least two bytes.
 const MAX_ITEMS: usize = FRAME_FULL / 2;
 
-/// What is left of a frame's body.
+/// The part of a frame's body that is not yet decoded.
 struct Values<'a> {
     frame: &'a Frame,
     rest: &'a [u8],
@@ -168,7 +171,8 @@ impl<'a> Values<'a> {
         Ok(value)
     }
 
-    /// That a frame with so many items may have one more: they take more memory than bytes.
+    /// Checks that another item may follow `items` items. The count needs its own limit because a
+    /// decoded item takes more memory than its encoding.
     fn check_count(&self, items: usize) -> Result<(), FrameError> {
         match items < MAX_ITEMS {
             true => Ok(()),
@@ -176,7 +180,7 @@ impl<'a> Values<'a> {
         }
     }
 
-    /// The same bytes, kept alive by the frame's memory.
+    /// Converts a slice of the body into `Bytes` that share the frame's memory.
     fn share(&self, slice: &'a [u8]) -> Bytes {
         self.frame.body.slice_ref(slice)
     }
@@ -186,7 +190,7 @@ impl<'a> Values<'a> {
     }
 }
 
-/// The twin of [`Request`].
+/// The borrowing mirror of [`Request`].
 #[derive(Deserialize)]
 enum BorrowedRequest<'a> {
     Publish {
@@ -258,7 +262,7 @@ impl<'a> BorrowedRequest<'a> {
     }
 }
 
-/// The twin of [`Answer`].
+/// The borrowing mirror of [`Answer`].
 #[derive(Deserialize)]
 enum BorrowedAnswer<'a> {
     Json(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
@@ -269,7 +273,7 @@ enum BorrowedAnswer<'a> {
     },
 }
 
-/// The twin of [`Message`].
+/// The borrowing mirror of [`Message`].
 #[derive(Deserialize)]
 struct BorrowedMessage<'a> {
     sequence: Sequence,

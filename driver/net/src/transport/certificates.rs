@@ -1,4 +1,4 @@
-//! Makes certificates: an authority of one's own, and what it signs.
+//! A private certificate authority (CA) that issues server and client certificates.
 
 mod revocation;
 
@@ -26,7 +26,7 @@ use crate::LOG;
 /// Minimum validity of a new CA, so that it outlasts short-lived certificates.
 const AUTHORITY_DAYS: u16 = 3650;
 
-/// Certificates that could not be made.
+/// An error in issuing or revoking a certificate.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum CertificateError {
@@ -35,15 +35,15 @@ pub enum CertificateError {
     File {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         why: std::io::Error,
     },
-    /// A name that cannot stand in a certificate, or an authority that cannot sign.
+    /// A name is not valid in a certificate, or the CA cannot sign.
     #[error("{what}: {why}")]
     Made {
         /// The name or file.
         what: String,
-        /// What was wrong with it.
+        /// The cause.
         why: rcgen::Error,
     },
     /// A name that is invalid, unknown, or taken by another kind of certificate.
@@ -93,7 +93,8 @@ pub fn check_name(name: &str) -> Result<(), CertificateError> {
     Err(CertificateError::Name { name: name.to_owned(), why: why.into() })
 }
 
-/// An authority whose certificate and key lie in a folder, as `ca.pem` and `ca.key`.
+/// A CA whose certificate and key are the files `ca.pem` and `ca.key` in a directory.
+#[doc(alias = "CertificateAuthority")]
 pub struct Authority {
     dir: PathBuf,
     issuer: Issuer<'static, KeyPair>,
@@ -108,9 +109,9 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Opens the authority in the folder, or makes one there. What is signed is valid from a day
-    /// before `now` (against clocks that differ) for this many days. An authority that this
-    /// function made is renewed, with the same key, if it expires within 30 days.
+    /// Opens the CA in `dir`, or creates one there. Issued certificates are valid from one day
+    /// before `now`, to allow for clock skew, until `days` days after it. A CA that this function
+    /// created is renewed, with the same key, if it expires within 30 days.
     ///
     /// # Errors
     /// [`CertificateError`] names the file.
@@ -152,8 +153,8 @@ impl Authority {
         Ok(authority)
     }
 
-    /// Makes a certificate and key for a server, as `NAME.pem` and `NAME.key`: it holds the
-    /// server's name, and the hosts (names or IP addresses) under which clients may reach it.
+    /// Issues a certificate and key for a server, as `NAME.pem` and `NAME.key`. The certificate
+    /// contains the server's name and the hosts (names or IP addresses) by which clients reach it.
     ///
     /// # Errors
     /// [`CertificateError`] names the file or the name.
@@ -166,7 +167,7 @@ impl Authority {
         self.certify(name, Holder::Server, &[&[name.to_owned()], hosts].concat(), &purposes)
     }
 
-    /// Makes a certificate and key for a client with all rights, as `NAME.pem` and `NAME.key`.
+    /// Issues a certificate and key for a client with all rights, as `NAME.pem` and `NAME.key`.
     ///
     /// # Errors
     /// [`CertificateError`] names the file or the name.
@@ -174,7 +175,7 @@ impl Authority {
         self.certify_client_with(name, Rights::Full)
     }
 
-    /// Makes a certificate and key for a client with these rights, as `NAME.pem` and `NAME.key`.
+    /// Issues a certificate and key for a client with these rights, as `NAME.pem` and `NAME.key`.
     ///
     /// # Errors
     /// [`CertificateError`] names the file or the name.
@@ -195,7 +196,7 @@ impl Authority {
     /// another letter case.
     ///
     /// # Errors
-    /// [`CertificateError::Name`] names the certificate that is in the way.
+    /// [`CertificateError::Name`] names the conflicting certificate.
     pub fn check_free(&self, name: &str, holder: Holder) -> Result<(), CertificateError> {
         let mut conflict = None;
         for entry in fs::read_dir(&self.dir).map_err(|why| file_error(&self.dir, why))?.flatten() {

@@ -1,7 +1,7 @@
-//! The connection of one client, as the node sees it.
+//! The node's side of one client connection.
 //!
-//! Requests that are not answered yet are counted, with the bytes that they and their answers
-//! take. At the bound the client's connection is not read any further until answers have left.
+//! The link counts unanswered requests, and the bytes of those requests and their answers. At a
+//! limit it stops reading from the client until answers have been written.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, Once};
@@ -23,12 +23,12 @@ use super::rights::Rights;
 use super::{Bounds, Inbound};
 use crate::LOG;
 
-/// A client that is, or was, connected.
+/// A client connection, which may already be closed.
 #[derive(Debug)]
 pub struct ClientLink {
-    /// The name that it gave, for logs.
+    /// The name from the client's hello, for logs.
     pub name: String,
-    /// Where it is.
+    /// The client's remote address.
     pub address: SocketAddr,
     outbox: Outbox,
     window: RequestWindow,
@@ -46,7 +46,7 @@ impl ClientLink {
         max_answer: u64,
         bounds: Arc<Bounds>,
     ) -> Self {
-        // What is open is bounded, and so are the answers to it.
+        // The request window already limits the queued answers.
         let outbox = Outbox::new(usize::MAX);
         outbox.open(max_answer);
         let (rights, drops, first_denial) = (Rights::Full, Arc::default(), Once::new());
@@ -67,7 +67,7 @@ impl ClientLink {
         Self { rights, drops, ..self }
     }
 
-    /// Reads requests and writes answers until the client goes.
+    /// Reads requests and writes answers until the connection ends.
     pub(super) async fn serve(
         self: &Arc<Self>,
         mut frames: FrameReader<impl AsyncRead + Unpin>,
@@ -108,7 +108,8 @@ impl ClientLink {
                         }
                     }
                     Kind::Ping => {
-                        // Who reads no answers is not read either.
+                        // Pongs are subject to backpressure too, since the client may not be
+                        // reading them.
                         self.wait_for_capacity().await;
                         self.outbox.push_empty(Kind::Pong);
                     }
@@ -120,8 +121,9 @@ impl ClientLink {
         }
     }
 
-    /// Opens the next requests, until they weigh as much as a client may have open: a few of them can ask
-    /// for much. Answers those that the client's rights deny, and returns none if that is all of them.
+    /// Admits the next batch of requests. The batch ends once its weight reaches the client's byte
+    /// limit, because a few small requests can have large answers. Answers the requests that the
+    /// client's rights deny, and returns `None` if that is all of them.
     fn admit(
         self: &Arc<Self>,
         incoming: &mut impl Iterator<Item = Asked<Bytes, Request>>,
@@ -157,7 +159,7 @@ impl ClientLink {
 
     fn weight(&self, request: &Request) -> usize {
         match request {
-            // However little is asked for, it gets one message at least.
+            // Charge the maximum: even the smallest read returns at least one message.
             Request::Read { .. } | Request::ReadLast { .. } | Request::Info => self.bounds.read,
             other => published_bytes(other).unwrap_or(0),
         }
@@ -174,7 +176,7 @@ impl ClientLink {
 
 impl Requester for ClientLink {
     fn answer(&self, id: u64, weight: usize, answer: &Answer) {
-        // Our own clients wait for an answer to each request.
+        // Unlike NATS clients, jetwake clients expect an answer to every request.
         let explicit = match answer {
             Answer::Silent(json) => Some(Answer::Json(json.clone())),
             _ => None,
@@ -186,14 +188,14 @@ impl Requester for ClientLink {
         }
         if sent == Err(NotTaken::TooLarge) {
             let answer = &Answer::Json(Bytes::from_static(TOO_LARGE));
-            // A client that does not even take this much has asked for silence.
+            // If even this exceeds the client's limit, the client gets no answer.
             let _ = self.outbox.push(Lane::Live, Kind::Answers, &Answered { id, answer });
         }
         self.window.release(weight);
     }
 }
 
-/// Said instead of an answer that the client would not take.
+/// The error sent in place of an answer that exceeds the client's size limit.
 const TOO_LARGE: &[u8] = br#"{"error":{"code":500,"description":"the answer is larger than the client takes: ask for fewer bytes"}}"#;
 
 #[cfg(test)]

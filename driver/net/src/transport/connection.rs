@@ -1,4 +1,4 @@
-//! What both sides of every connection do: read frames, and say who they are.
+//! Frame I/O and connection errors, shared by both ends of every connection.
 
 use std::io;
 
@@ -12,42 +12,43 @@ use super::frame::{self, Frame, FrameError, Kind};
 use super::trust::explain;
 use crate::text::printable;
 
-/// Bytes of the largest frame before both sides have said who they are.
+/// Maximum frame size during the handshake, in bytes.
 const HELLO_LIMIT: usize = 4096;
-/// What a read asks of the system at most, and the unit in which memory is taken.
+/// Bytes by which the read buffer grows at a time.
 const READ_BLOCK: usize = 256 * 1024;
-/// A block with less room than this is not read into any more.
+/// Minimum free space in the read buffer, in bytes. With less, the buffer grows before a read.
 const MIN_READ_SPACE: usize = 16 * 1024;
 
-/// Why a connection ended, or did not come about.
+/// The reason that a connection ended or could not be established.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ConnectionError {
-    /// The operating system or TLS said so.
+    /// An operating system or TLS error.
     #[error(transparent)]
     Io(io::Error),
-    /// What arrived is no frame.
+    /// The input is not a valid frame.
     #[error(transparent)]
     Frame(#[from] FrameError),
-    /// The other side is not who it should be, or belongs elsewhere.
+    /// The other side has the wrong identity, or belongs to another cluster.
     #[error("{0}")]
     Identity(String),
-    /// The other side does not want this connection, and says why.
+    /// The other side refused the connection for this reason.
     #[error("refused by the other side: {}", printable(.0))]
     Refused(String),
-    /// The other side went away.
+    /// The other side closed the connection.
     #[error("closed by the other side")]
     Closed,
-    /// The other side was not heard for too long.
+    /// Nothing was received within this timeout.
+    #[doc(alias = "Timeout")]
     #[error("nothing was heard for {0:?}")]
     Silent(std::time::Duration),
-    /// A newer connection of the same peer took this one's place.
+    /// A newer connection from the same peer replaced this one.
     #[error("replaced by a newer connection")]
     Replaced,
-    /// Others came before the other side had said who it is.
+    /// The handshake was too slow, and was evicted in favour of newer connections.
     #[error("gave way to newer connections before both sides knew each other")]
     Displaced,
-    /// This node stops.
+    /// This node is shutting down.
     #[error("this node stops")]
     Stopping,
     /// The peer was removed from this node's peers, or has a new address.
@@ -62,7 +63,7 @@ impl From<io::Error> for ConnectionError {
     }
 }
 
-/// Takes frames off a stream of bytes.
+/// Reads frames from a byte stream.
 #[derive(Debug)]
 pub(crate) struct FrameReader<R> {
     reader: R,
@@ -75,19 +76,19 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { reader, buffer: BytesMut::new(), limit: HELLO_LIMIT }
     }
 
-    /// Sets the bound for the frames that follow, from that of an item.
+    /// Sets the size limit for later frames from the maximum size of one item.
     pub(crate) fn set_max_item(&mut self, max_item: u64) {
         let max_item = usize::try_from(max_item).unwrap_or(usize::MAX);
-        // A frame that an item did not fill may take one more.
+        // A frame just below `FRAME_FULL` can still take one item of the maximum size.
         self.limit = max_item.saturating_add(super::frame::FRAME_FULL);
     }
 
-    /// The next frame that has arrived whole; none until more is read.
+    /// Returns the next complete frame in the buffer, or `None` if more input is needed.
     pub(crate) fn buffered_frame(&mut self) -> Result<Option<Frame>, FrameError> {
         frame::decode(&mut self.buffer, self.limit)
     }
 
-    /// Reads once. Cancelling loses nothing.
+    /// Reads from the stream once. Cancel safe.
     pub(crate) async fn read_more(&mut self) -> Result<usize, ConnectionError> {
         if self.buffer.capacity() - self.buffer.len() < MIN_READ_SPACE {
             self.buffer.reserve(READ_BLOCK);
@@ -95,7 +96,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         match self.reader.read_buf(&mut self.buffer).await {
             Ok(0) => Err(ConnectionError::Closed),
             Ok(length) => Ok(length),
-            // TLS says so when it was not told of the end. A frame tells by itself if it is cut.
+            // TLS reports this for a close without `close_notify`. That is safe to accept, because
+            // a truncated frame is never decoded.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
                 Err(ConnectionError::Closed)
             }
@@ -103,7 +105,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The next frame, however long it takes. Cancelling loses nothing.
+    /// Waits for the next frame, without a timeout. Cancel safe.
     pub(crate) async fn next_frame(&mut self) -> Result<Frame, ConnectionError> {
         loop {
             if let Some(frame) = self.buffered_frame()? {
@@ -113,7 +115,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// The other side's hello, which must come first.
+    /// Reads the other side's hello, which must be its first frame.
     pub(crate) async fn hello(&mut self) -> Result<Hello, ConnectionError> {
         let frame = self.next_frame().await?;
         match frame.kind {
@@ -124,7 +126,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
     }
 }
 
-/// Writes one frame at once.
+/// Writes and flushes one frame.
 pub(crate) async fn write_frame<T: Serialize>(
     writer: &mut (impl AsyncWrite + Unpin),
     kind: Kind,

@@ -1,11 +1,11 @@
-//! What a node's transport has counted since it started.
+//! Counters of a node's transport.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// One count that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Count(AtomicU64);
 
@@ -15,39 +15,39 @@ impl Count {
         self.0.fetch_add(amount, Ordering::Relaxed);
     }
 
-    /// The count as it stands.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// What a node's transport has counted since it started.
+/// The totals of a node's transport since it started.
 #[derive(Debug, Default)]
 pub struct Counters {
-    /// Connections of peers and clients that were let in.
+    /// Accepted connections from peers and clients.
     pub connections_accepted: Count,
-    /// Connections that did not get past their handshake.
+    /// Connections whose handshake failed.
     pub connections_refused: Count,
-    /// Frames that ended their connection: no frame, too long, another version, a wrong
-    /// checksum, a body that does not decode.
+    /// Invalid frames, each of which closed its connection: wrong magic, version or checksum, too
+    /// long, or a body that does not decode.
     pub frames_refused: Count,
     /// Bytes read from peers and clients.
     pub bytes_received: Count,
     /// Bytes written to peers and clients.
     pub bytes_sent: Count,
-    /// Messages for peers put into send queues.
+    /// Messages queued for sending to peers.
     pub messages_sent: Count,
     /// Messages from peers.
     pub messages_received: Count,
-    /// Messages from peers to subjects that nobody here listens to.
+    /// Messages from peers on subjects that this node does not subscribe to.
     pub messages_unheard: Count,
-    /// Messages from peers that the node refused: of another format, or not to be believed.
+    /// Messages from peers that the node refused as malformed or invalid.
     pub messages_refused: Count,
     /// Messages dropped because their peer was not connected.
     pub messages_unconnected: Count,
     /// Messages dropped because their peer's send queue was full.
     pub messages_over_bound: Count,
-    /// Requests of clients.
+    /// Requests from clients.
     pub requests: Count,
 }
 

@@ -11,7 +11,7 @@ use super::identity::parse;
 use super::tls::{TlsError, TlsFiles};
 use crate::LOG;
 
-/// How long before its expiry a certificate causes warnings.
+/// The period before its expiry in which a certificate causes warnings.
 pub(super) const WARNING: Duration = Duration::from_hours(30 * 24);
 
 /// The time at which the certificate in a file expires.

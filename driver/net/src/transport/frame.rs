@@ -1,9 +1,8 @@
-//! Frames: what travels on a connection, whole or not at all.
+//! Frames: the unit of transfer on a connection. A frame is delivered completely or not at all.
 //!
-//! A frame is the magic, a version, a kind, the length of its body and a checksum, then the
-//! body: postcard values one behind the other, as many as fit. Decoding is a pure function of
-//! the bytes, takes no memory for what a header merely claims, and slices the body instead of
-//! copying it.
+//! A frame has a header (magic, version, kind, body length and checksum) and a body of consecutive
+//! postcard values. Decoding is a pure function of the bytes. It never allocates for the length
+//! that a header claims, and it slices the body instead of copying it.
 
 use bytes::{Buf, Bytes, BytesMut};
 use postcard::ser_flavors::Flavor;
@@ -12,31 +11,31 @@ use thiserror::Error;
 
 /// The first bytes of every frame.
 pub const MAGIC: [u8; 4] = *b"jtwk";
-/// The one version there is; a frame of another ends its connection.
+/// The only frame version. A frame of another version closes its connection.
 pub const VERSION: u8 = 1;
-/// Bytes before the body: magic, version, kind, length of the body and checksum, the last two
+/// Size of the header in bytes: magic, version, kind, body length and checksum, the last two
 /// little-endian. The checksum (CRC-32C) covers version, kind, length and body.
 pub const HEADER: usize = 14;
-/// A frame whose body has this many bytes takes no further item.
+/// Body size in bytes at which the sender adds no further item to a frame.
 pub const FRAME_FULL: usize = 256 * 1024;
 
-/// What a frame's body holds.
+/// The type of a frame's body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
     /// One [`Hello`](super::body::Hello): the first frame in each direction.
     Hello = 1,
-    /// One string: why the connection ends.
+    /// One string: the reason for closing the connection.
     Refusal = 2,
     /// Messages between peers.
     Messages = 3,
-    /// Requests of a client.
+    /// Requests from a client.
     Requests = 4,
     /// Answers to a client.
     Answers = 5,
-    /// Nothing: asks for a pong.
+    /// Empty: requests a pong.
     Ping = 6,
-    /// Nothing: shows that the sender is alive.
+    /// Empty: shows that the sender is alive.
     Pong = 7,
 }
 
@@ -55,80 +54,81 @@ impl Kind {
     }
 }
 
-/// A frame whose checksum fits.
+/// A frame with a valid checksum.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// What the body holds.
+    /// The type of the body.
     pub kind: Kind,
     /// The body, a slice of the bytes that were decoded.
     pub body: Bytes,
 }
 
-/// Bytes that are no frame; the connection that they came by ends.
+/// An invalid frame. It closes the connection on which it arrived.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum FrameError {
-    /// Not ours at all.
+    /// The input does not start with [`MAGIC`].
     #[error("frame begins with {}, expected \"jtwk\"{}", .found.escape_ascii(), protocol_hint(.found))]
     Magic {
-        /// The first bytes, four at most.
+        /// The first bytes of the input, up to four.
         found: Vec<u8>,
     },
-    /// Written by a program that is older or newer.
+    /// The frame has an unsupported version.
     #[error("frame of version {found}, expected {VERSION}")]
     Version {
         /// The version byte.
         found: u8,
     },
-    /// A kind that does not exist.
+    /// The frame has an unknown kind.
     #[error("frame of kind {found}, expected 1 to 7")]
     Kind {
         /// The kind byte.
         found: u8,
     },
-    /// A kind that has no place here.
+    /// The frame's kind is not allowed at this point of the connection.
     #[error("{found:?} frame out of place")]
     Unexpected {
         /// The kind.
         found: Kind,
     },
-    /// Longer than this connection takes; found out before memory was taken.
+    /// The frame exceeds the connection's size limit. This is detected before memory is allocated
+    /// for it.
     #[error("frame of {found} bytes is more than the {limit} allowed")]
     TooLong {
         /// The length that the header claims.
         found: usize,
-        /// The bound.
+        /// The limit, in bytes.
         limit: usize,
     },
-    /// The bytes are not those that were sent.
+    /// The checksum does not match: the frame is corrupt.
     #[error("the checksum of a frame does not match")]
     Checksum,
-    /// The body is not what its kind says.
+    /// The body is not valid for the frame's kind.
     #[error("{kind:?} frame: {what}")]
     Body {
         /// The kind.
         kind: Kind,
-        /// What was wrong with it.
+        /// A description of the problem.
         what: String,
     },
 }
 
-/// What first bytes that are no frame come from, if that is known.
+/// Returns a hint for the error text if the bytes belong to a known protocol.
 fn protocol_hint(found: &[u8]) -> &'static str {
     match found {
-        // A record of any kind, by its first byte, and of any version.
+        // A TLS record of any content type and version.
         [0x14..=0x17, 3, ..] => ": the other side speaks TLS (--ca, --certificate, --key)",
         _ => "",
     }
 }
 
-/// Takes the first frame off the front of `input`; none while it is not complete.
+/// Removes the first frame from `input`. Returns `None` if the frame is incomplete.
 ///
-/// What is already certain to be wrong is an error at once: a peer that sends something else
-/// than frames is not waited for.
+/// Invalid input is an error even before the frame is complete, so the node does not wait for a
+/// peer that speaks another protocol.
 ///
 /// # Errors
-/// [`FrameError`]; the input is spoilt then, and nothing more can be read from it.
+/// [`FrameError`]; no further frame can be decoded from the input.
 pub fn decode(input: &mut BytesMut, limit: usize) -> Result<Option<Frame>, FrameError> {
     let magic = input.get(..MAGIC.len()).unwrap_or(input);
     if !MAGIC.starts_with(magic) {
@@ -168,8 +168,8 @@ fn checksum(kind: u8, length: u32, body: &[u8]) -> u32 {
 /// Appends a frame with these values as its body.
 ///
 /// # Errors
-/// [`FrameError::Body`] if a value does not serialize, [`FrameError::TooLong`] if they fill more
-/// than 4 GiB; the buffer is as it was then.
+/// [`FrameError::Body`] if a value does not serialize, [`FrameError::TooLong`] if the body exceeds
+/// 4 GiB. The buffer is then unchanged.
 pub fn encode<T: Serialize>(
     buffer: &mut BytesMut,
     kind: Kind,
@@ -186,7 +186,7 @@ pub fn encode<T: Serialize>(
     closed
 }
 
-/// Begins a frame at the end of the buffer; [`close`] takes the place that is returned.
+/// Opens a frame at the end of the buffer, and returns its offset for [`close`].
 pub(super) fn open(buffer: &mut BytesMut, kind: Kind) -> usize {
     let start = buffer.len();
     buffer.extend_from_slice(&MAGIC);
@@ -208,12 +208,12 @@ pub(super) fn append<T: Serialize>(
     })
 }
 
-/// Fills in what the header of the frame that was opened at `start` could not know.
+/// Fills in the length and checksum of the frame that was opened at offset `start`.
 pub(super) fn close(buffer: &mut BytesMut, start: usize) -> Result<(), FrameError> {
     let Some((header, body)) =
         buffer.get_mut(start..).and_then(|frame| frame.split_first_chunk_mut::<HEADER>())
     else {
-        // Nothing was opened at this place: there is nothing to close.
+        // No frame was opened at this offset.
         return Ok(());
     };
     let limit = usize::try_from(u32::MAX).unwrap_or(usize::MAX);
@@ -225,7 +225,7 @@ pub(super) fn close(buffer: &mut BytesMut, start: usize) -> Result<(), FrameErro
     Ok(())
 }
 
-/// Lets postcard write behind what a buffer holds already.
+/// Lets postcard append to an existing buffer.
 struct Appending<'a>(&'a mut BytesMut);
 
 impl Flavor for Appending<'_> {

@@ -1,19 +1,19 @@
-//! The subjects that the node listens to.
+//! The subjects that the node subscribes to.
 
 use std::collections::BTreeSet;
 
 use jetwake::subject::Subject;
 
-/// Subjects of `Subscribe`: literal ones, and ones whose last token is `*`.
+/// The subjects of `Subscribe` commands. Each is literal or has `*` as its last token.
 #[derive(Debug, Default)]
 pub struct Interest {
     literal: BTreeSet<Subject>,
-    /// The subjects before their `*`, up to and with the last dot.
+    /// The prefixes of the wildcard subjects, including the last dot.
     prefixes: BTreeSet<Vec<u8>>,
 }
 
 impl Interest {
-    /// Listens.
+    /// Adds a subscription.
     pub fn add(&mut self, subject: Subject) {
         match subject.as_bytes().strip_suffix(b"*") {
             Some(prefix) => self.prefixes.insert(prefix.to_vec()),
@@ -21,7 +21,7 @@ impl Interest {
         };
     }
 
-    /// Listens no longer.
+    /// Removes a subscription.
     pub fn remove(&mut self, subject: &Subject) {
         match subject.as_bytes().strip_suffix(b"*") {
             Some(prefix) => self.prefixes.remove(prefix),
@@ -29,7 +29,7 @@ impl Interest {
         };
     }
 
-    /// Whether somebody listens to this literal subject.
+    /// Whether any subscription matches this literal subject.
     pub fn covers(&self, subject: &Subject) -> bool {
         self.literal.contains(subject) || {
             let bytes = subject.as_bytes();

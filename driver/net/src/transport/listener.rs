@@ -1,4 +1,4 @@
-//! The connections that others dial: peers that send, and clients that ask.
+//! Accepts and serves incoming connections from peers and clients.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -23,19 +23,19 @@ use super::tls::{Connection, Proof};
 use super::{Inbound, MAX_HANDSHAKES, Shared};
 use crate::LOG;
 
-/// How long to wait after the system could not accept.
+/// Delay before accepting again after an error.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// After how long a handshake gives way to others.
+/// Age at which a pending handshake may be evicted in favour of a new one.
 const EVICTION_AGE: Duration = Duration::from_secs(1);
 
-/// How long nothing has to be said before the other side is asked whether it is there, how long it is waited
-/// for an answer, and how often it is asked.
+/// TCP keepalive: the idle time before the first probe, the interval between probes, and their
+/// number.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Accepts connections until it is dropped, and ends them then.
+/// Accepts connections. Dropping the future closes all of them.
 pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
     let mut handshakes = Handshakes::default();
     let clients = Arc::new(Semaphore::new(shared.bounds.clients));
@@ -102,19 +102,19 @@ fn log_closed(shared: &Shared, address: SocketAddr, ended: Result<(), Connection
     }
 }
 
-/// The handshakes that go on, the oldest first, and since when.
+/// The pending handshakes with their start times, oldest first.
 #[derive(Default)]
 struct Handshakes(VecDeque<(Instant, oneshot::Sender<()>)>);
 
 impl Handshakes {
-    /// Begins one, which ends when this comes true: at the bound the oldest gives way, so that nobody
-    /// locks others out by saying nothing. None if that one has just begun: of many who come at once, some
-    /// have to get through.
+    /// Registers a handshake, and returns a receiver that completes if it is evicted. At the limit
+    /// the oldest handshake is evicted, so that idle connections cannot lock others out. Returns
+    /// `None` if the oldest is too recent to evict, so that some handshakes of a burst can finish.
     fn begin(&mut self) -> Option<oneshot::Receiver<()>> {
         self.0.retain(|(_, handshake)| !handshake.is_closed());
         if self.0.len() >= MAX_HANDSHAKES {
             let (_, oldest) = self.0.pop_front_if(|(since, _)| since.elapsed() >= EVICTION_AGE)?;
-            // It may have come to its end just now.
+            // The handshake may have just finished.
             let _ = oldest.send(());
         }
         let (end, displaced) = oneshot::channel();
@@ -123,12 +123,13 @@ impl Handshakes {
     }
 }
 
-/// The peers whose connections are read.
+/// The current incoming connection of each peer.
 #[derive(Default)]
 struct Incoming(Mutex<BTreeMap<PeerId, Arc<Notify>>>);
 
 impl Incoming {
-    /// Takes the place of the peer's older connection, if there is one: it is most likely dead.
+    /// Registers a peer's connection and closes its previous one, which is most likely dead. The
+    /// result is notified when this connection is replaced in turn.
     fn register(&self, peer: PeerId) -> Arc<Notify> {
         let replaced = Arc::new(Notify::new());
         let mut connections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -139,7 +140,7 @@ impl Incoming {
     }
 }
 
-/// A connection after the handshake of the side that was dialed.
+/// An incoming connection after its handshake.
 struct Accepted {
     frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
     writer: WriteHalf<Box<dyn Connection>>,
@@ -176,8 +177,8 @@ async fn handshake(
     }
 }
 
-/// Has the system ask whether the other side is there while nothing is said: a client may be idle for as
-/// long as it likes, but one that lost its power would keep its place for ever.
+/// Enables TCP keepalive. A client may stay idle indefinitely, so one that lost power would
+/// otherwise hold its connection slot forever.
 fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
     sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
@@ -185,7 +186,7 @@ fn keep_alive(stream: &TcpStream) -> std::io::Result<()> {
     Ok(sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?)
 }
 
-/// Whether the other side may come in.
+/// Checks the other side's cluster and, for a peer, its name and certificate.
 fn admit(hello: &Hello, proof: Option<&Proof>, shared: &Shared) -> Result<(), String> {
     let Hello { name, cluster, role, .. } = hello;
     let own = &shared.hello.cluster;
@@ -241,7 +242,8 @@ impl Accepted {
     }
 }
 
-/// Hands on what a peer sends. A peer that is alive pings: one that is silent is gone.
+/// Forwards a peer's messages to the event loop. A live peer sends pings, so prolonged silence
+/// closes the connection.
 async fn receive(
     peer: PeerId,
     frames: &mut FrameReader<impl AsyncRead + Unpin>,

@@ -1,9 +1,9 @@
-//! Sockets: clients over TCP, in frames, under TLS unless told otherwise; peers likewise, or through
-//! a NATS server.
+//! The node's connections. Clients exchange frames over TCP, under TLS unless it is disabled. Peers
+//! do the same, or communicate through a NATS server.
 //!
-//! The transport owns every connection. What arrives is handed to the node's loop in batches, by
-//! one bounded channel; what the loop sends goes into the outbox of a connection and leaves in
-//! as few frames as there were turns of the loop.
+//! The transport owns every connection. It passes input to the node's event loop in batches, over
+//! one bounded channel. Output goes into the connection's [`Outbox`], where the messages of one
+//! loop iteration share a frame.
 
 mod backpressure;
 pub mod body;
@@ -72,38 +72,41 @@ use tls::Security;
 #[doc(hidden)]
 pub const MAX_HANDSHAKES: usize = 128;
 
-/// What the transport takes at most, and how patient it is.
+/// The transport's limits and timeouts.
+#[doc(alias = "Limits")]
 #[derive(Clone, Debug)]
 pub struct Bounds {
-    /// Bytes of the largest message of a peer; a larger one ends its connection.
+    /// Maximum size of a message from a peer, in bytes. A larger one closes the connection.
     pub peer_message: u64,
-    /// Bytes of the largest request of a client; a larger one ends its connection. More than the
-    /// node's own bound for a message, so that most offenders can be told what is wrong.
+    /// Maximum size of a request from a client, in bytes. A larger one closes the connection. This
+    /// exceeds the node's own message size limit, so that most oversized messages get an error
+    /// answer instead.
     pub request: u64,
-    /// Bytes that may wait for one peer, in each of two lanes; at the bound messages to it are
-    /// dropped.
+    /// Maximum bytes queued for one peer, in each of the two lanes. At the limit, messages to that
+    /// peer are dropped.
     pub peer_queue: usize,
-    /// Requests of one client that may be open, and that one frame may hold; at the bound it is
-    /// not read any further.
+    /// Maximum requests in flight for one client, and maximum requests in one frame. At the limit,
+    /// the node stops reading from the client.
     pub client_requests: usize,
-    /// Bytes of open requests, of answers asked for and of answers not yet written, of one
-    /// client; at the bound it is not read any further.
+    /// Maximum bytes for one client, counting its requests in flight, their expected answers, and
+    /// answers not yet written. At the limit, the node stops reading from the client.
     pub client_bytes: usize,
-    /// Bytes that the answer to one read takes at most, for the count above.
+    /// Maximum size of the answer to one read, in bytes, as charged against `client_bytes`.
     pub read: usize,
-    /// Clients at a time; a further one is refused.
+    /// Maximum concurrent clients. Further clients are refused.
     pub clients: usize,
-    /// Batches between the connections and the loop; at the bound connections are not read.
+    /// Maximum batches queued for the event loop. At the limit, the node stops reading from its
+    /// connections.
     pub batches: usize,
-    /// The first pause after a connection to a peer failed; it doubles up to the largest, and
-    /// each pause is drawn between half and one and a half of that.
+    /// Initial delay before reconnecting to a peer. It doubles up to `reconnect_max`, and each
+    /// delay is multiplied by a random factor between 0.5 and 1.5.
     pub reconnect_min: Duration,
-    /// The largest such pause.
+    /// Maximum reconnect delay, before the random factor.
     pub reconnect_max: Duration,
-    /// How long a connection may take until both sides know each other.
+    /// Timeout for a connection's handshake, including TLS and the exchange of hellos.
     pub handshake: Duration,
-    /// How long a connection between peers may be idle before a ping; after three unanswered
-    /// ones it is dead.
+    /// Idle time on a peer connection before a ping is sent. Three unanswered pings close the
+    /// connection.
     pub ping: Duration,
 }
 
@@ -127,33 +130,35 @@ impl Default for Bounds {
     }
 }
 
-/// How a node takes part in its cluster's traffic.
+/// The settings of a node's transport.
 #[derive(Clone, Debug)]
 pub struct TransportSettings {
     /// The server's name.
     pub name: String,
-    /// The cluster's name: connections of another are refused.
+    /// The cluster's name. Connections from another cluster are refused.
     pub cluster: String,
-    /// Where to listen, as host and port; port 0 lets the system choose.
+    /// The host and port to listen on. Port 0 lets the system choose.
     pub listen: String,
-    /// The other servers: names, and where they listen. Nobody is dialed if peers are reached
+    /// The names and addresses of the other servers. They are not dialed if peers are reached
     /// through a NATS server.
     pub peers: BTreeMap<String, String>,
-    /// How peers are reached.
+    /// The transport between peers.
+    #[doc(alias = "peer_transport")]
     pub way: PeerTransport,
-    /// Plain or TLS.
+    /// Plain TCP or TLS.
     pub security: Security,
-    /// Every bound.
+    /// Limits and timeouts.
+    #[doc(alias = "limits")]
     pub bounds: Bounds,
-    /// What the pauses between attempts are drawn from.
+    /// The seed for the jitter of reconnect delays.
     pub seed: u64,
 }
 
-/// How the servers of a cluster reach each other.
+/// The transport between the servers of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PeerTransport {
-    /// Each dials each of the others.
+    /// Every server dials every other server over TCP.
     #[default]
     Direct,
     /// Through a NATS server, on the subjects that nats-servers use.
@@ -164,48 +169,49 @@ pub enum PeerTransport {
 #[doc(hidden)]
 pub use PeerTransport as Way;
 
-/// The transport cannot begin.
+/// The transport cannot start.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// The address is in use, not ours, or no address.
+    /// The address is in use, not local, or invalid.
     #[error("cannot listen on {address}: {why}")]
     Listen {
         /// The address.
         address: String,
-        /// What the operating system said.
+        /// The operating system's error.
         why: std::io::Error,
     },
-    /// The NATS server is not there, or does not let us in.
+    /// The NATS server is unreachable, or rejects the connection.
     #[cfg(feature = "nats")]
     #[error(transparent)]
     Nats(#[from] nats::NatsError),
 }
 
-/// What arrives for the loop.
+/// Input from the transport to the event loop.
 #[derive(Debug)]
 pub enum Inbound {
-    /// Messages to this peer have a way now.
+    /// Messages can now be sent to this peer.
     Connected(PeerId),
-    /// Messages to this peer have no way any more.
+    /// Messages can no longer be sent to this peer.
     Disconnected(PeerId),
-    /// A peer sent these.
+    /// Messages from a peer.
     Messages {
-        /// The peer; none if its messages come through a server that does not tell.
+        /// The sender; `None` if the messages came through a NATS server, which does not identify
+        /// it.
         from: Option<PeerId>,
-        /// What it sent, in order.
+        /// The messages, in order.
         messages: Vec<PeerMessage>,
     },
-    /// A client asks these.
+    /// Requests from a client.
     Requests {
-        /// Who asks, and is answered.
+        /// The client, which receives the answers.
         client: Arc<dyn Requester>,
-        /// What is asked, in order.
+        /// The requests, in order.
         requests: Vec<ClientRequest>,
     },
 }
 
-/// What every connection of a node shares.
+/// State shared by all connections of a node.
 #[derive(Debug)]
 struct Shared {
     hello: Hello,
@@ -222,7 +228,7 @@ struct Shared {
     counters: Arc<Counters>,
 }
 
-/// All connections of one node; they end when it is dropped.
+/// All connections of one node. Dropping it closes them.
 #[derive(Debug)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -237,11 +243,11 @@ pub struct Transport {
 }
 
 impl Transport {
-    /// Listens, and begins to dial the peers. What arrives comes by the receiver.
+    /// Starts listening and dialing the peers. Input arrives on the returned receiver.
     ///
     /// # Errors
-    /// [`TransportError::Listen`] if the address cannot be listened on, [`TransportError::Nats`] if
-    /// the NATS server lets nobody in.
+    /// [`TransportError::Listen`] if the address cannot be bound, [`TransportError::Nats`] if the
+    /// connection to the NATS server fails.
     pub async fn start(
         settings: TransportSettings,
     ) -> Result<(Self, mpsc::Receiver<Inbound>), TransportError> {
@@ -290,11 +296,11 @@ impl Transport {
         Ok((transport, receiver))
     }
 
-    /// Lets NATS clients publish to streams, and ask JetStream's API about them, at a NATS server.
+    /// Serves the clients of a NATS server: they can publish to streams and use the JetStream API.
     ///
     /// # Errors
-    /// [`TransportError::Nats`] if that server lets nobody in, or has a JetStream that would answer
-    /// too.
+    /// [`TransportError::Nats`] if the connection fails, or if the server's own JetStream would
+    /// answer the same requests.
     #[cfg(feature = "nats")]
     pub async fn serve_nats_clients(
         &mut self,
@@ -305,12 +311,12 @@ impl Transport {
         Ok(())
     }
 
-    /// Where it listens.
+    /// The address that the transport listens on.
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What was counted.
+    /// The transport's counters.
     pub fn counters(&self) -> &Arc<Counters> {
         &self.shared.counters
     }
@@ -326,8 +332,8 @@ impl Transport {
         self.shared.security.borrow().expires()
     }
 
-    /// Puts a message into the send queue of each peer that it is for. It may get lost, as
-    /// every message may: there is no connection, or the queue is full.
+    /// Queues a message for each destination peer. Delivery is not guaranteed: the message is
+    /// dropped if the peer is not connected or its queue is full.
     pub fn send(
         &self,
         to: &Destination,
@@ -360,8 +366,9 @@ impl Transport {
         }
     }
 
-    /// Lets messages to this subject come in: a literal one, or one whose last token is `*`. Peers
-    /// that dial send without being asked.
+    /// Subscribes to a subject that is literal or has `*` as its last token. Only the NATS
+    /// transport needs this: directly connected peers send regardless of subscriptions.
+    #[doc(alias = "subscribe")]
     pub fn listen(&self, subject: &Subject) {
         #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
@@ -371,7 +378,8 @@ impl Transport {
         let _ = subject;
     }
 
-    /// Lets them come in no longer.
+    /// Unsubscribes from a subject.
+    #[doc(alias = "unsubscribe")]
     pub fn listen_no_longer(&self, subject: &Subject) {
         #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
@@ -381,7 +389,8 @@ impl Transport {
         let _ = subject;
     }
 
-    /// This node has a role in a stream, and knows a leader or none: by that NATS clients are served.
+    /// Records this node's role in a stream and whether it knows a leader. These decide which node
+    /// serves NATS clients.
     pub fn note_role(&self, stream: &str, role: jetwake::command::Role, has_leader: bool) {
         #[cfg(feature = "nats")]
         if let Some(clients) = &self.clients {
@@ -417,8 +426,8 @@ impl Transport {
     }
 }
 
-/// Consensus must not wait behind a catchup's window: only what goes to the inbox of a catchup
-/// is bulk.
+/// Chooses the lane for a subject. Only messages to a catchup's inbox are bulk, so that consensus
+/// traffic never queues behind a catchup's window.
 fn lane(subject: &[u8]) -> Lane {
     let inboxes: [&[u8]; 2] = [b"$JSC.R.", b"$NRG.CR."];
     if inboxes.into_iter().any(|inbox| subject.starts_with(inbox)) {

@@ -1,8 +1,7 @@
-//! What waits to be written to one connection: bounded, in two lanes, and framed as it is put in.
+//! The send queue of one connection: bounded, with two lanes, and framed as items are pushed.
 //!
-//! Items put in between two turns of the writer share a frame, so that many small messages
-//! cost one header, one checksum and one system call. Buffers go back and forth between the
-//! outbox and its writer and are allocated once.
+//! Items pushed between two writes share a frame, so that many small messages cost one header, one
+//! checksum and one system call. The writer returns its buffers to the outbox for reuse.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,37 +14,38 @@ use tokio::sync::Notify;
 
 use super::frame::{self, FRAME_FULL, HEADER, Kind};
 
-/// Buffers that grew beyond this are not kept for the next use.
+/// Maximum capacity of a buffer that is kept for reuse, in bytes.
 const MAX_SPARE_CAPACITY: usize = 2 * FRAME_FULL;
-/// Buffers kept for the next use.
+/// Maximum number of buffers kept for reuse.
 const MAX_SPARE_BUFFERS: usize = 4;
 
-/// Why an item was not taken.
+/// The reason that an outbox rejected an item.
+#[doc(alias = "SendError")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
 pub enum NotTaken {
     /// There is no connection.
     #[error("there is no connection")]
     Closed,
-    /// The bytes that wait have reached the bound.
+    /// The queued bytes have reached the limit.
     #[error("the send queue is full")]
     Full,
-    /// The other side would not take an item of this size.
+    /// The item exceeds the other side's size limit.
     #[error("the item is larger than the other side takes")]
     TooLarge,
 }
 
-/// Which of two queues an item waits in. What lies in one does not hold up the other, and
-/// between them there is no order.
+/// One of an outbox's two queues. A full lane does not block the other, and items are ordered only
+/// within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lane {
-    /// Leaves first: what others wait for.
+    /// Latency-sensitive traffic, which is written first.
     Live = 0,
-    /// Leaves when nothing else waits: catchups, which may fill their windows.
+    /// Catchup traffic, which may fill a whole window. It is written when the live lane is empty.
     Bulk = 1,
 }
 
-/// The items that wait for one connection; closed until [`Outbox::open`].
+/// The send queue of one connection. It is closed until [`Outbox::open`].
 #[derive(Debug)]
 pub struct Outbox {
     state: Mutex<State>,
@@ -57,7 +57,7 @@ pub struct Outbox {
 struct State {
     open: bool,
     lanes: [Queue; 2],
-    /// Bytes of the largest item that the other side takes.
+    /// Maximum item size that the other side accepts, in bytes.
     max_item: usize,
     spare: Vec<BytesMut>,
 }
@@ -65,21 +65,22 @@ struct State {
 /// The items of one lane.
 #[derive(Debug, Default)]
 struct Queue {
-    /// Buffers of whole frames, the oldest first; only the last may end in an open frame.
+    /// Buffers of frames, oldest first. Only the last may end in an open frame.
     buffers: VecDeque<BytesMut>,
-    /// The kind and place of the open frame in the last buffer.
+    /// The kind and offset of the open frame in the last buffer.
     frame: Option<(Kind, usize)>,
-    /// Bytes put in and not yet written.
+    /// Bytes queued and not yet written.
     waiting: usize,
 }
 
 impl Outbox {
-    /// An outbox each of whose lanes refuses items once this many bytes wait in it.
+    /// Creates an outbox in which each lane rejects items once it holds `limit` bytes.
     pub fn new(limit: usize) -> Self {
         Self { state: Mutex::default(), filled: Notify::new(), limit }
     }
 
-    /// Begins anew, empty, for a connection whose other side takes items of up to `largest` bytes.
+    /// Empties the outbox and opens it for a connection whose other side accepts items of up to
+    /// `max_item` bytes.
     pub fn open(&self, max_item: u64) {
         let mut state = self.state();
         state.reset();
@@ -87,26 +88,27 @@ impl Outbox {
         state.max_item = usize::try_from(max_item).unwrap_or(usize::MAX);
     }
 
-    /// Drops what waits and refuses all that follows, until it is opened again. The writer ends.
+    /// Drops the queued items, stops the writer, and rejects new items until the outbox is
+    /// reopened.
     pub fn close(&self) {
         self.state().reset();
         self.filled.notify_one();
     }
 
-    /// Bytes put in and not yet written.
+    /// Bytes queued and not yet written.
     pub fn waiting(&self) -> usize {
         self.state().waiting()
     }
 
-    /// Whether a connection is there.
+    /// Whether the outbox is open, which means that there is a connection.
     pub fn is_open(&self) -> bool {
         self.state().open
     }
 
-    /// Adds an item, to the open frame of its lane if that is of the same kind.
+    /// Queues an item. It joins the lane's open frame if that has the same kind.
     ///
     /// # Errors
-    /// [`NotTaken`]; the item is lost to this connection.
+    /// [`NotTaken`]; the item is not queued.
     pub fn push<T: Serialize>(&self, lane: Lane, kind: Kind, item: &T) -> Result<(), NotTaken> {
         let mut state = self.state();
         if !state.open {
@@ -126,7 +128,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Adds a frame without a body.
+    /// Queues a frame without a body.
     pub fn push_empty(&self, kind: Kind) {
         let mut state = self.state();
         if state.open {
@@ -138,11 +140,11 @@ impl Outbox {
         }
     }
 
-    /// Writes what is put in until the outbox closes or the writing fails; `after` is called
-    /// each time that bytes have left.
+    /// Writes queued frames until the outbox closes or a write fails. Calls `after` with the number
+    /// of bytes after each write.
     ///
     /// # Errors
-    /// What the connection said.
+    /// The writer's error.
     pub async fn write_to(
         &self,
         mut writer: impl AsyncWrite + Unpin,
@@ -172,7 +174,7 @@ impl Outbox {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A state is whole between any two statements that could panic.
+        // Poisoning is harmless: the state is consistent wherever a panic can occur.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -193,7 +195,7 @@ impl State {
         live.or_else(|| bulk.take().map(|buffer| (Lane::Bulk, buffer)))
     }
 
-    /// Takes a buffer back that was written; whether nothing is left to write.
+    /// Takes back a buffer that has been written. Returns whether the outbox is now empty.
     fn recycle(&mut self, lane: Lane, mut buffer: BytesMut) -> bool {
         let queue = &mut self.lanes[lane as usize];
         queue.waiting = queue.waiting.saturating_sub(buffer.len());
@@ -220,7 +222,7 @@ impl Queue {
             self.begin_frame(kind, spare);
         }
         let (Some(buffer), Some((_, start))) = (self.buffers.back_mut(), self.frame) else {
-            // A frame was begun two lines above.
+            // Unreachable: a frame was opened above.
             return Err(NotTaken::Closed);
         };
         let before = buffer.len();
@@ -257,7 +259,7 @@ impl Queue {
         if let (Some((_, start)), Some(buffer)) = (self.frame.take(), self.buffers.back_mut())
             && frame::close(buffer, start).is_err()
         {
-            // Only a single item of 4 GiB could get here, and `largest` keeps those out.
+            // Only a single item of 4 GiB can cause this, and `max_item` excludes it.
             self.waiting -= buffer.len() - start;
             buffer.truncate(start);
         }

@@ -1,7 +1,7 @@
-//! The connection to one peer: dialed, kept, and dialed again.
+//! The outgoing connection to one peer: dialing, pings and reconnects.
 //!
-//! A node dials each of its peers and sends on that connection; what the peer sends comes by the
-//! connection that the peer dialed. So there is never a question whose connection counts.
+//! A node dials each of its peers and sends on that connection. It receives on the connection that
+//! the peer dialed, so simultaneous dials need no tie-breaking.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::tls::{Connection, Proof, Security};
 use super::{Inbound, Shared};
 use crate::LOG;
 
-/// Pings that may go unanswered before a connection counts as dead.
+/// Number of unanswered pings after which a connection is considered dead.
 const MISSED_PINGS: u32 = 3;
 
 /// A peer, connected or not.
@@ -33,15 +33,15 @@ pub(super) struct PeerLink {
     pub(super) outbox: Outbox,
 }
 
-/// A connection after the handshake of the side that dialed.
+/// An outgoing connection after its handshake.
 pub(crate) struct Dialed {
     pub(crate) frames: FrameReader<ReadHalf<Box<dyn Connection>>>,
     pub(crate) writer: WriteHalf<Box<dyn Connection>>,
-    /// What the other side said of itself.
+    /// The other side's hello.
     pub(crate) hello: Hello,
 }
 
-/// Dials an address and introduces itself. The other side's certificate must hold the name.
+/// Connects to an address and exchanges hellos. The other side's certificate must contain `name`.
 pub(crate) async fn dial(
     security: &Security,
     name: &str,
@@ -111,7 +111,8 @@ pub(super) async fn keep_connected(id: PeerId, shared: Arc<Shared>) {
 }
 
 impl PeerLink {
-    /// Dials again and again until the node stops. `connected` tracks what the loop last learned.
+    /// Connects and reconnects until the node stops. `connected` tracks the state last reported to
+    /// the event loop.
     async fn redial(&self, shared: &Shared, connected: &mut bool) {
         let bounds = &shared.bounds;
         let mut random = Random::new(shared.seed ^ u64::from_le_bytes(*self.id.as_bytes()));
@@ -150,7 +151,8 @@ impl PeerLink {
         }
     }
 
-    /// Tells of the first failure and of every further one that doubles their number.
+    /// Logs a failed attempt: as a warning if `failures` is a power of two, otherwise at debug
+    /// level.
     fn log_failure(&self, failures: u32, error: &ConnectionError) {
         let (peer, address) = (&self.name, &self.address);
         if failures.is_power_of_two() {
@@ -188,7 +190,7 @@ impl PeerLink {
         }
     }
 
-    /// Pings, until no pong comes any more.
+    /// Sends pings until the peer stops answering or the connection fails.
     async fn watch(
         &self,
         frames: &mut FrameReader<ReadHalf<Box<dyn Connection>>>,

@@ -1,4 +1,4 @@
-//! Who asks a node for something, whatever way the question came.
+//! Client requests and their sender, independent of the transport that carried them.
 
 use std::fmt::Debug;
 
@@ -6,14 +6,14 @@ use bytes::Bytes;
 use jetwake::command::Answer;
 use jetwake::event::Request;
 
-/// A client, or what stands for many of them.
+/// The receiver of answers: one client, or a proxy for many.
 pub trait Requester: Debug + Send + Sync {
-    /// Takes the answer to a request of this number and weight; it goes nowhere if the client is gone.
-    /// Each request is answered once.
+    /// Delivers the answer to the request with this ID and weight, or discards it if the client has
+    /// disconnected. Each request is answered exactly once.
     fn answer(&self, id: u64, weight: usize, answer: &Answer);
 }
 
-/// Bytes of a message that is published; none of another request.
+/// The size of a published message in bytes; `None` for any other request.
 #[doc(hidden)]
 pub fn published_bytes(request: &Request) -> Option<usize> {
     match request {
@@ -24,15 +24,15 @@ pub fn published_bytes(request: &Request) -> Option<usize> {
     }
 }
 
-/// A request of a client.
+/// A request from a client.
 #[derive(Debug)]
 pub struct ClientRequest {
-    /// The client's own number.
+    /// The ID that the client chose.
     pub id: u64,
-    /// The stream that it is for.
+    /// The name of the target stream.
     pub stream: Bytes,
-    /// What is asked.
+    /// The request.
     pub request: Request,
-    /// The bytes that it and its answer are counted with.
+    /// The bytes that the request and its answer count against the client's limit.
     pub weight: usize,
 }

@@ -1,4 +1,4 @@
-//! Who may speak: TLS 1.3 with certificates of one authority on both sides.
+//! Authentication: mutual TLS 1.3 with certificates from the cluster's certificate authority (CA).
 //!
 //! A server's certificate must belong to the name that the server gives, whether it dials or is
 //! dialed. A client may have any name; its certificate sets its rights. Without TLS a name is not
@@ -29,15 +29,15 @@ use super::trust::{REVOCATIONS, Trust, explain};
 use crate::LOG;
 use crate::wall_clock;
 
-/// The files that TLS needs, all PEM.
+/// The paths of the PEM files that TLS needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
-    /// The authority that signs every certificate of the cluster, and its revocation list if any.
+    /// The CA that signs every certificate of the cluster, and its revocation list if any.
     pub ca: PathBuf,
     /// The certificate of this node or client.
     pub certificate: PathBuf,
-    /// The private key that belongs to it.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
@@ -45,24 +45,24 @@ pub struct TlsFiles {
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// A file that cannot be read, or is not what it should be.
+    /// A file is unreadable, or has the wrong contents.
     #[error("{}: expected {expected}: {why}", .path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What it should hold.
+        /// The expected contents.
         expected: &'static str,
-        /// What was wrong.
+        /// The cause.
         why: String,
     },
-    /// The certificate and the key do not fit each other.
+    /// The certificate and the key do not match.
     #[error("{} and {}: {why}", .certificate.display(), .key.display())]
     Pair {
         /// The certificate's file.
         certificate: PathBuf,
         /// The key's file.
         key: PathBuf,
-        /// What was wrong.
+        /// The cause.
         why: rustls::Error,
     },
 }
@@ -73,23 +73,23 @@ impl TlsError {
     }
 }
 
-/// How connections are made: in the open, or under TLS.
+/// The security of connections: plain TCP or mutual TLS.
 #[derive(Clone)]
 pub enum Security {
-    /// Plain TCP; everybody who reaches the port is believed.
+    /// Plain TCP, without authentication: anyone who can reach the port is trusted.
     Plaintext,
     /// Mutual TLS.
     Tls(Tls),
 }
 
-/// Certificates ready for use.
+/// A loaded TLS configuration.
 #[derive(Clone)]
 pub struct Tls {
     acceptor: TlsAcceptor,
     connector: TlsConnector,
     trust: Arc<Trust>,
     expiries: [Expiry; 2],
-    /// The holder of the own certificate, and its file.
+    /// The identity in this side's certificate, and the certificate's path.
     own: Arc<(Identity, PathBuf)>,
 }
 
@@ -102,7 +102,7 @@ impl fmt::Debug for Security {
     }
 }
 
-/// A connection with its security settled.
+/// An established byte stream, with or without TLS.
 pub(crate) trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
 
@@ -153,7 +153,7 @@ impl Security {
         self.expiries().iter().map(|expiry| expiry.at).min()
     }
 
-    /// Checks that peers would accept the own certificate as that of the server `name`.
+    /// Checks that peers would accept this side's certificate as that of the server `name`.
     #[doc(hidden)]
     pub fn check_server(&self, name: &str, peers: &[String]) -> Result<(), TlsError> {
         let Self::Tls(tls) = self else { return Ok(()) };
@@ -188,7 +188,7 @@ impl Security {
         }
     }
 
-    /// The client's side of a new connection: the server's certificate must hold this name.
+    /// The client's side of a new connection. The server's certificate must contain `name`.
     pub(super) async fn connect(
         &self,
         stream: TcpStream,
@@ -251,7 +251,8 @@ fn check_own(
     Ok(())
 }
 
-/// A node in plain TCP takes the first bytes of TLS for a bad frame, and hangs up.
+/// Adds a hint to a handshake error. A node without TLS reads the start of the handshake as an
+/// invalid frame, and closes the connection.
 fn in_handshake(error: std::io::Error) -> std::io::Error {
     match error.kind() {
         ErrorKind::UnexpectedEof => std::io::Error::new(
@@ -290,7 +291,7 @@ impl Proof {
     }
 }
 
-/// Whether a certificate can hold this server name.
+/// Whether this server name is valid in a certificate: a DNS name, and not an IP address.
 pub fn can_be_certified(name: &str) -> bool {
     name.parse::<IpAddr>().is_err() && ServerName::try_from(name).is_ok()
 }

@@ -1,4 +1,4 @@
-//! How one gets into a NATS server: where it is, and what proves who we are.
+//! The address and credentials of a NATS server, and the connection to it.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -16,112 +16,112 @@ use crate::LOG;
 use crate::transport::pem;
 use crate::transport::tls::TlsError;
 
-/// The first pause before a lost server is tried again; it doubles up to the largest.
+/// Initial delay before reconnecting to the server. It doubles up to [`RECONNECT_MAX`].
 const RECONNECT_MIN: Duration = Duration::from_millis(50);
-/// The largest such pause.
+/// Maximum reconnect delay.
 const RECONNECT_MAX: Duration = Duration::from_secs(1);
-/// How often the server must show that it is alive.
+/// Interval between pings to the server.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
-/// Bytes around a published message when its leader sends it to the others, at most: mostly its subject.
+/// Maximum bytes that replication adds to a published message, mostly for its subject.
 const REPLICATION_OVERHEAD: u64 = 66 * 1024;
-/// Messages that may wait in one subscription; at the bound further ones are dropped.
+/// Maximum messages queued in one subscription. Further messages are dropped.
 pub(super) const SUBSCRIPTION_CAPACITY: usize = 8 * 1024;
 
-/// Where a NATS server is, and what proves who we are. At most one kind of proof is used: the
-/// first that is given, in the order of the fields, then the credentials in a URL, then the
-/// environment variables `JETWAKE_NATS_USER` and `JETWAKE_NATS_PASSWORD`.
+/// The address and credentials of a NATS server. Only one kind of credentials is used: the first
+/// that is given, in the order of the fields, then the credentials in a URL, then the environment
+/// variables `JETWAKE_NATS_USER` and `JETWAKE_NATS_PASSWORD`.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct NatsAccess {
     /// URLs of one server or of several of one cluster, such as `nats://127.0.0.1:4222`. `tls://`
-    /// asks for TLS. An entry may be a comma-separated list, and a URL may contain
+    /// requires TLS. An entry may be a comma-separated list, and a URL may contain
     /// `user:password@` or `token@`.
     pub servers: Vec<String>,
-    /// A file of credentials, as `nsc` writes them.
+    /// A credentials file, as written by `nsc`.
     pub credentials: Option<PathBuf>,
     /// A file with the seed of an nkey.
     pub nkey: Option<PathBuf>,
-    /// A user's name.
+    /// The user name.
     pub user: Option<String>,
     /// The user's password; `JETWAKE_NATS_PASSWORD` if there is none.
     pub password: Option<String>,
-    /// Certificates of authorities that are trusted beside those of the system.
+    /// A file of CA certificates to trust in addition to the system's.
     pub ca: Option<PathBuf>,
-    /// Tokens that stand before every subject between peers, such as `jetwake.site7`. nats-servers
-    /// from 2.12 on let nobody publish on `$NRG.>` outside the system account: nodes that meet in
-    /// another account need a prefix, the same for all of them. Without one the subjects are those
-    /// of nats-servers, and so are the peers.
+    /// A prefix for every subject between peers, such as `jetwake.site7`. From version 2.12,
+    /// nats-server forbids publishing on `$NRG.>` outside the system account, so nodes in another
+    /// account need a prefix, the same on all of them. Without one, nodes use nats-server's own
+    /// subjects and can have nats-servers as peers.
     pub prefix: Option<String>,
-    /// The JetStream domain by which NATS clients find the API of our streams, `$JS.DOMAIN.API`; without
-    /// one it is `$JS.API`. Only where clients are served.
+    /// The JetStream domain of this cluster's streams. NATS clients reach the API at
+    /// `$JS.DOMAIN.API`, or at `$JS.API` without a domain. Used only for serving clients.
     pub domain: Option<String>,
-    /// Our certificate, for servers that ask for one.
+    /// The client certificate, for servers that require one.
     pub certificate: Option<PathBuf>,
-    /// The key of our certificate.
+    /// The client certificate's private key.
     pub key: Option<PathBuf>,
 }
 
-/// Passwords are not for logs.
+/// Omits credentials, so that they never reach a log.
 impl fmt::Debug for NatsAccess {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("NatsAccess").field("servers", &self.shown_servers()).finish_non_exhaustive()
     }
 }
 
-/// A NATS server that cannot be used.
+/// An error in connecting to a NATS server or in using it.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum NatsError {
-    /// A file of the proof cannot be read.
+    /// A credentials or nkey file cannot be read.
     #[error("{}: {why}", .path.display())]
     File {
         /// The file.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         why: std::io::Error,
     },
-    /// The settings contradict each other.
+    /// The settings are invalid or contradict each other.
     #[error("nats: {0}")]
     Settings(&'static str),
-    /// The server is not there, or does not let us in.
+    /// The server is unreachable, or rejects the connection.
     #[error("NATS server {servers}: {why}{}", hint(.why))]
     Connect {
-        /// Where it should be.
+        /// The server URLs, without credentials.
         servers: String,
-        /// What happened.
+        /// The cause.
         why: async_nats::ConnectError,
     },
-    /// The clients' requests to JetStream's API would be answered by a nats-server as well.
+    /// A nats-server would also answer the clients' JetStream API requests.
     #[error(
         "NATS server {servers}: the account has JetStream, which answers at {api} ({found}): serve \
          clients in an account without it, or in a domain"
     )]
     HasJetStream {
-        /// Where the server is.
+        /// The server URLs, without credentials.
         servers: String,
         /// The API's subjects.
         api: String,
-        /// What it answered.
+        /// A summary of the server's response to the probe.
         found: String,
     },
-    /// What a leader appends would not get to its peers.
+    /// The server's `max_payload` is too small to replicate any message.
     #[error(
         "NATS server {servers}: takes messages of {found} bytes at most (max_payload), expected more \
          than {}",
         REPLICATION_OVERHEAD
     )]
     SmallMessages {
-        /// Where the server is.
+        /// The server URLs, without credentials.
         servers: String,
-        /// The bytes.
+        /// The server's `max_payload`, in bytes.
         found: u64,
     },
-    /// The connection ended before all was set up.
+    /// The connection ended during setup.
     #[error("NATS server {servers}: {why}")]
     Ended {
-        /// Where it should be.
+        /// The server URLs, without credentials.
         servers: String,
-        /// What happened.
+        /// The cause.
         why: String,
     },
     /// A certificate or key cannot be used.
@@ -142,7 +142,7 @@ fn hint(error: &async_nats::ConnectError) -> &'static str {
 }
 
 impl NatsAccess {
-    /// The paths in it, for who has to complete them.
+    /// The file paths in these settings, so that the caller can resolve relative ones.
     pub fn paths(&mut self) -> impl Iterator<Item = &mut PathBuf> {
         let Self { credentials, nkey, ca, certificate, key, .. } = self;
         [credentials, nkey, ca, certificate, key].into_iter().flatten()
@@ -156,13 +156,12 @@ impl NatsAccess {
         servers.iter().map(|server| server.as_url_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Connects, and stays connected: a connection that is lost is made again, with all
-    /// subscriptions, until the client is dropped. What the client publishes itself does not come
-    /// back to it. `name` is shown by the server's monitoring; `happened` hears of what becomes of
-    /// the connection.
+    /// Connects to the server. Until it is dropped, the client reconnects and restores its
+    /// subscriptions after a lost connection. It does not receive its own messages. `name` appears
+    /// in the server's monitoring, and `on_event` is called for each connection event.
     ///
     /// # Errors
-    /// [`NatsError`] if the server is not there now, or does not let us in.
+    /// [`NatsError`] if the server is unreachable now, or rejects the connection.
     pub async fn connect(
         &self,
         name: &str,
@@ -179,7 +178,7 @@ impl NatsAccess {
                 let doublings = u32::try_from(attempts).unwrap_or(u32::MAX).min(16);
                 RECONNECT_MIN.saturating_mul(1 << doublings).min(RECONNECT_MAX)
             })
-            // The core's subjects are sound, and a client's reply is checked by the server.
+            // The core's subjects are valid, and the server validates a client's reply subject.
             .skip_subject_validation(true)
             .event_callback(move |event| {
                 on_event(&event);
@@ -191,12 +190,13 @@ impl NatsAccess {
             .map_err(|why| NatsError::Connect { servers: self.shown_servers(), why })
     }
 
-    /// Bounds what a leader appends by what the server takes: what is in the log and does not get to the
-    /// peers keeps their group from committing anything. What peers send may be larger still, as servers
-    /// pass on whatever another one lets in.
+    /// Lowers the limits on what a leader appends to fit the server's `max_payload`: a record that
+    /// cannot reach the followers would block all commits in its group. Messages from peers may
+    /// still be larger, because a server forwards whatever another server accepted.
     ///
     /// # Errors
-    /// [`NatsError`] if the server is not there now, does not let us in, or takes next to nothing.
+    /// [`NatsError`] if the server is unreachable now, rejects the connection, or has too small a
+    /// `max_payload`.
     #[doc(hidden)]
     pub async fn bound(&self, name: &str, limits: Limits) -> Result<Limits, NatsError> {
         let client = self.connect(name, |_| {}).await?;

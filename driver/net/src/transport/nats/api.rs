@@ -1,5 +1,5 @@
-//! The part of JetStream's API that is served: what a request asks of which stream, and how answers
-//! of a node become those of the API.
+//! The supported subset of the JetStream API: converts API requests into node requests, and the
+//! node's answers into API responses.
 //!
 //! Upstream: `apiDispatch` and the handlers `js…Request` in `server/jetstream_api.go`.
 
@@ -18,64 +18,64 @@ use serde_json::{Map, Value};
 
 use crate::LOG;
 
-/// What every subject of the API begins with, where there is no domain.
+/// The prefix of API subjects without a JetStream domain.
 const PREFIX: &str = "$JS.API.";
 
-/// The subjects of the API, up to and with their last dot.
+/// The prefix of API subjects in a domain, including the trailing dot.
 pub(super) fn prefix(domain: Option<&str>) -> String {
     domain.map_or_else(|| PREFIX.to_owned(), |domain| format!("$JS.{domain}.API."))
 }
 
-/// What is to be done about a request.
+/// The action that an API request calls for.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Action<'a> {
-    /// Ask this stream, whose leader answers.
+    /// Forward the request to a stream, whose leader answers.
     Stream {
-        /// Its name.
+        /// The stream's name.
         stream: &'a str,
-        /// What is asked.
+        /// The request for the node.
         request: Request,
-        /// What the answer becomes.
+        /// The conversion of the node's answer.
         shape: Shape,
-        /// What is answered.
+        /// The response type.
         kind: ResponseType,
     },
-    /// This is the answer of the leader of this stream, if there is one of the name.
+    /// The stream's leader refuses the request, if the stream exists.
     Refused {
-        /// Its name.
+        /// The stream's name.
         stream: &'a str,
-        /// What is answered where it is there.
+        /// The error response if the stream exists.
         answer: Bytes,
-        /// What is answered.
+        /// The response type.
         kind: ResponseType,
     },
-    /// Name streams.
+    /// List stream names.
     Names(Part),
-    /// Tell of streams.
+    /// List stream infos.
     List(Part),
-    /// This is the answer, whoever gives it.
+    /// Send this response, which depends on no stream.
     Answer(Bytes),
 }
 
-/// What a node's answer becomes.
+/// The conversion from a node's answer to an API response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Shape {
-    /// It is the client's answer as it stands.
+    /// The answer is sent unchanged.
     Unchanged,
-    /// What the node adds to upstream's information is left out.
+    /// Stream info, without the fields that jetwake adds.
     Info,
-    /// One message, of this sequence if it is given, with or without its header.
+    /// A single stored message.
     Message {
-        /// The sequence.
+        /// The sequence that the message must have, if the request gave one.
         sequence: Option<Sequence>,
-        /// Whether the header is wanted.
+        /// Whether to include the header.
         header: bool,
     },
 }
 
-/// Names in one answer (upstream: `JSApiNamesLimit`).
+/// Maximum names in one response. Upstream: `JSApiNamesLimit`.
 const MAX_NAMES: usize = 1024;
-/// Streams told of in one answer (upstream: `JSApiListLimit`).
+/// Maximum stream infos in one response. Upstream: `JSApiListLimit`.
 const MAX_INFOS: usize = 256;
 
 /// A request for one message.
@@ -91,7 +91,7 @@ struct Get {
     no_hdr: bool,
 }
 
-/// A request for the deletion of one message.
+/// A request to delete one message.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Delete {
@@ -99,7 +99,7 @@ struct Delete {
     no_erase: bool,
 }
 
-/// Reads a request, whose subject is given without the prefix.
+/// Parses an API request. `subject` excludes the API prefix.
 pub(super) fn parse_request<'a>(subject: &'a str, payload: &Bytes) -> Action<'a> {
     use ResponseType::{MessageDelete, MessageGet, StreamInfo, StreamPurge};
     let tokens: Vec<&str> = subject.split('.').collect();
@@ -116,7 +116,7 @@ pub(super) fn parse_request<'a>(subject: &'a str, payload: &Bytes) -> Action<'a>
     }
 }
 
-/// What concerns all streams, or is not served.
+/// Parses a request that concerns all streams or is not supported.
 fn other<'a>(subject: &'a str, tokens: &[&'a str], payload: &Bytes) -> Action<'a> {
     let full = [PREFIX, subject].concat();
     match ApiRequest::parse(full.as_bytes(), payload, &Limits::default()) {
@@ -130,7 +130,8 @@ fn other<'a>(subject: &'a str, tokens: &[&'a str], payload: &Bytes) -> Action<'a
     }
 }
 
-/// Streams are made by a node's settings, and nobody delivers to consumers.
+/// Refuses an unsupported request: streams come from the node's settings, and the driver does not
+/// deliver to consumers.
 fn not_served<'a>(tokens: &[&'a str], kind: ResponseType, error: ApiError) -> Action<'a> {
     let creates = kind == ResponseType::StreamCreate;
     let index = if tokens.first() == Some(&"CONSUMER") && tokens.get(1) == Some(&"DURABLE") {
@@ -144,7 +145,7 @@ fn not_served<'a>(tokens: &[&'a str], kind: ResponseType, error: ApiError) -> Ac
     }
 }
 
-/// What upstream answers to a request that it does not know.
+/// nats-server's response to an unknown request.
 pub(super) fn unknown() -> Bytes {
     #[derive(Serialize)]
     struct Unknown {
@@ -161,7 +162,7 @@ type Parsed = Result<(Request, Shape), ApiError>;
 fn purge(payload: &Bytes) -> Parsed {
     let PurgeRequest { before, filter, keep, newer } =
         if is_empty(payload) { PurgeRequest::default() } else { parse(payload)? };
-    // Without a bound that is not understood it would take everything.
+    // Ignoring an unknown field that restricts the purge would delete too much.
     if let Some((field, _)) = newer.iter().next() {
         let why = format!("json: unknown field {field:?}");
         return Err(ApiError::INVALID_JSON.with(&[("err", &why)]));
@@ -200,7 +201,7 @@ fn get(payload: &Bytes) -> Parsed {
 
 fn parse<T: DeserializeOwned>(payload: &[u8]) -> Result<T, ApiError> {
     let read = serde_json::from_slice(payload).and_then(|mut fields: Map<String, Value>| {
-        // To Go it is as if they were not there.
+        // Go's decoder treats a null field as absent.
         fields.retain(|_, value| !value.is_null());
         serde_json::from_value(Value::Object(fields))
     });
@@ -213,7 +214,7 @@ fn is_empty(payload: &[u8]) -> bool {
 }
 
 impl Shape {
-    /// The answer of the API, in a cluster of this name.
+    /// Converts a node's answer into the API response. `cluster` is the cluster's name.
     pub(super) fn of(&self, answer: &Answer, cluster: &str) -> Bytes {
         match (self, answer) {
             (Self::Info, Answer::Json(json)) => info(json, cluster),
@@ -225,7 +226,8 @@ impl Shape {
                 }
             }
             (Self::Message { .. }, Answer::Json(_)) => {
-                // A read is refused as a publish is, with the stream's name beside the error.
+                // A refused read has the format of a refused publish, with the stream's name beside
+                // the error.
                 let error = error_in(answer).unwrap_or(ApiError::BAD_REQUEST);
                 refusal(ResponseType::MessageGet, error)
             }
@@ -237,7 +239,7 @@ impl Shape {
         }
     }
 
-    /// What is said instead of an answer that the NATS server would not take.
+    /// The error sent in place of a response that exceeds the NATS server's `max_payload`.
     pub(super) fn too_large(&self) -> Bytes {
         let why = &"the answer is larger than the NATS server takes";
         let error = ApiError::STREAM_GENERAL.with(&[("err", why)]);
@@ -249,34 +251,34 @@ impl Shape {
     }
 }
 
-/// The error in an answer, if it is one.
+/// Returns the API error in an answer, if there is one.
 pub(super) fn error_in(answer: &Answer) -> Option<ApiError> {
     #[derive(Deserialize)]
     struct Refused {
         error: Option<ApiError>,
     }
     let Answer::Json(json) = answer else { return None };
-    // What a message or a name holds has its quotes escaped.
+    // Avoid parsing most answers. Quotes inside strings are escaped, so only a key can match.
     memchr::memmem::find(json, b"\"error\":")?;
     serde_json::from_slice::<Refused>(json).ok()?.error
 }
 
-/// A stream's information as upstream gives it: without our part, and with the name of the cluster. The
-/// `nats` tool shows leader and replicas of nobody who has none.
+/// Converts stream info to nats-server's format: removes the `jetwake` object and adds the
+/// cluster's name, without which the `nats` CLI shows no leader or replicas.
 fn info(json: &Bytes, cluster: &str) -> Bytes {
     const GROUP: &[u8] = b"\"cluster\":{";
     let (json, end): (&[u8], &[u8]) = match memchr::memmem::rfind(json, b",\"jetwake\":") {
         Some(end) => (&json[..end], b"}"),
         None => (json, b""),
     };
-    // What a configuration has under this name is a text.
+    // A `cluster` key in the stream's configuration has a string value, so it cannot match.
     let Some(group) = memchr::memmem::find(json, GROUP) else { return [json, end].concat().into() };
     let (before, after) = json.split_at(group + GROUP.len());
     let name = format!("\"name\":{},", Value::from(cluster));
     [before, name.as_bytes(), after, end].concat().into()
 }
 
-/// The answer that holds a message.
+/// The response to a request for one message.
 fn message(found: &Message, header: bool) -> Bytes {
     #[derive(Serialize)]
     struct Got<'a> {
@@ -305,12 +307,13 @@ fn message(found: &Message, header: bool) -> Bytes {
     json(&Got { kind: ResponseType::MessageGet, message })
 }
 
-/// The names of streams, as the API gives them.
+/// The response that lists stream names.
 pub(super) fn names(all: Vec<&str>, offset: u64) -> Bytes {
     list(ResponseType::StreamNames, all, offset, MAX_NAMES, Untold::default())
 }
 
-/// What is known of streams, each as [`Shape::Info`] gave it, and the names of the others.
+/// The response that lists stream infos. `all` are results of [`Shape::Info`], and `missing` names
+/// the other streams.
 pub(super) fn infos(all: &[Bytes], missing: &[&str], offset: u64) -> Bytes {
     let read = |info: &Bytes| {
         let mut info = serde_json::from_slice::<Value>(info).ok()?;
@@ -344,7 +347,7 @@ fn list<T: Serialize>(
 }
 
 fn json(value: &impl Serialize) -> Bytes {
-    // Types of our own, whose keys are text.
+    // Serialization cannot fail: all keys in these types are strings.
     serde_json::to_vec(value).unwrap_or_default().into()
 }
 

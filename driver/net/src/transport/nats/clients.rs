@@ -1,10 +1,10 @@
-//! NATS clients of a node's streams: they publish to the subjects of a stream, and its leader
-//! answers; they ask JetStream's API, of which the part in [`api`](super::api) is served.
+//! Serves NATS clients. They publish to a stream's subjects and its leader acknowledges, and they
+//! use the subset of the JetStream API in [`api`](super::api).
 //!
-//! The connection is one of its own, so that neither a flood of messages nor one that the library
-//! cannot read (it leaves the server at a header that is no text) disturbs the peers. A stream's
-//! subjects are subscribed by its leader alone, as upstream's are: while nobody leads, the server says
-//! that nobody is there.
+//! Clients have a separate connection, so that peer traffic is not disturbed by a flood of messages
+//! or by one that async-nats cannot parse (it disconnects on a header that is not UTF-8). As in
+//! nats-server, only a stream's leader subscribes to its subjects, so publishers get "no
+//! responders" while there is no leader.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -33,40 +33,40 @@ use crate::transport::backpressure::RequestWindow;
 use crate::transport::requester::{ClientRequest, Requester, published_bytes};
 use crate::transport::{Bounds, Inbound, Shared};
 
-/// How long to wait for a JetStream that answers where ours would.
+/// Timeout of the probe for another JetStream on the same API subjects.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What NATS clients are served, and where.
+/// The streams to serve to NATS clients, and the server to serve them on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
-    /// Where the clients are.
+    /// The NATS server that the clients connect to.
     pub access: NatsAccess,
     /// All streams of the cluster, in the same order on all its servers.
     pub streams: Vec<ServedStream>,
-    /// Whether questions to JetStream's API are answered; where nats-servers answer them they are not.
+    /// Whether to answer JetStream API requests. Disable it where nats-servers answer them.
     pub api: bool,
 }
 
 /// A stream of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServedStream {
-    /// Its name.
+    /// The stream's name.
     pub name: String,
-    /// Its subjects.
+    /// The stream's subjects.
     pub subjects: Vec<String>,
-    /// Whether this server keeps it.
+    /// Whether this server has a replica of the stream.
     pub kept: bool,
 }
 
-/// The way to NATS clients.
+/// The NATS connection that serves clients.
 #[derive(Debug)]
 pub(in crate::transport) struct ClientsLink {
     clients: Arc<Clients>,
 }
 
 impl ClientsLink {
-    /// Connects, and looks whether a JetStream answers there. The tasks that it needs are added to
-    /// `tasks`.
+    /// Connects, checks that no other JetStream answers the API if this node serves it, and spawns
+    /// the link's tasks on `tasks`.
     pub(in crate::transport) async fn start(
         service: Service,
         shared: &Shared,
@@ -113,7 +113,7 @@ impl ClientsLink {
         Ok(Self { clients })
     }
 
-    /// This node has a role in a stream, and knows a leader or none.
+    /// Records this node's role in a stream and whether it knows a leader.
     pub(in crate::transport) fn note_role(&self, stream: &str, role: Role, has_leader: bool) {
         let Some(index) = self.clients.index(stream) else { return };
         if let Some(leads) = self.clients.leaders.note(index, role, has_leader) {
@@ -122,7 +122,7 @@ impl ClientsLink {
     }
 }
 
-/// Says what became of the connection.
+/// Logs a connection event, and counts dropped messages.
 fn log_event(event: &Event, drops: &Drops) {
     if let Event::SlowConsumer(_) = event {
         drops.client_messages.add(1);
@@ -138,18 +138,18 @@ fn ended(access: &NatsAccess, why: &dyn std::fmt::Display) -> NatsError {
     NatsError::Ended { servers: access.shown_servers(), why: why.to_string() }
 }
 
-/// Two that answer the same request would contradict each other.
+/// Fails if another JetStream answers at `prefix`, because the two would give conflicting answers.
 async fn check_no_jetstream(
     client: &Client,
     access: &NatsAccess,
     prefix: &str,
 ) -> Result<(), NatsError> {
     let probe = client.request(format!("{prefix}INFO"), Bytes::new());
-    // Nobody is there, or only others of ours that do not lead.
+    // An error or a timeout means that no JetStream answers there.
     let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await else { return Ok(()) };
     let not_enabled = [ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
     match api::error_in(&Answer::Json(answer.payload.clone())) {
-        // Another of ours.
+        // Another jetwake node.
         Some(error) if error.is(&ApiError::BAD_REQUEST) => Ok(()),
         Some(error) if not_enabled.iter().any(|one| one.is(&error)) => Ok(()),
         found => {
@@ -160,13 +160,13 @@ async fn check_no_jetstream(
     }
 }
 
-/// All NATS clients, as the node sees them.
+/// The single [`Requester`] that represents all NATS clients.
 #[derive(Debug)]
 struct Clients {
     streams: Vec<ServedStream>,
-    /// Who leads them.
+    /// The known leadership of each stream.
     leaders: StreamLeaders,
-    /// The name of our cluster.
+    /// The name of this node's cluster.
     cluster: String,
     prefix: String,
     operations: mpsc::UnboundedSender<Operation>,
@@ -183,28 +183,28 @@ struct PendingRequest {
     shape: Shape,
 }
 
-/// Where an answer goes.
+/// The destination of an answer.
 #[derive(Debug)]
 enum Reply {
-    /// To whoever listens there; nobody if the client wants no answer.
+    /// The client's reply subject; `None` if the client wants no answer.
     Client(Option<async_nats::Subject>),
-    /// Into the list of which it is a part.
+    /// The stream list that the answer is a part of.
     List(Arc<List>),
 }
 
-/// A list of streams whose parts come one by one.
+/// A stream list response that is assembled from one info answer per stream.
 #[derive(Debug)]
 struct List {
     reply: Option<async_nats::Subject>,
     offset: u64,
     parts: Mutex<Vec<Bytes>>,
-    /// How many parts there will be.
+    /// The number of parts in the complete list.
     expected_parts: usize,
-    /// The names of those that are not kept here.
+    /// The names of the streams that have no replica on this node.
     missing: Vec<String>,
 }
 
-/// What is to be done on the connection, in order.
+/// An operation for the [`Worker`] to perform on the connection.
 #[derive(Debug)]
 enum Operation {
     Leadership { index: usize, leads: bool },
@@ -213,11 +213,11 @@ enum Operation {
 
 impl Clients {
     fn enqueue(&self, operation: Operation) {
-        // The worker ends with the transport.
+        // The worker stops only when the transport does.
         let _ = self.operations.send(operation);
     }
 
-    /// Gives an answer of the node to whoever waits for it.
+    /// Routes one of the node's answers to its client or stream list.
     fn route_answer(&self, answer: &Answer, reply: Reply, shape: Shape) {
         match reply {
             Reply::List(list) => {
@@ -227,7 +227,7 @@ impl Clients {
             }
             Reply::Client(None) => {}
             Reply::Client(_) if matches!(answer, Answer::Silent(_)) => {}
-            // Who leads answers, if anybody does; this was too late or too early.
+            // This node is not the leader yet, or no longer. The leader answers, if there is one.
             Reply::Client(_) if not_leading(answer) => {}
             Reply::Client(reply) => {
                 let answer = shape.of(answer, &self.cluster);
@@ -238,7 +238,7 @@ impl Clients {
 
     fn reply(&self, reply: Option<async_nats::Subject>, answer: Bytes, shape: Shape) {
         if let Some(to) = reply {
-            // Until it has left.
+            // The answer counts against the window until it is published.
             self.window.acquire(1, answer.len());
             self.enqueue(Operation::Answer { to, answer, shape });
         }
@@ -256,11 +256,12 @@ impl Clients {
     async fn wait_for_capacity(&self) {
         let Bounds { client_requests, client_bytes, .. } = *self.bounds;
         self.window.wait(|count, weight| count < client_requests && weight < client_bytes).await;
-        // Others may wait for the same.
+        // Pass the wakeup on to any other waiting task.
         self.window.wake();
     }
 
-    /// Hands messages of clients to the node until it no longer leads.
+    /// Forwards published messages to the event loop. The task is aborted when the node loses
+    /// leadership.
     async fn forward_publishes(
         self: Arc<Self>,
         index: usize,
@@ -269,8 +270,8 @@ impl Clients {
     ) {
         while let Some(first) = subscriber.next().await {
             self.wait_for_capacity().await;
-            // Nothing is waited for from here on: with the leadership this ends where it waits, and what is
-            // open by then would stay so.
+            // No await may follow this one: the task can be aborted at any await, and requests that
+            // were admitted but not sent would never leave the window.
             let Ok(permit) = inbound.reserve().await else { return };
             let mut requests = Vec::new();
             let mut next = Some(first);
@@ -288,7 +289,7 @@ impl Clients {
         }
     }
 
-    /// Hands requests to the API to the node, or answers them.
+    /// Answers API requests, or forwards them to the event loop.
     async fn serve_api(
         self: Arc<Self>,
         mut subscriber: Subscriber,
@@ -316,12 +317,14 @@ impl Clients {
         }
     }
 
-    /// What the node is asked for the answer; none if that waits for who leads, as this question has not yet.
+    /// Handles an API request, and returns the requests that the node must process to answer it.
+    /// Returns `None` if it must be deferred to let a leader answer first, which happens only if it
+    /// has not `waited` yet.
     fn handle_api_request(&self, message: &Message, waited: bool) -> Option<Vec<ClientRequest>> {
         let nothing = Some(Vec::new());
         let Some(subject) = message.subject.strip_prefix(&self.prefix) else { return nothing };
         let reply = message.reply.clone();
-        // Who starts wants to know at once whether somebody else is there.
+        // A starting node probes this subject for another JetStream, so answer at once.
         if subject == "INFO" {
             self.reply(reply, api::unknown(), Shape::Unchanged);
             return nothing;
@@ -367,7 +370,7 @@ impl Clients {
         nothing
     }
 
-    /// The streams that take messages of a subject, if one is given.
+    /// The streams whose subjects overlap the request's subject filter, or all if it has none.
     fn matching<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (usize, &'a ServedStream)> {
         let subject = part.subject.as_bytes();
         let overlaps = move |stream: &ServedStream| {
@@ -377,7 +380,7 @@ impl Clients {
         self.streams.iter().enumerate().filter(move |(_, stream)| overlaps(stream))
     }
 
-    /// Asks for what is known of each stream that is kept here.
+    /// Starts a stream list: returns an info request for each matching stream with a local replica.
     fn list(&self, reply: Option<async_nats::Subject>, part: &Part) -> Vec<ClientRequest> {
         let (kept, others): (Vec<_>, Vec<_>) =
             self.matching(part).partition(|(_, stream)| stream.kept);
@@ -403,7 +406,7 @@ impl Clients {
 }
 
 impl List {
-    /// Takes a part; the last one makes it whole.
+    /// Adds a part, and returns the complete answer if it was the last one.
     fn add(&self, part: Bytes) -> Option<Bytes> {
         let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
         parts.push(part);
@@ -431,8 +434,8 @@ fn not_leading(answer: &Answer) -> bool {
     api::error_in(answer).is_some_and(|error| error.is(&ApiError::CLUSTER_NOT_LEADER))
 }
 
-/// The header as NATS writes it. The library tells the fields in no order, and they are sorted by their
-/// names, so that the same fields are the same bytes.
+/// Encodes headers as a NATS header block. async-nats does not keep their order, so they are sorted
+/// by name to make the encoding deterministic.
 #[doc(hidden)]
 pub fn header_block(fields: &HeaderMap) -> Bytes {
     let mut sorted: Vec<(&str, _)> =
@@ -450,12 +453,12 @@ pub fn header_block(fields: &HeaderMap) -> Bytes {
     block.into()
 }
 
-/// Does what is ordered, in order.
+/// Performs operations on the connection, in order.
 struct Worker {
     client: Client,
     clients: Arc<Clients>,
     inbound: mpsc::Sender<Inbound>,
-    /// Of the streams that this node leads; when they go the subscriptions end.
+    /// The subscription tasks of each stream that this node leads. Dropping them unsubscribes.
     listeners: BTreeMap<usize, JoinSet<()>>,
 }
 
@@ -499,7 +502,7 @@ impl Worker {
 
     async fn answer(&self, to: async_nats::Subject, answer: Bytes, shape: &Shape) {
         if self.client.connection_state() != State::Connected {
-            // Once it is back, who asked has given up.
+            // The client will have timed out before a reconnect.
             return self.clients.drops.answers.add(1);
         }
         let max_payload = self.client.max_payload();

@@ -1,10 +1,11 @@
 //! Peers reached through a NATS server, on the subjects that nats-servers use among themselves.
 //!
-//! One connection carries all groups of a node. What the core listens to is subscribed, one subject
-//! at a time and each once; what it sends is published once, however many peers it is for. Nothing
-//! rests on what arrives: while the connection is away, and at each bound, messages are dropped and
-//! counted, as on any network. The server does not tell who published a message, so the core
-//! believes what the message says of its sender: let nobody else publish on `$NRG.>` and `$JSC.>`.
+//! One connection carries all groups of a node. Each subject that the core subscribes to gets one
+//! subscription, and each message is published once, however many peers it is for. Delivery is not
+//! guaranteed: during a disconnection and at each limit, messages are dropped and counted.
+//!
+//! NATS does not identify a message's publisher, so the core trusts the sender named in the
+//! message. Allow only peers to publish on `$NRG.>` and `$JSC.>`.
 
 mod access;
 mod api;
@@ -38,21 +39,21 @@ use super::counters::{Counters, Drops};
 use super::{Inbound, Shared};
 use crate::LOG;
 
-/// Messages of one subscription that are handed on together at most.
+/// Maximum messages from one subscription in a batch for the event loop.
 const MAX_BATCH: usize = 256;
 
-/// The way to all peers.
+/// The NATS connection to all peers.
 #[derive(Debug)]
 pub(super) struct NatsLink {
     client: Client,
     operations: mpsc::UnboundedSender<Operation>,
     waiting: Arc<AtomicUsize>,
-    /// Bytes that may wait to be published.
+    /// Maximum bytes queued for publishing.
     queue_limit: usize,
     counters: Arc<Counters>,
 }
 
-/// What is to be done on the connection, in order.
+/// An operation for the [`Worker`] to perform on the connection.
 #[derive(Debug)]
 enum Operation {
     Publish { subject: Subject, reply: Option<Subject>, payload: Bytes },
@@ -61,7 +62,7 @@ enum Operation {
 }
 
 impl NatsLink {
-    /// Connects. The tasks that it needs are added to `tasks`.
+    /// Connects, and spawns the link's tasks on `tasks`.
     pub(super) async fn start(
         access: &NatsAccess,
         shared: &Shared,
@@ -89,7 +90,7 @@ impl NatsLink {
         Ok(Self { client, operations, waiting, queue_limit, counters })
     }
 
-    /// Publishes a message once for all whom it is for. At the bound it is dropped.
+    /// Publishes a message once for all its recipients, or drops it if the queue is full.
     pub(super) fn send(&self, subject: &Subject, reply: Option<&Subject>, payload: &Bytes) {
         let length = weight(subject, payload);
         if self.waiting.load(Ordering::Relaxed).saturating_add(length) > self.queue_limit {
@@ -100,17 +101,17 @@ impl NatsLink {
         self.enqueue(Operation::Publish { subject, reply, payload });
     }
 
-    /// Listens to a subject.
+    /// Subscribes to a subject.
     pub(super) fn subscribe(&self, subject: Subject) {
         self.enqueue(Operation::Subscribe(subject));
     }
 
-    /// Listens to a subject no longer.
+    /// Unsubscribes from a subject.
     pub(super) fn unsubscribe(&self, subject: Subject) {
         self.enqueue(Operation::Unsubscribe(subject));
     }
 
-    /// Waits until all that was sent has left.
+    /// Waits until all queued messages have been written.
     pub(super) async fn flushed(&self) {
         while self.waiting.load(Ordering::Relaxed) > 0 {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -121,17 +122,17 @@ impl NatsLink {
     }
 
     fn enqueue(&self, operation: Operation) {
-        // The worker ends with the transport.
+        // The worker stops only when the transport does.
         let _ = self.operations.send(operation);
     }
 }
 
-/// Bytes that a waiting message is counted with.
+/// The bytes that a message counts against the queue's limit.
 fn weight(subject: &Subject, payload: &Bytes) -> usize {
     subject.as_bytes().len() + payload.len()
 }
 
-/// Says what became of the connection.
+/// Logs or counts a connection event.
 fn log_event(event: &Event, counters: &Counters) {
     match event {
         Event::Connected => tracing::info!(target: LOG, "connected to the NATS server"),
@@ -141,7 +142,8 @@ fn log_event(event: &Event, counters: &Counters) {
     }
 }
 
-/// Does what is ordered, in order: whoever is asked for an answer finds its inbox open.
+/// Performs operations in order, so that an inbox is subscribed before a request that names it is
+/// published.
 struct Worker {
     client: Client,
     subjects: SubjectMap,
@@ -174,7 +176,7 @@ impl Worker {
 
     async fn publish(&self, subject: &Subject, reply: Option<&Subject>, payload: Bytes) {
         if self.client.connection_state() != State::Connected {
-            // Once it is back, what is said now is old.
+            // The message would be stale after a reconnect.
             return self.counters.messages_unconnected.add(1);
         }
         let length = payload.len();
@@ -220,7 +222,7 @@ impl Worker {
     }
 }
 
-/// Hands on what a subscription brings. When it is aborted the subscription ends.
+/// Forwards a subscription's messages to the event loop. Aborting the task unsubscribes.
 async fn forward(
     mut subscriber: Subscriber,
     subjects: SubjectMap,
@@ -231,7 +233,7 @@ async fn forward(
         let mut messages = Vec::new();
         let mut next = Some(first);
         while let Some(message) = next {
-            // The server answers for those who are not there; silence says as much.
+            // Skip status messages such as "no responders": the core relies on timeouts instead.
             if message.status.is_none() {
                 messages.push(subjects.peer_message(message));
             }
@@ -247,10 +249,10 @@ async fn forward(
     }
 }
 
-/// What subjects of the core are called on the server.
+/// Maps between the core's subjects and those on the NATS server.
 #[derive(Clone, Debug)]
 struct SubjectMap {
-    /// With its last dot.
+    /// The subject prefix, including its trailing dot.
     prefix: Option<String>,
 }
 

@@ -1,12 +1,15 @@
-//! Which node answers a question of a NATS client.
+//! Decides which node responds to an API request from a NATS client.
 //!
-//! The rule: who leads a stream answers what is asked about it, at once. While nobody leads it, all that keep it
-//! answer half a second later, so that a new leader comes first; not before they could have heard of one. What
-//! concerns no stream is answered in the same way by who leads the first stream that a node knows to be led. Who
-//! asked takes the first answer.
+//! A stream's leader responds to requests about it at once. While the stream has no leader, all its
+//! replicas respond after half a second, so that a new leader can respond first. A replica that has
+//! just started stays silent until it could have learned of a leader.
 //!
-//! Upstream: `isGroupLeaderless` and `sendDelayedAPIErrResponse`; there the leader of the meta group answers what
-//! concerns no stream.
+//! A request that concerns no stream goes to the leader of the first stream that a node knows to
+//! have a leader: at once for the cluster's first stream, otherwise after the same delay. The
+//! client uses the first response.
+//!
+//! Upstream: `isGroupLeaderless` and `sendDelayedAPIErrResponse`. There, the meta leader responds
+//! to requests that concern no stream.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -19,34 +22,34 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::transport::Bounds;
 
-/// How long who does not lead waits before it answers.
+/// Delay before a node responds in place of a leader.
 const RESPONSE_DELAY: Duration = Duration::from_millis(500);
 
-/// Who leads a stream, as far as this node knows.
+/// This node's knowledge of a stream's leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Leader {
-    /// It does not keep the stream, or has not read its disk.
+    /// The node has no replica of the stream, or has not read its disk yet.
     #[default]
     Unknown,
-    /// It has just started, and could not have heard of anybody.
+    /// The node has just started, and cannot have learned of a leader yet.
     Starting,
     Nowhere,
     Elsewhere,
     Here,
 }
 
-/// When a node answers.
+/// The time at which this node responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Respond {
     /// At once.
     Now,
-    /// If nobody leads a while later either.
+    /// After a delay, unless another node is responsible by then.
     Later,
-    /// Another does.
+    /// Not at all: the request is left to another node.
     Never,
 }
 
-/// Who leads the streams of the cluster, in their order.
+/// The known leadership of each stream, in the order of the cluster's streams.
 #[derive(Debug)]
 pub(super) struct StreamLeaders {
     streams: Mutex<Vec<Leader>>,
@@ -57,7 +60,8 @@ impl StreamLeaders {
         Self { streams: Mutex::new(vec![Leader::default(); streams]) }
     }
 
-    /// This node has a role in a stream, and knows a leader or none; whether it leads now, if that is news.
+    /// Records this node's role in a stream and whether it knows a leader. Returns whether the node
+    /// is now the leader, if that has changed.
     pub(super) fn note(&self, index: usize, role: Role, has_leader: bool) -> Option<bool> {
         let mut streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         let before = streams[index];
@@ -71,7 +75,7 @@ impl StreamLeaders {
         ((now == Leader::Here) != (before == Leader::Here)).then_some(now == Leader::Here)
     }
 
-    /// When it answers what is asked about a stream.
+    /// Decides when this node responds to a request about a stream.
     pub(super) fn for_stream(&self, index: usize) -> Respond {
         match self.streams.lock().unwrap_or_else(PoisonError::into_inner)[index] {
             Leader::Here => Respond::Now,
@@ -80,7 +84,7 @@ impl StreamLeaders {
         }
     }
 
-    /// When it answers what concerns no stream.
+    /// Decides when this node responds to a request that concerns no stream.
     pub(super) fn for_cluster(&self) -> Respond {
         let streams = self.streams.lock().unwrap_or_else(PoisonError::into_inner);
         let led = streams.iter().position(|led| matches!(led, Leader::Here | Leader::Elsewhere));
@@ -93,7 +97,8 @@ impl StreamLeaders {
     }
 }
 
-/// Questions that wait for a leader, each for as long as the others.
+/// Requests that are deferred to let a leader respond first. All have the same delay, so the queue
+/// is ordered by deadline.
 #[derive(Debug, Default)]
 pub(super) struct DeferredRequests {
     waiting: VecDeque<(Instant, Message)>,
@@ -101,7 +106,7 @@ pub(super) struct DeferredRequests {
 }
 
 impl DeferredRequests {
-    /// Keeps a question; not one for which there is no room, and which nobody answers then.
+    /// Defers a request, or drops it without a response if the queue is full.
     pub(super) fn add(&mut self, message: Message, bounds: &Bounds) {
         let bytes = self.bytes + message.payload.len();
         if self.waiting.len() < bounds.client_requests && bytes <= bounds.client_bytes {
@@ -110,7 +115,7 @@ impl DeferredRequests {
         }
     }
 
-    /// The next one whose time has come. Loses none if it is not waited for to the end.
+    /// Waits for the next request whose delay has elapsed. Cancel safe.
     pub(super) async fn due(&mut self) -> Message {
         if let Some((due, _)) = self.waiting.front() {
             sleep_until(*due).await;
