@@ -120,8 +120,10 @@ async fn connect_if_leader(
         return Ok(client);
     }
     let (found, expected) = match &*leader {
-        "" => ("nobody leads".into(), "the leader"),
-        leader => (format!("{leader} leads"), "the leader; its node has to be named, too"),
+        "" => ("a replica without a leader".into(), "the leader"),
+        leader => {
+            (format!("a follower of {leader}"), "the leader; add its address to the list of nodes")
+        }
     };
     Err((Miss::NotLeader, ClientError::Answer { node: client.node.clone(), found, expected }))
 }

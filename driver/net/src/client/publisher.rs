@@ -301,7 +301,7 @@ impl Publisher {
         }
         self.pop_completed();
         if !is_leader {
-            self.lose_leader("it leads no more");
+            self.lose_leader("the node is no longer the leader");
         }
         busy || !is_leader
     }
@@ -309,16 +309,16 @@ impl Publisher {
 
 fn outcome(answer: &Answer) -> Result<Stored, ApiError> {
     let Answer::Json(json) = answer else {
-        return Err(ApiError::new(500, 0, "the answer to a publish is no JSON"));
+        return Err(ApiError::new(500, 0, "the answer to a publish is not JSON"));
     };
     if json.is_empty() {
-        return Err(ApiError::new(400, 0, "only to be traced: it was checked, and not stored"));
+        return Err(ApiError::new(400, 0, "trace-only message: checked but not stored"));
     }
     match serde_json::from_slice(json) {
         // A refusal also has a sequence, which is zero.
         Ok(stored @ Stored { sequence: 1.., .. }) => Ok(stored),
         _ => Err(refusal(json)
-            .unwrap_or_else(|| ApiError::new(500, 0, "the answer to a publish cannot be read"))),
+            .unwrap_or_else(|| ApiError::new(500, 0, "cannot parse the answer to a publish"))),
     }
 }
 

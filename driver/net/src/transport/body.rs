@@ -88,7 +88,7 @@ pub fn decode_one<'a, T: Deserialize<'a>>(frame: &'a Frame) -> Result<T, FrameEr
     let mut values = Values { frame, rest: &frame.body };
     let value = values.next_value()?;
     if !values.rest.is_empty() {
-        return Err(values.error(&format!("{} bytes behind the end", values.rest.len())));
+        return Err(values.error(&format!("{} trailing bytes", values.rest.len())));
     }
     Ok(value)
 }

@@ -86,7 +86,7 @@ pub fn check_name(name: &str) -> Result<(), CertificateError> {
     let why = if name.eq_ignore_ascii_case("ca") {
         "ca.pem and ca.key are the files of the certificate authority"
     } else if !can_be_certified(name) {
-        "it cannot stand in a certificate, expected a DNS name"
+        "it is not valid in a certificate, expected a DNS name"
     } else {
         return Ok(());
     };

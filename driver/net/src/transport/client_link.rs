@@ -196,7 +196,7 @@ impl Requester for ClientLink {
 }
 
 /// The error sent in place of an answer that exceeds the client's size limit.
-const TOO_LARGE: &[u8] = br#"{"error":{"code":500,"description":"the answer is larger than the client takes: ask for fewer bytes"}}"#;
+const TOO_LARGE: &[u8] = br#"{"error":{"code":500,"description":"the answer exceeds the client's size limit: request fewer bytes"}}"#;
 
 #[cfg(test)]
 mod tests {

@@ -40,16 +40,16 @@ pub enum ConnectionError {
     Closed,
     /// Nothing was received within this timeout.
     #[doc(alias = "Timeout")]
-    #[error("nothing was heard for {0:?}")]
+    #[error("timed out: nothing received for {0:?}")]
     Silent(std::time::Duration),
     /// A newer connection from the same peer replaced this one.
     #[error("replaced by a newer connection")]
     Replaced,
     /// The handshake was too slow, and was evicted in favour of newer connections.
-    #[error("gave way to newer connections before both sides knew each other")]
+    #[error("handshake evicted by newer connections")]
     Displaced,
     /// This node is shutting down.
-    #[error("this node stops")]
+    #[error("this node is shutting down")]
     Stopping,
     /// The peer was removed from this node's peers, or has a new address.
     #[error("the peer was removed, or has a new address")]

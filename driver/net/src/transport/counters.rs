@@ -56,7 +56,7 @@ impl fmt::Display for Counters {
         write!(
             f,
             "connections accepted {} refused {}, frames refused {}, bytes received {} sent {}, \
-             messages received {} unheard {} refused {} sent {} unconnected {} over bound {}, \
+             messages received {} no subscriber {} refused {} sent {} unconnected {} queue full {}, \
              requests {}",
             self.connections_accepted.get(),
             self.connections_refused.get(),

@@ -86,14 +86,14 @@ pub enum FrameError {
         found: u8,
     },
     /// The frame's kind is not allowed at this point of the connection.
-    #[error("{found:?} frame out of place")]
+    #[error("unexpected {found:?} frame")]
     Unexpected {
         /// The kind.
         found: Kind,
     },
     /// The frame exceeds the connection's size limit. This is detected before memory is allocated
     /// for it.
-    #[error("frame of {found} bytes is more than the {limit} allowed")]
+    #[error("frame of {found} bytes exceeds the limit of {limit} bytes")]
     TooLong {
         /// The length that the header claims.
         found: usize,

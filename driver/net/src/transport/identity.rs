@@ -59,7 +59,8 @@ impl Identity {
     /// are the server names that the caller knows.
     pub(super) fn check_server(&self, name: &str, servers: &[String]) -> Result<(), String> {
         let Self { common_name, dns_names, .. } = self;
-        let refuse = |why| Err(format!("the certificate is not one of {name:?}: {why}"));
+        let refuse =
+            |why| Err(format!("the certificate does not identify the server {name:?}: {why}"));
         if !self.is_server {
             return refuse(format!("it belongs to the client {common_name:?}"));
         }

@@ -47,7 +47,7 @@ pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
                 Ok((stream, address)) => {
                     let Some(displaced) = handshakes.begin() else {
                         shared.counters.connections_refused.add(1);
-                        tracing::warn!(target: LOG, %address, "refused: too many handshakes at a time");
+                        tracing::warn!(target: LOG, %address, "refused: too many concurrent handshakes");
                         continue;
                     };
                     let (shared, clients) = (Arc::clone(&shared), Arc::clone(&clients));

@@ -238,7 +238,7 @@ pub struct Transport {
     #[cfg(feature = "nats")]
     clients: Option<nats::ClientsLink>,
     address: SocketAddr,
-    #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "they end when it is dropped"))]
+    #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "held to abort them on drop"))]
     tasks: JoinSet<()>,
 }
 
@@ -420,7 +420,7 @@ impl Transport {
             Err(NotTaken::TooLarge) => {
                 self.shared.drops.messages_unsendable.add(1);
                 let subject = envelope.subject.escape_ascii();
-                tracing::error!(target: LOG, peer = peer.name, %subject, "message dropped: larger than the peer takes");
+                tracing::error!(target: LOG, peer = peer.name, %subject, "message dropped: exceeds the peer's size limit");
             }
         }
     }

@@ -31,7 +31,7 @@ pub enum NotTaken {
     #[error("the send queue is full")]
     Full,
     /// The item exceeds the other side's size limit.
-    #[error("the item is larger than the other side takes")]
+    #[error("the item exceeds the other side's size limit")]
     TooLarge,
 }
 

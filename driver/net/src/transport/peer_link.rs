@@ -135,7 +135,7 @@ impl PeerLink {
                         ended = distrusted(reloads, proof.as_ref()) => ended,
                     };
                     self.outbox.close();
-                    tracing::warn!(target: LOG, peer = self.name, address = self.address, "lost: {ended}");
+                    tracing::warn!(target: LOG, peer = self.name, address = self.address, "connection lost: {ended}");
                     if shared.inbound.send(Inbound::Disconnected(self.id)).await.is_err() {
                         return;
                     }

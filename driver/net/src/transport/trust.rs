@@ -18,7 +18,7 @@ use super::identity::Identity;
 use super::pem;
 use super::tls::TlsError;
 
-pub(super) const AUTHORITY: &str = "the certificate of an authority in PEM";
+pub(super) const AUTHORITY: &str = "a CA certificate in PEM";
 pub(super) const REVOCATIONS: &str = "valid revocation lists in PEM";
 
 /// The verifiers for both sides of a connection.

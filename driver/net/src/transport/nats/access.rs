@@ -106,8 +106,7 @@ pub enum NatsError {
     },
     /// The server's `max_payload` is too small to replicate any message.
     #[error(
-        "NATS server {servers}: takes messages of {found} bytes at most (max_payload), expected more \
-         than {}",
+        "NATS server {servers}: max_payload is {found} bytes, expected more than {}",
         REPLICATION_OVERHEAD
     )]
     SmallMessages {
@@ -207,7 +206,7 @@ impl NatsAccess {
         }
         let max = ByteCount::new(max);
         if limits.message > max {
-            tracing::info!(target: LOG, "messages may have {max} bytes, by the max_payload of the server");
+            tracing::info!(target: LOG, "message size limited to {max} bytes by the NATS server's max_payload");
         }
         Ok(Limits {
             message: limits.message.min(max),

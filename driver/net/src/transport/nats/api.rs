@@ -233,7 +233,7 @@ impl Shape {
             }
             (_, Answer::Json(json)) => json.clone(),
             (_, other) => {
-                tracing::error!(target: LOG, "an answer of another kind than was asked for: {other:?}");
+                tracing::error!(target: LOG, "unexpected kind of answer: {other:?}");
                 unknown()
             }
         }
@@ -241,7 +241,7 @@ impl Shape {
 
     /// The error sent in place of a response that exceeds the NATS server's `max_payload`.
     pub(super) fn too_large(&self) -> Bytes {
-        let why = &"the answer is larger than the NATS server takes";
+        let why = &"the answer exceeds the NATS server's max_payload";
         let error = ApiError::STREAM_GENERAL.with(&[("err", why)]);
         match self {
             Self::Info => refusal(ResponseType::StreamInfo, error),

@@ -128,9 +128,11 @@ fn log_event(event: &Event, drops: &Drops) {
         drops.client_messages.add(1);
     }
     match event {
-        Event::Connected => tracing::info!(target: LOG, "connected to the NATS server of clients"),
-        Event::Disconnected => tracing::warn!(target: LOG, "lost the NATS server of clients"),
-        other => tracing::warn!(target: LOG, "NATS server of clients: {other}"),
+        Event::Connected => tracing::info!(target: LOG, "connected to the NATS server for clients"),
+        Event::Disconnected => {
+            tracing::warn!(target: LOG, "disconnected from the NATS server for clients")
+        }
+        other => tracing::warn!(target: LOG, "NATS server for clients: {other}"),
     }
 }
 
@@ -493,7 +495,7 @@ impl Worker {
                     ));
                 }
                 Err(why) => {
-                    tracing::error!(target: LOG, stream = stream.name, subject, "cannot be listened to: {why}");
+                    tracing::error!(target: LOG, stream = stream.name, subject, "cannot subscribe: {why}");
                 }
             }
         }
@@ -509,7 +511,7 @@ impl Worker {
         let answer = if answer.len() > max_payload { shape.too_large() } else { answer };
         if let Err(why) = self.client.publish(to, answer).await {
             self.clients.drops.answers.add(1);
-            tracing::error!(target: LOG, "an answer was dropped: {why}");
+            tracing::error!(target: LOG, "answer dropped: {why}");
         }
     }
 }

@@ -117,7 +117,7 @@ impl NatsLink {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         if let Err(why) = self.client.flush().await {
-            tracing::debug!(target: LOG, "last messages did not leave: {why}");
+            tracing::debug!(target: LOG, "cannot flush the last messages: {why}");
         }
     }
 
@@ -137,7 +137,7 @@ fn log_event(event: &Event, counters: &Counters) {
     match event {
         Event::Connected => tracing::info!(target: LOG, "connected to the NATS server"),
         Event::SlowConsumer(_) => counters.messages_over_bound.add(1),
-        Event::Disconnected => tracing::warn!(target: LOG, "lost the NATS server"),
+        Event::Disconnected => tracing::warn!(target: LOG, "disconnected from the NATS server"),
         other => tracing::warn!(target: LOG, "NATS server: {other}"),
     }
 }
@@ -184,7 +184,7 @@ impl Worker {
         let reply = reply.map(|reply| self.subjects.to_server(reply)).transpose();
         let (Ok(to), Ok(reply)) = (to, reply) else {
             self.drops.messages_unsendable.add(1);
-            return tracing::error!(target: LOG, %subject, "message dropped: a subject is no text");
+            return tracing::error!(target: LOG, %subject, "message dropped: a subject is not valid UTF-8");
         };
         let published = match reply {
             Some(reply) => self.client.publish_with_reply(to, reply, payload).await,
@@ -217,7 +217,7 @@ impl Worker {
                     before.abort();
                 }
             }
-            Err(why) => tracing::error!(target: LOG, %subject, "cannot be listened to: {why}"),
+            Err(why) => tracing::error!(target: LOG, %subject, "cannot subscribe: {why}"),
         }
     }
 }
