@@ -7,7 +7,7 @@ use jetwake::wire::{
 
 use super::bounded::Bounded;
 use super::limits::limits;
-use super::words::{consumer_assignment, consumer_step, operation, printable};
+use super::summary::{consumer_assignment, consumer_step, operation, printable};
 
 /// Who puts entries into words, and remembers what they assign.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use super::bounded::Bounded;
 use super::entries::Entries;
 use super::limits::limits;
 use super::subjects::kind_on;
-use super::words::{operation, printable};
+use super::summary::{operation, printable};
 
 /// The kind of what is no message between peers.
 pub(crate) const UNKNOWN: &str = "unknown";

@@ -21,10 +21,10 @@ mod lines;
 mod output;
 mod paint;
 mod raft_kinds;
-mod story;
 mod stream_kinds;
 mod subjects;
-mod words;
+mod summary;
+mod timeline;
 
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(crate) use bounded::Bounded;
 pub(crate) use exchange::{Exchange, Heard, Said};
 pub(crate) use lines::RecordingReader;
 pub(crate) use paint::Paint;
-pub(crate) use story::{head, json_of, line};
+pub(crate) use timeline::{head, json_of, line};
 
 /// Say what captured NATS cluster bytes mean.
 ///
@@ -155,8 +155,8 @@ pub fn run(
         return Ok(());
     }
     if let Some(path) = trace {
-        let filter = story::Filter { groups: group, kinds: kind };
-        return story::tell(RecordingReader::open(path)?, out, filter, *json, &paint);
+        let filter = timeline::Filter { groups: group, kinds: kind };
+        return timeline::tell(RecordingReader::open(path)?, out, filter, *json, &paint);
     }
     let Some(hex) = hex else {
         if !kind.is_empty() {
