@@ -23,7 +23,7 @@ use super::{AdoptError, failed};
 /// Where the leader of the meta group is heard.
 const APPENDS: &str = "$NRG.AE._meta_";
 /// How long to wait for the leader, which is heard each second, and for each part of its log.
-const SILENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Reads all assignments of streams, in the name of a member that is dead.
 pub(super) async fn read(
@@ -31,43 +31,43 @@ pub(super) async fn read(
     member: PeerId,
 ) -> Result<Vec<StreamAssignment>, AdoptError> {
     let mut appends = client.subscribe(APPENDS).await.map_err(failed)?;
-    let (heard, replies) = loop {
+    let (latest, replies) = loop {
         let message = next(&mut appends, "has no leader that is heard").await?;
         let Some(replies) = message.reply else { continue };
-        let heard = AppendEntry::decode(&message.payload)?;
-        if heard.commit > Index::ZERO {
-            break (heard, replies);
+        let latest = AppendEntry::decode(&message.payload)?;
+        if latest.commit > Index::ZERO {
+            break (latest, replies);
         }
     };
     let digits = PeerId::from_name(&client.new_inbox());
     let inbox = format!("$NRG.CR.{digits}");
     let mut log = client.subscribe(inbox.clone()).await.map_err(failed)?;
-    let lacks_all =
+    let rejection =
         AppendResponse { term: Term::ZERO, index: Index::ZERO, peer: member, success: false };
-    let asked = client.publish_with_reply(replies, inbox, lacks_all.to_bytes());
-    asked.await.map_err(failed)?;
-    let mut read = Read::default();
-    while read.through < heard.commit {
+    let sent = client.publish_with_reply(replies, inbox, rejection.to_bytes());
+    sent.await.map_err(failed)?;
+    let mut read = Assignments::default();
+    while read.through < latest.commit {
         let message = next(&mut log, "does not hand out its log").await?;
-        read.take(&AppendEntry::decode(&message.payload)?, heard.commit)?;
+        read.take(&AppendEntry::decode(&message.payload)?, latest.commit)?;
     }
     Ok(read.streams.into_values().collect())
 }
 
 async fn next(from: &mut Subscriber, otherwise: &str) -> Result<async_nats::Message, AdoptError> {
-    let silent = || AdoptError::Meta(format!("{otherwise} within {SILENCE:?}"));
-    timeout(SILENCE, from.next()).await.map_err(|_| silent())?.ok_or_else(silent)
+    let silent = || AdoptError::Meta(format!("{otherwise} within {TIMEOUT:?}"));
+    timeout(TIMEOUT, from.next()).await.map_err(|_| silent())?.ok_or_else(silent)
 }
 
 /// What was read so far.
 #[derive(Default)]
-struct Read {
+struct Assignments {
     through: Index,
     /// By account and name.
     streams: BTreeMap<(String, String), StreamAssignment>,
 }
 
-impl Read {
+impl Assignments {
     /// Takes a part of the log; what is not committed does not count.
     fn take(&mut self, part: &AppendEntry, commit: Index) -> Result<(), WireError> {
         let limits = Limits::default();
@@ -140,7 +140,7 @@ mod tests {
         let snapshot = MetaSnapshot { streams: vec![held("A"), held("B")] };
         let snapshot = snapshot.encode().expect("small");
         let commit = Index::new(8);
-        let mut read = Read::default();
+        let mut read = Assignments::default();
         read.take(&part(5, &[(EntryKind::Snapshot, snapshot)]), commit).expect("a snapshot");
         assert_eq!(read.through, Index::new(5));
         let more = [

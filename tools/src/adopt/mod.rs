@@ -23,11 +23,13 @@ use jetwake::subject::Subject;
 use jetwake::wire::{ClientInfo, StreamAssignment, WireError};
 use thiserror::Error;
 
+#[doc(hidden)]
+pub use AdoptTarget as Wish;
 pub use servers::returned;
 
 /// Whose role is taken over, and of which stream.
 #[derive(Clone, Debug, Default)]
-pub struct Wish {
+pub struct AdoptTarget {
     /// The stream.
     pub stream: String,
     /// The account that the stream is in; not needed if no other has a stream of this name.
@@ -118,19 +120,19 @@ pub enum AdoptError {
 ///
 /// # Errors
 /// [`AdoptError`] says what stands against it.
-pub async fn role(client: &Client, wish: &Wish) -> Result<Role, AdoptError> {
+pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptError> {
     let servers::Cluster { alive, members } = servers::cluster(client).await?;
-    if alive.contains(&wish.server) {
-        return Err(AdoptError::Alive(wish.server.clone()));
+    if alive.contains(&target.server) {
+        return Err(AdoptError::Alive(target.server.clone()));
     }
-    let me = PeerId::from_name(&wish.server);
+    let me = PeerId::from_name(&target.server);
     // Whoever speaks to the leader of the meta group in another name is added to it, as a member that never answers.
     if !members.is_empty() && !members.contains_key(&me.to_string()) {
-        return Err(AdoptError::NotAMember(wish.server.clone()));
+        return Err(AdoptError::NotAMember(target.server.clone()));
     }
     let assigned = assignments::read(client, me).await?;
-    let stream = find(assigned, wish)?;
-    let known = alive.iter().chain(&wish.others).chain([&wish.server]);
+    let stream = find(assigned, target)?;
+    let known = alive.iter().chain(&target.others).chain([&target.server]);
     let known: BTreeMap<_, _> =
         known.map(|name| (PeerId::from_name(name), name.as_str())).collect();
     // The meta leader knows the names of dead servers too, unless it has restarted since.
@@ -142,16 +144,16 @@ pub async fn role(client: &Client, wish: &Wish) -> Result<Role, AdoptError> {
     let peers = &stream.group.peers;
     let members: Vec<String> = peers.iter().map(name_of).collect();
     if !peers.contains(&me) {
-        let (server, members) = (wish.server.clone(), members.join(", "));
-        return Err(AdoptError::NoReplica { server, stream: wish.stream.clone(), members });
+        let (server, members) = (target.server.clone(), members.join(", "));
+        return Err(AdoptError::NoReplica { server, stream: target.stream.clone(), members });
     }
     if peers.len() == 1 {
-        return Err(AdoptError::OnlyReplica(wish.stream.clone()));
+        return Err(AdoptError::OnlyReplica(target.stream.clone()));
     }
     let down = peers.iter().filter(|id| {
         let runs = known.get(id).is_some_and(|name| alive.contains(*name));
         // A replica that was brought up to date needs no more than names.
-        **id != me && !(runs || wish.resumes && known.contains_key(id))
+        **id != me && !(runs || target.resumes && known.contains_key(id))
     });
     let down: Vec<String> = down.map(name_of).collect();
     if !down.is_empty() {
@@ -164,19 +166,22 @@ pub async fn role(client: &Client, wish: &Wish) -> Result<Role, AdoptError> {
 }
 
 /// The assignment that is meant, if we can act on it.
-fn find(assigned: Vec<StreamAssignment>, wish: &Wish) -> Result<StreamAssignment, AdoptError> {
+fn find(
+    assigned: Vec<StreamAssignment>,
+    target: &AdoptTarget,
+) -> Result<StreamAssignment, AdoptError> {
     let account = |one: &StreamAssignment| ClientInfo::account_of(one.client.as_ref()).to_owned();
-    let meant = |one: &StreamAssignment| {
-        one.config.name == wish.stream
-            && wish.account.as_ref().is_none_or(|wanted| *wanted == account(one))
+    let is_target = |one: &StreamAssignment| {
+        one.config.name == target.stream
+            && target.account.as_ref().is_none_or(|wanted| *wanted == account(one))
     };
-    let mut found: Vec<_> = assigned.into_iter().filter(meant).collect();
+    let mut found: Vec<_> = assigned.into_iter().filter(is_target).collect();
     if found.len() > 1 {
         let accounts: Vec<_> = found.iter().map(account).collect();
-        let (stream, accounts) = (wish.stream.clone(), accounts.join(", "));
+        let (stream, accounts) = (target.stream.clone(), accounts.join(", "));
         return Err(AdoptError::SeveralAccounts { stream, accounts });
     }
-    let found = found.pop().ok_or_else(|| AdoptError::NoStream(wish.stream.clone()))?;
+    let found = found.pop().ok_or_else(|| AdoptError::NoStream(target.stream.clone()))?;
     let why = if let Some(unsupported) = &found.unsupported {
         Some(unsupported.reason.clone())
     } else if found.config.mirror.is_some() || !found.config.sources.is_empty() {
@@ -185,7 +190,7 @@ fn find(assigned: Vec<StreamAssignment>, wish: &Wish) -> Result<StreamAssignment
         None
     };
     match why {
-        Some(why) => Err(AdoptError::Unsupported { stream: wish.stream.clone(), why }),
+        Some(why) => Err(AdoptError::Unsupported { stream: target.stream.clone(), why }),
         None => Ok(found),
     }
 }

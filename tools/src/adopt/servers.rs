@@ -20,21 +20,21 @@ const PING: &str = "$SYS.REQ.SERVER.PING";
 /// What every server says of itself from time to time, and when it starts.
 const STATS: &str = "$SYS.SERVER.*.STATSZ";
 /// How long to wait for answers.
-const ANSWERS: Duration = Duration::from_millis(1500);
+const PING_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How often to ask who is back.
-const AGAIN: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_secs(2);
 /// Among what a server can: it reads snapshots of streams in their binary form.
 const BINARY_SNAPSHOTS: u64 = 1 << 1;
 
 /// What a server says of itself, as far as it matters here.
 #[derive(Deserialize)]
-struct Says {
+struct ServerStatus {
     server: Server,
 }
 
 /// The way to what the leader of the meta group says of its members.
 #[derive(Deserialize)]
-struct Leads {
+struct LeaderStatus {
     statsz: Stats,
 }
 
@@ -79,7 +79,7 @@ struct Server {
 }
 
 fn server_in(message: &Message) -> Option<Server> {
-    serde_json::from_slice(&message.payload).ok().map(|says: Says| says.server)
+    serde_json::from_slice(&message.payload).ok().map(|status: ServerStatus| status.server)
 }
 
 /// Which servers there are, and which of them run.
@@ -88,10 +88,10 @@ pub(super) async fn cluster(client: &Client) -> Result<Cluster, AdoptError> {
     let mut answers = client.subscribe(inbox.clone()).await.map_err(failed)?;
     client.publish_with_reply(PING, inbox, Bytes::new()).await.map_err(failed)?;
     let mut cluster = Cluster::default();
-    let until = Instant::now() + ANSWERS;
+    let until = Instant::now() + PING_TIMEOUT;
     while let Ok(Some(answer)) = timeout_at(until, answers.next()).await {
         cluster.alive.extend(server_in(&answer).map(|server| server.name));
-        if let Ok(Leads { statsz }) = serde_json::from_slice(&answer.payload) {
+        if let Ok(LeaderStatus { statsz }) = serde_json::from_slice(&answer.payload) {
             cluster
                 .members
                 .extend(statsz.jetstream.meta.replicas.into_iter().map(|one| (one.peer, one.name)));
@@ -117,28 +117,29 @@ pub async fn returned(
     let mut stats = client.subscribe(STATS).await.map_err(failed)?;
     let inbox = client.new_inbox();
     let mut answers = client.subscribe(inbox.clone()).await.map_err(failed)?;
-    let mut again = tokio::time::interval(AGAIN);
+    let mut interval = tokio::time::interval(PING_INTERVAL);
     loop {
-        let heard = tokio::select! {
-            _ = again.tick() => {
-                let asked = client.publish_with_reply(PING, inbox.clone(), Bytes::new());
-                asked.await.map_err(failed)?;
+        let received = tokio::select! {
+            _ = interval.tick() => {
+                let sent = client.publish_with_reply(PING, inbox.clone(), Bytes::new());
+                sent.await.map_err(failed)?;
                 continue;
             }
-            heard = stats.next() => heard,
-            heard = answers.next() => heard,
+            received = stats.next() => received,
+            received = answers.next() => received,
         };
-        let heard = heard.ok_or_else(|| failed("the subscription ended"))?;
-        let Some(heard) = server_in(&heard) else { continue };
-        if heard.name == server {
+        let received = received.ok_or_else(|| failed("the subscription ended"))?;
+        let Some(received) = server_in(&received) else { continue };
+        if received.name == server {
             return Ok(());
         }
-        let (peer, binary) = (PeerId::from_name(&heard.name), heard.flags & BINARY_SNAPSHOTS != 0);
+        let (peer, binary) =
+            (PeerId::from_name(&received.name), received.flags & BINARY_SNAPSHOTS != 0);
         if known.insert(peer, binary) != Some(binary) {
             if !binary {
                 tracing::warn!(
                     "{} reads snapshots of streams in their older form only",
-                    heard.name
+                    received.name
                 );
             }
             reads_binary(peer, binary);

@@ -27,7 +27,7 @@ pub(super) fn stream(message: &Message) -> Outcome {
             ("action", action.into()),
             ("stream", assignment.config.name.into()),
             ("sync", assignment.sync.into()),
-            ("json", json_of(&message.bytes)),
+            ("json", json_document(&message.bytes)),
         ],
         reencoded,
     );
@@ -50,7 +50,7 @@ pub(super) fn consumer(message: &Message) -> Outcome {
             let document = decode_stream(&message.bytes.slice(1..), limits.decompressed.get())?;
             text(document.trim_ascii())
         }
-        _ => json_of(&message.bytes),
+        _ => json_document(&message.bytes),
     };
     let mut decoded = Decoded::new(
         [
@@ -100,7 +100,7 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
 }
 
 /// The document behind the op byte.
-fn json_of(bytes: &Bytes) -> Value {
+fn json_document(bytes: &Bytes) -> Value {
     text(bytes.get(1..).unwrap_or_default().trim_ascii())
 }
 

@@ -4,23 +4,23 @@ use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Entries at most. Far more than a cluster has groups, or inboxes that are in use.
-const MOST: usize = 16 * 1024;
+const MAX_ENTRIES: usize = 16 * 1024;
 
 /// The map. What was forgotten and is heard of again is known again.
 #[derive(Clone, Debug)]
-pub(crate) struct Bounded<K, V> {
+pub(crate) struct BoundedMap<K, V> {
     entries: BTreeMap<K, V>,
     /// In the order in which they came.
     order: VecDeque<K>,
 }
 
-impl<K, V> Default for Bounded<K, V> {
+impl<K, V> Default for BoundedMap<K, V> {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
-impl<K: Ord + Clone, V> Bounded<K, V> {
+impl<K: Ord + Clone, V> BoundedMap<K, V> {
     pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -39,7 +39,7 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) {
         if self.entries.insert(key.clone(), value).is_none() {
             self.order.push_back(key);
-            if self.order.len() > MOST
+            if self.order.len() > MAX_ENTRIES
                 && let Some(first) = self.order.pop_front()
             {
                 self.entries.remove(&first);
@@ -73,18 +73,18 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bounded, MOST};
+    use super::{BoundedMap, MAX_ENTRIES};
 
     #[test]
     fn what_came_first_goes_at_the_bound() {
-        let mut map = Bounded::default();
-        for key in 0..=MOST {
+        let mut map = BoundedMap::default();
+        for key in 0..=MAX_ENTRIES {
             map.insert(key, key);
             map.insert(key, key + 1);
         }
         assert_eq!(map.get(&0), None);
         assert_eq!(map.get(&1), Some(&2));
-        assert_eq!(map.iter().count(), MOST);
+        assert_eq!(map.iter().count(), MAX_ENTRIES);
         *map.get_or_insert_with(&0, || 0) += 7;
         assert_eq!((map.get(&0), map.get(&1)), (Some(&7), None));
         map.retain(|key, _| *key == 0);

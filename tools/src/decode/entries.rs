@@ -5,31 +5,31 @@ use jetwake::wire::{
     ConsumerAssignment, ConsumerOp, Entry, EntryKind, Op, PeerState, StreamAssignment, StreamOp,
 };
 
-use super::bounded::Bounded;
+use super::bounded::BoundedMap;
 use super::limits::limits;
 use super::summary::{consumer_assignment, consumer_step, operation, printable};
 
 /// Who puts entries into words, and remembers what they assign.
 #[derive(Debug, Default)]
-pub(super) struct Entries {
+pub(super) struct EntryDescriber {
     /// The groups of streams, by the subject where they serve catchups.
-    syncs: Bounded<String, String>,
+    syncs: BoundedMap<String, String>,
 }
 
-impl Entries {
+impl EntryDescriber {
     /// The first of many entries.
-    pub(super) fn several(&mut self, entries: &[Entry]) -> String {
+    pub(super) fn describe_all(&mut self, entries: &[Entry]) -> String {
         const SHOWN: usize = 3;
-        let mut words: Vec<String> =
-            entries.iter().take(SHOWN).map(|entry| self.one(entry)).collect();
+        let mut descriptions: Vec<String> =
+            entries.iter().take(SHOWN).map(|entry| self.describe(entry)).collect();
         if entries.len() > SHOWN {
-            words.push(format!("{} more", entries.len() - SHOWN));
+            descriptions.push(format!("{} more", entries.len() - SHOWN));
         }
-        words.join(", ")
+        descriptions.join(", ")
     }
 
     /// An entry: what it asks for, who the members are, or how large a snapshot is.
-    pub(super) fn one(&mut self, entry: &Entry) -> String {
+    pub(super) fn describe(&mut self, entry: &Entry) -> String {
         match entry.kind {
             EntryKind::Normal => self.data(&entry.data),
             EntryKind::PeerState => match PeerState::decode(&entry.data, &limits()) {
@@ -95,13 +95,14 @@ impl Entries {
             Op::StreamResized => "finished resizing",
             _ => "assignment",
         };
-        let words = format!("{what} of stream {name} to {}", printable(&assignment.group.name));
+        let descriptions =
+            format!("{what} of stream {name} to {}", printable(&assignment.group.name));
         self.syncs.insert(assignment.sync, assignment.group.name);
-        words
+        descriptions
     }
 
     /// The group of the stream that serves catchups on this subject.
-    pub(super) fn group_at(&self, subject: &str) -> Option<&String> {
+    pub(super) fn group_for_sync_subject(&self, subject: &str) -> Option<&String> {
         self.syncs.get(subject)
     }
 }

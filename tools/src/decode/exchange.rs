@@ -7,12 +7,12 @@ use bytes::Bytes;
 use jetwake::subject::{Kind, Report, Subject, Token};
 use jetwake::wire::{
     AccountUsage, AppendEntry, AppendResponse, AssignmentReport, CatchupState, Comparison,
-    ComparisonSays, Entry, EntryKind, Op, SnapshotRequest, SnapshotTransfer, StreamOp, SyncRequest,
-    TierUsage, TransferSays, VoteRequest, VoteResponse, WireError,
+    ComparisonMessage, Entry, EntryKind, Op, SnapshotRequest, SnapshotTransfer, StreamOp,
+    SyncRequest, TierUsage, TransferMessage, VoteRequest, VoteResponse, WireError,
 };
 
-use super::bounded::Bounded;
-use super::entries::Entries;
+use super::bounded::BoundedMap;
+use super::entries::EntryDescriber;
 use super::limits::limits;
 use super::subjects::kind_on;
 use super::summary::{operation, printable};
@@ -22,14 +22,14 @@ pub(crate) const UNKNOWN: &str = "unknown";
 
 /// Where a message came, and where its sender awaits an answer; empty if nowhere.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Heard<'a> {
+pub(crate) struct Envelope<'a> {
     pub(crate) subject: &'a str,
     pub(crate) reply: &'a str,
 }
 
 /// A message of the exchange.
 #[derive(Debug, Default)]
-pub(crate) struct Said {
+pub(crate) struct Observation {
     pub(crate) kind: &'static str,
     /// The group that it concerns, if that is known.
     pub(crate) group: Option<String>,
@@ -46,7 +46,7 @@ pub(crate) struct Said {
     /// How far the sender says the log to be committed.
     pub(crate) commit: Option<u64>,
     /// Whether it tells who belongs to the group or should lead it, or replaces its log.
-    pub(crate) weighty: bool,
+    pub(crate) significant: bool,
     /// Whether its bytes are not of its kind.
     pub(crate) malformed: bool,
     /// Whether it is of the sort that comes all the time.
@@ -67,11 +67,11 @@ struct Inbox {
 /// What has been heard so far.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
-    inboxes: Bounded<String, Inbox>,
+    inboxes: BoundedMap<String, Inbox>,
     /// Catchups of streams, by the token of their acknowledgements.
-    catchups: Bounded<Token, Catchup>,
-    groups: Bounded<String, Group>,
-    entries: Entries,
+    catchups: BoundedMap<Token, Catchup>,
+    groups: BoundedMap<String, Group>,
+    entries: EntryDescriber,
     /// Whether what a known leader appends is put into words, if it is of the sort that comes all the
     /// time.
     terse: bool,
@@ -99,115 +99,122 @@ impl Exchange {
     }
 
     /// Hears a message, and says what it makes of it.
-    pub(crate) fn hear(&mut self, heard: Heard<'_>, bytes: &Bytes) -> Said {
-        let subject = Subject::from(heard.subject.to_owned());
+    pub(crate) fn observe(&mut self, envelope: Envelope<'_>, bytes: &Bytes) -> Observation {
+        let subject = Subject::from(envelope.subject.to_owned());
         let Some(kind) = Kind::parse(&subject) else {
-            return Said {
+            return Observation {
                 kind: UNKNOWN,
-                what: format!("{} bytes on {}", bytes.len(), heard.subject),
+                what: format!("{} bytes on {}", bytes.len(), envelope.subject),
                 routine: true,
-                ..Said::default()
+                ..Observation::default()
             };
         };
-        let mut said = Said { kind: kind_on(&kind, bytes), ..Said::default() };
-        let heard = match kind {
+        let mut observed = Observation { kind: kind_on(&kind, bytes), ..Observation::default() };
+        let result = match kind {
             Kind::AppendEntry(group) => {
-                said.group = Some(group.as_str().to_owned());
-                said.to = Some("all".into());
-                self.append_entry(&mut said, heard, bytes, true)
+                observed.group = Some(group.as_str().to_owned());
+                observed.to = Some("all".into());
+                self.append_entry(&mut observed, envelope, bytes, true)
             }
             Kind::RaftCatchup(_) | Kind::RaftCatchupInParts(_) => {
-                self.to_inbox(&mut said, heard.subject);
-                match said.kind {
-                    "snapshot_transfer" => self.snapshot_transfer(&mut said, heard, bytes),
-                    _ => self.append_entry(&mut said, heard, bytes, false),
+                self.to_inbox(&mut observed, envelope.subject);
+                match observed.kind {
+                    "snapshot_transfer" => self.snapshot_transfer(&mut observed, envelope, bytes),
+                    _ => self.append_entry(&mut observed, envelope, bytes, false),
                 }
             }
             Kind::Vote(group) => {
-                said.group = Some(group.as_str().to_owned());
-                self.vote_request(&mut said, heard, bytes)
+                observed.group = Some(group.as_str().to_owned());
+                self.vote_request(&mut observed, envelope, bytes)
             }
             Kind::RaftReply(_) | Kind::CatchupProgress(_) => {
-                self.to_inbox(&mut said, heard.subject);
-                match said.kind {
-                    "append_entry_response" => self.append_response(&mut said, heard, bytes),
-                    "snapshot_request" => self.snapshot_request(&mut said, heard, bytes),
-                    "snapshot_transfer" => self.snapshot_transfer(&mut said, heard, bytes),
+                self.to_inbox(&mut observed, envelope.subject);
+                match observed.kind {
+                    "append_entry_response" => self.append_response(&mut observed, envelope, bytes),
+                    "snapshot_request" => self.snapshot_request(&mut observed, envelope, bytes),
+                    "snapshot_transfer" => self.snapshot_transfer(&mut observed, envelope, bytes),
                     // The answer to that.
-                    "append_entry" => self.append_entry(&mut said, heard, bytes, false),
-                    _ => vote_response(&mut said, bytes),
+                    "append_entry" => self.append_entry(&mut observed, envelope, bytes, false),
+                    _ => vote_response(&mut observed, bytes),
                 }
             }
             Kind::Proposal(group) => {
-                self.to_leader(&mut said, group.as_str());
-                said.what = format!("forwards: {}", self.entries.data(bytes));
+                self.to_leader(&mut observed, group.as_str());
+                observed.what = format!("forwards: {}", self.entries.data(bytes));
                 Ok(())
             }
             Kind::RemovePeer(group) => {
-                self.to_leader(&mut said, group.as_str());
-                said.what = format!("wants {} removed", bytes.escape_ascii());
+                self.to_leader(&mut observed, group.as_str());
+                observed.what = format!("wants {} removed", bytes.escape_ascii());
                 Ok(())
             }
-            Kind::Sync(_) => self.sync_request(&mut said, heard, bytes),
+            Kind::Sync(_) => self.sync_request(&mut observed, envelope, bytes),
             Kind::SyncReply(_) | Kind::ApiReply { .. } => {
-                self.catchup_message(&mut said, heard, bytes)
+                self.catchup_message(&mut observed, envelope, bytes)
             }
             Kind::SyncAck { token, .. } => {
-                self.catchup_ack(&mut said, token, bytes);
+                self.catchup_ack(&mut observed, token, bytes);
                 Ok(())
             }
-            Kind::Comparison(_) => comparison(&mut said, bytes),
+            Kind::Comparison(_) => comparison(&mut observed, bytes),
             Kind::StreamInfo { stream, .. } => {
-                asks_all(&mut said, format!("asks how stream {} is", printable(&stream)));
+                broadcast_request(
+                    &mut observed,
+                    format!("asks how stream {} is", printable(&stream)),
+                );
                 Ok(())
             }
             Kind::ConsumerInfo { stream, consumer, .. } => {
                 let (stream, consumer) = (printable(&stream), printable(&consumer));
-                asks_all(&mut said, format!("asks how consumer {consumer} of {stream} is"));
+                broadcast_request(
+                    &mut observed,
+                    format!("asks how consumer {consumer} of {stream} is"),
+                );
                 Ok(())
             }
             Kind::AccountUsage { account, server } => {
-                said.from = Some(server.to_string());
-                account_usage(&mut said, &account, bytes)
+                observed.from = Some(server.to_string());
+                account_usage(&mut observed, &account, bytes)
             }
-            Kind::Report(report) => assignment_report(&mut said, report, bytes),
+            Kind::Report(report) => assignment_report(&mut observed, report, bytes),
         };
-        if let Err(error) = heard {
-            said.what = error.to_string();
-            (said.alarming, said.malformed) = (true, true);
+        if let Err(error) = result {
+            observed.what = error.to_string();
+            (observed.alarming, observed.malformed) = (true, true);
         }
-        said
+        observed
     }
 
-    fn to_inbox(&self, said: &mut Said, subject: &str) {
+    fn to_inbox(&self, observed: &mut Observation, subject: &str) {
         if let Some(inbox) = self.inboxes.get(subject) {
-            said.to.clone_from(&inbox.owner);
-            said.group.clone_from(&inbox.group);
+            observed.to.clone_from(&inbox.owner);
+            observed.group.clone_from(&inbox.group);
         }
     }
 
-    fn to_leader(&self, said: &mut Said, group: &str) {
-        said.to = self.groups.get(group).and_then(|group| group.leader.clone());
-        said.group = Some(group.to_owned());
+    fn to_leader(&self, observed: &mut Observation, group: &str) {
+        observed.to = self.groups.get(group).and_then(|group| group.leader.clone());
+        observed.group = Some(group.to_owned());
     }
 
     /// Notes whose the reply subject is.
-    fn note_reply(&mut self, heard: Heard<'_>, said: &Said, last: Option<u64>) {
+    fn note_reply(&mut self, envelope: Envelope<'_>, observed: &Observation, last: Option<u64>) {
         // An inbox of peers has one form; what others may name must not fill the memory.
-        let reply = Subject::from(heard.reply.to_owned());
+        let reply = Subject::from(envelope.reply.to_owned());
         let known = |inbox: &Inbox| {
-            (&inbox.owner, &inbox.group, inbox.last) == (&said.from, &said.group, last)
+            (&inbox.owner, &inbox.group, inbox.last) == (&observed.from, &observed.group, last)
         };
-        if !self.inboxes.get(heard.reply).is_some_and(known) && Kind::borrowed(&reply).is_some() {
-            let (owner, group) = (said.from.clone(), said.group.clone());
-            self.inboxes.insert(heard.reply.to_owned(), Inbox { owner, group, last });
+        if !self.inboxes.get(envelope.reply).is_some_and(known) && Kind::borrowed(&reply).is_some()
+        {
+            let (owner, group) = (observed.from.clone(), observed.group.clone());
+            self.inboxes.insert(envelope.reply.to_owned(), Inbox { owner, group, last });
         }
     }
 
     fn append_entry(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
         to_all: bool,
     ) -> Result<(), WireError> {
@@ -215,233 +222,240 @@ impl Exchange {
         let heartbeat = entry.entries.is_empty();
         let previous = entry.previous_index.get();
         let index = if heartbeat { previous } else { previous.saturating_add(1) };
-        said.from = entry.leader.map(|leader| leader.to_string());
-        said.term = Some(entry.term.get());
-        said.index = Some(index);
-        said.commit = Some(entry.commit.get());
-        said.routine = heartbeat;
-        said.weighty = entry.entries.iter().any(|entry| entry.kind != EntryKind::Normal);
-        said.what = if self.terse && to_all && !said.weighty && self.is_routine(said, &entry) {
+        observed.from = entry.leader.map(|leader| leader.to_string());
+        observed.term = Some(entry.term.get());
+        observed.index = Some(index);
+        observed.commit = Some(entry.commit.get());
+        observed.routine = heartbeat;
+        observed.significant = entry.entries.iter().any(|entry| entry.kind != EntryKind::Normal);
+        observed.what = if self.terse
+            && to_all
+            && !observed.significant
+            && self.is_routine(observed, &entry)
+        {
             String::new()
         } else if heartbeat {
             format!("heartbeat, committed to {}", entry.commit)
         } else {
             let entries: Vec<Entry> = entry.entries.iter().collect();
             let verb = if to_all { "appends" } else { "catches up with" };
-            format!("{verb} {}; committed to {}", self.entries.several(&entries), entry.commit)
+            format!("{verb} {}; committed to {}", self.entries.describe_all(&entries), entry.commit)
         };
-        if to_all && let Some(group) = &said.group {
+        if to_all && let Some(group) = &observed.group {
             let group = self.groups.get_or_insert_with(group, Group::default);
-            group.leader.clone_from(&said.from);
+            group.leader.clone_from(&observed.from);
             group.term = entry.term.get();
             group.newest = group.newest.max(index);
         }
-        self.note_reply(heard, said, None);
+        self.note_reply(envelope, observed, None);
         Ok(())
     }
 
     /// Whether its leader is known, and it assigns nothing, which is to be remembered.
-    fn is_routine(&self, said: &Said, entry: &AppendEntry) -> bool {
-        let group = said.group.as_ref().and_then(|group| self.groups.get(group));
+    fn is_routine(&self, observed: &Observation, entry: &AppendEntry) -> bool {
+        let group = observed.group.as_ref().and_then(|group| self.groups.get(group));
         let assigns = |entry: Entry| {
             use Op::{AssignStream, RemoveStream, UpdateStream};
             matches!(Op::of(&entry.data), Ok(AssignStream | UpdateStream | RemoveStream))
         };
-        group.is_some_and(|group| group.leader == said.from && Some(group.term) == said.term)
+        group
+            .is_some_and(|group| group.leader == observed.from && Some(group.term) == observed.term)
             && !entry.entries.iter().any(assigns)
     }
 
     fn append_response(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
         let response = AppendResponse::decode(bytes)?;
-        said.from = Some(response.peer.to_string());
-        said.term = Some(response.term.get());
-        said.index = Some(response.index.get());
-        let newest = said.group.as_ref().and_then(|group| self.groups.get(group));
-        said.gap = newest.map(|group| group.newest.saturating_sub(response.index.get()));
-        said.routine = response.success;
-        said.alarming = !response.success;
-        said.what = match (response.success, heard.reply.is_empty()) {
+        observed.from = Some(response.peer.to_string());
+        observed.term = Some(response.term.get());
+        observed.index = Some(response.index.get());
+        let newest = observed.group.as_ref().and_then(|group| self.groups.get(group));
+        observed.gap = newest.map(|group| group.newest.saturating_sub(response.index.get()));
+        observed.routine = response.success;
+        observed.alarming = !response.success;
+        observed.what = match (response.success, envelope.reply.is_empty()) {
             (true, _) => "has it".into(),
             (false, true) => "refuses".into(),
             (false, false) => "lacks entries, and asks for them".into(),
         };
-        self.note_reply(heard, said, None);
+        self.note_reply(envelope, observed, None);
         Ok(())
     }
 
     fn snapshot_request(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
         let request = SnapshotRequest::decode(bytes)?;
-        said.from = Some(request.peer.to_string());
-        said.term = Some(request.term.get());
-        said.index = Some(request.index.get());
-        said.alarming = true;
-        said.what = "wants a newer snapshot, as its log grows".into();
-        self.note_reply(heard, said, None);
+        observed.from = Some(request.peer.to_string());
+        observed.term = Some(request.term.get());
+        observed.index = Some(request.index.get());
+        observed.alarming = true;
+        observed.what = "wants a newer snapshot, as its log grows".into();
+        self.note_reply(envelope, observed, None);
         Ok(())
     }
 
     /// A leader of our own kind sends a large snapshot in parts, as its follower asks for them.
     fn snapshot_transfer(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
         let SnapshotTransfer { sender, term, snapshot, says } = SnapshotTransfer::decode(bytes)?;
-        said.from = Some(sender.to_string());
-        said.term = Some(term.get());
-        said.weighty = matches!(says, TransferSays::Offer { .. });
-        said.routine = !said.weighty;
-        said.what = match says {
-            TransferSays::Offer { .. } => {
+        observed.from = Some(sender.to_string());
+        observed.term = Some(term.get());
+        observed.significant = matches!(says, TransferMessage::Offer { .. });
+        observed.routine = !observed.significant;
+        observed.what = match says {
+            TransferMessage::Offer { .. } => {
                 format!("offers its snapshot at {}, {} bytes", snapshot.index, snapshot.length)
             }
-            TransferSays::Ask { bytes: 0, .. } => "goes on with the snapshot".into(),
-            TransferSays::Ask { offset, bytes } => {
+            TransferMessage::Ask { bytes: 0, .. } => "goes on with the snapshot".into(),
+            TransferMessage::Ask { offset, bytes } => {
                 format!("asks for {bytes} bytes of the snapshot from {offset}")
             }
-            TransferSays::Part { offset, bytes } => {
+            TransferMessage::Part { offset, bytes } => {
                 let (sent, length) = (bytes.len(), snapshot.length);
                 format!("sends {sent} of {length} bytes of its snapshot, from {offset}")
             }
         };
-        self.note_reply(heard, said, None);
+        self.note_reply(envelope, observed, None);
         Ok(())
     }
 
     fn vote_request(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
         let request = VoteRequest::decode(bytes)?;
-        said.from = Some(request.candidate.to_string());
-        said.to = Some("all".into());
-        said.term = Some(request.term.get());
-        said.index = Some(request.last_index.get());
-        said.what = format!("asks for votes; its log ends in term {}", request.last_term);
-        self.note_reply(heard, said, None);
+        observed.from = Some(request.candidate.to_string());
+        observed.to = Some("all".into());
+        observed.term = Some(request.term.get());
+        observed.index = Some(request.last_index.get());
+        observed.what = format!("asks for votes; its log ends in term {}", request.last_term);
+        self.note_reply(envelope, observed, None);
         Ok(())
     }
 
     fn sync_request(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
-        if let Some(group) = self.entries.group_at(heard.subject).cloned() {
-            self.to_leader(said, &group);
+        if let Some(group) = self.entries.group_for_sync_subject(envelope.subject).cloned() {
+            self.to_leader(observed, &group);
         }
         let request = SyncRequest::decode(bytes, &limits())?;
         let (first, last) = (request.first.get(), request.last.get());
-        said.from = request.peer.map(|peer| peer.to_string());
-        said.index = Some(first);
-        said.gap = Some(last.saturating_sub(first).saturating_add(1));
-        said.what =
+        observed.from = request.peer.map(|peer| peer.to_string());
+        observed.index = Some(first);
+        observed.gap = Some(last.saturating_sub(first).saturating_add(1));
+        observed.what =
             format!("asks for messages {first} to {last}, once {} is applied", request.min_applied);
-        self.note_reply(heard, said, Some(last));
+        self.note_reply(envelope, observed, Some(last));
         Ok(())
     }
 
     fn catchup_message(
         &mut self,
-        said: &mut Said,
-        heard: Heard<'_>,
+        observed: &mut Observation,
+        envelope: Envelope<'_>,
         bytes: &Bytes,
     ) -> Result<(), WireError> {
-        let inbox = self.inboxes.get(heard.subject).cloned().unwrap_or_default();
-        said.to.clone_from(&inbox.owner);
-        said.group.clone_from(&inbox.group);
+        let inbox = self.inboxes.get(envelope.subject).cloned().unwrap_or_default();
+        observed.to.clone_from(&inbox.owner);
+        observed.group.clone_from(&inbox.group);
         let group = inbox.group.as_ref().and_then(|group| self.groups.get(group));
-        said.from = group.and_then(|group| group.leader.clone());
-        let reply = Subject::from(heard.reply.to_owned());
+        observed.from = group.and_then(|group| group.leader.clone());
+        let reply = Subject::from(envelope.reply.to_owned());
         if let Some(Kind::SyncAck { token, .. }) = Kind::borrowed(&reply) {
-            let catchup = Catchup { server: said.from.clone(), inbox: inbox.clone() };
+            let catchup = Catchup { server: observed.from.clone(), inbox: inbox.clone() };
             if self.catchups.get(&token).is_none() {
                 self.catchups.insert(token, catchup);
             }
         }
         if bytes.is_empty() {
-            said.ends = true;
-            said.what = "the catchup ends".into();
+            observed.ends = true;
+            observed.what = "the catchup ends".into();
             return Ok(());
         }
         if CatchupState::is_one(bytes) {
             let state = CatchupState::decode(bytes, &limits())?;
-            said.ends = true;
-            said.what = format!("the catchup ends with its server's state at {}", state.applied);
+            observed.ends = true;
+            observed.what =
+                format!("the catchup ends with its server's state at {}", state.applied);
             return Ok(());
         }
         if Comparison::is_one(bytes) {
-            return comparison(said, bytes);
+            return comparison(observed, bytes);
         }
         if bytes.starts_with(b"{") {
-            said.what = format!("answers in {} bytes", bytes.len());
+            observed.what = format!("answers in {} bytes", bytes.len());
             return Ok(());
         }
         let op = StreamOp::decode(bytes, &limits())?;
-        said.index = match &op {
+        observed.index = match &op {
             StreamOp::Message(message) => Some(message.sequence().get()),
             StreamOp::DeleteRange(range) => range.last().map(jetwake::ids::Sequence::get),
             _ => None,
         };
-        said.gap = inbox.last.zip(said.index).map(|(last, index)| last.saturating_sub(index));
-        said.what = operation(&op);
+        observed.gap =
+            inbox.last.zip(observed.index).map(|(last, index)| last.saturating_sub(index));
+        observed.what = operation(&op);
         Ok(())
     }
 
-    fn catchup_ack(&self, said: &mut Said, token: Token, bytes: &Bytes) {
+    fn catchup_ack(&self, observed: &mut Observation, token: Token, bytes: &Bytes) {
         if let Some(Catchup { server, inbox }) = self.catchups.get(&token) {
-            said.from.clone_from(&inbox.owner);
-            said.to.clone_from(server);
-            said.group.clone_from(&inbox.group);
+            observed.from.clone_from(&inbox.owner);
+            observed.to.clone_from(server);
+            observed.group.clone_from(&inbox.group);
         }
-        said.routine = bytes.is_empty();
-        said.alarming = !bytes.is_empty();
-        said.what = match bytes.len() {
+        observed.routine = bytes.is_empty();
+        observed.alarming = !bytes.is_empty();
+        observed.what = match bytes.len() {
             0 => "got it".into(),
             _ => format!("stops the catchup: {}", bytes.escape_ascii()),
         };
     }
 }
 
-fn vote_response(said: &mut Said, bytes: &Bytes) -> Result<(), WireError> {
+fn vote_response(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError> {
     let response = VoteResponse::decode(bytes)?;
-    said.from = Some(response.peer.to_string());
-    said.term = Some(response.term.get());
-    said.alarming = !response.granted;
+    observed.from = Some(response.peer.to_string());
+    observed.term = Some(response.term.get());
+    observed.alarming = !response.granted;
     let vote = if response.granted { "votes for it" } else { "refuses its vote" };
     let log = if response.empty { ", its own log is empty" } else { "" };
-    said.what = format!("{vote}{log}");
+    observed.what = format!("{vote}{log}");
     Ok(())
 }
 
 /// Members of our own kind find out whether they have the same.
-fn comparison(said: &mut Said, bytes: &Bytes) -> Result<(), WireError> {
+fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError> {
     let Comparison { sender, first, last, says } = Comparison::decode(bytes)?;
-    said.from = Some(sender.to_string());
-    said.routine = !matches!(says, ComparisonSays::Differs { .. });
-    said.alarming = !said.routine;
-    said.what = match says {
-        ComparisonSays::Asks { applied } => {
+    observed.from = Some(sender.to_string());
+    observed.routine = !matches!(says, ComparisonMessage::Differs { .. });
+    observed.alarming = !observed.routine;
+    observed.what = match says {
+        ComparisonMessage::Asks { applied } => {
             format!("asks what messages {first} to {last} come to, once {applied} is applied")
         }
-        ComparisonSays::Has { digest, .. } => {
+        ComparisonMessage::Has { digest, .. } => {
             format!("has {} messages from {first} to {last}", digest.messages)
         }
-        ComparisonSays::Differs { of, .. } => {
+        ComparisonMessage::Differs { of, .. } => {
             format!("says that messages {first} to {last} are others at {of} than at most")
         }
     };
@@ -449,31 +463,39 @@ fn comparison(said: &mut Said, bytes: &Bytes) -> Result<(), WireError> {
 }
 
 /// Whoever asks does not say who it is.
-fn asks_all(said: &mut Said, what: String) {
-    (said.to, said.what, said.routine) = (Some("all".into()), what, true);
+fn broadcast_request(observed: &mut Observation, what: String) {
+    (observed.to, observed.what, observed.routine) = (Some("all".into()), what, true);
 }
 
-fn account_usage(said: &mut Said, account: &str, bytes: &Bytes) -> Result<(), WireError> {
+fn account_usage(
+    observed: &mut Observation,
+    account: &str,
+    bytes: &Bytes,
+) -> Result<(), WireError> {
     let usage = AccountUsage::decode(bytes, &limits())?;
     let tiers = || std::iter::once(&usage.first).chain(&usage.others);
     let sum = |of: fn(&TierUsage) -> i64| tiers().map(of).fold(0, i64::saturating_add);
     let (memory, storage) = (sum(|tier| tier.memory), sum(|tier| tier.storage));
     let account = printable(account);
-    said.to = Some("all".into());
-    said.what = format!("{account} uses {memory} bytes of its memory, {storage} of its disk");
-    said.routine = true;
+    observed.to = Some("all".into());
+    observed.what = format!("{account} uses {memory} bytes of its memory, {storage} of its disk");
+    observed.routine = true;
     Ok(())
 }
 
 /// What a server tells the leader of the meta group of what is assigned to it.
-fn assignment_report(said: &mut Said, report: Report, bytes: &Bytes) -> Result<(), WireError> {
-    let told = AssignmentReport::decode(bytes, &limits())?;
-    let of = match &told.consumer {
-        Some(name) => format!("consumer {} of {}", printable(name), printable(&told.stream)),
-        None => format!("stream {}", printable(&told.stream)),
+fn assignment_report(
+    observed: &mut Observation,
+    report: Report,
+    bytes: &Bytes,
+) -> Result<(), WireError> {
+    let decoded = AssignmentReport::decode(bytes, &limits())?;
+    let of = match &decoded.consumer {
+        Some(name) => format!("consumer {} of {}", printable(name), printable(&decoded.stream)),
+        None => format!("stream {}", printable(&decoded.stream)),
     };
-    said.to = Some("the meta leader".into());
-    said.what = match (report, told.error()) {
+    observed.to = Some("the meta leader".into());
+    observed.what = match (report, decoded.error()) {
         (_, Some(error)) => format!("cannot have {of}: {}", printable(&error.to_string())),
         (Report::StreamResult | Report::ConsumerResult, None) => format!("has {of}"),
         (Report::StreamReconcile | Report::ConsumerReconcile, None) => {
@@ -482,7 +504,7 @@ fn assignment_report(said: &mut Said, report: Report, bytes: &Bytes) -> Result<(
         (Report::ConsumerCreate, None) => format!("wants {of} assigned, which is there"),
         (Report::ConsumerDelete, None) => format!("wants {of} removed"),
     };
-    said.alarming = told.error().is_some();
+    observed.alarming = decoded.error().is_some();
     Ok(())
 }
 
@@ -494,37 +516,37 @@ mod tests {
     use super::*;
 
     /// What is made of an append entry of this term with one entry.
-    fn hear(exchange: &mut Exchange, term: u64, entry: (EntryKind, &[u8])) -> Said {
+    fn observe(exchange: &mut Exchange, term: u64, entry: (EntryKind, &[u8])) -> Observation {
         let mut builder = AppendEntryBuilder::new();
         assert!(builder.push(entry.0, entry.1));
         let (term, index) = (Term::new(term), Index::new(7));
         let leader = Some(PeerId::from_name("n1"));
         let bytes = builder.finish(leader, term, index, term, index, term);
-        let heard = Heard { subject: "$NRG.AE.S-R3F-abcdefgh", reply: "$NRG.R.abcdefgh" };
-        exchange.hear(heard, &bytes)
+        let envelope = Envelope { subject: "$NRG.AE.S-R3F-abcdefgh", reply: "$NRG.R.abcdefgh" };
+        exchange.observe(envelope, &bytes)
     }
 
     #[test]
     fn who_is_terse_has_words_for_what_is_told() {
         const MESSAGE: (EntryKind, &[u8]) = (EntryKind::Normal, b"\x04and a message");
         let mut exchange = Exchange::terse();
-        assert!(hear(&mut exchange, 1, MESSAGE).what.starts_with("appends "), "a new leader");
-        let known = hear(&mut exchange, 1, MESSAGE);
+        assert!(observe(&mut exchange, 1, MESSAGE).what.starts_with("appends "), "a new leader");
+        let known = observe(&mut exchange, 1, MESSAGE);
         assert_eq!((&known.what[..], known.index, known.commit), ("", Some(8), Some(7)));
-        assert!(hear(&mut exchange, 2, MESSAGE).what.starts_with("appends "), "a new term");
-        let transfer = hear(&mut exchange, 2, (EntryKind::LeaderTransfer, b"abcdefgh"));
+        assert!(observe(&mut exchange, 2, MESSAGE).what.starts_with("appends "), "a new term");
+        let transfer = observe(&mut exchange, 2, (EntryKind::LeaderTransfer, b"abcdefgh"));
         assert!(transfer.what.contains("leadership to abcdefgh"), "{}", transfer.what);
         let config = StreamConfig::new("S".to_owned(), vec!["s".to_owned()]);
         let mut assigned = StreamAssignment { config, ..StreamAssignment::default() };
         (assigned.sync, assigned.group.name) = ("$JSC.SYNC.abcdefgh".into(), "S-R3F-x".into());
         let assigned = (EntryKind::Normal, &assigned.encode_assign()[..]);
-        let assigned = hear(&mut exchange, 2, assigned);
+        let assigned = observe(&mut exchange, 2, assigned);
         assert!(assigned.what.contains("assignment of stream S"), "{}", assigned.what);
-        assert!(exchange.entries.group_at("$JSC.SYNC.abcdefgh").is_some());
+        assert!(exchange.entries.group_for_sync_subject("$JSC.SYNC.abcdefgh").is_some());
 
         let mut wordy = Exchange::default();
         for _ in 0..2 {
-            assert!(hear(&mut wordy, 1, MESSAGE).what.starts_with("appends "));
+            assert!(observe(&mut wordy, 1, MESSAGE).what.starts_with("appends "));
         }
     }
 
@@ -534,7 +556,7 @@ mod tests {
         let mut exchange = Exchange::default();
         let assigned =
             ConsumerAssignment { name: "C".into(), stream: "S".into(), ..<_>::default() };
-        for (data, told) in [
+        for (data, decoded) in [
             (Bytes::from_static(b"\x08\x02\x03"), "acknowledgement of message 3"),
             (Bytes::from_static(b"\x07\x02\x03\x02\x00"), "delivery of message 3, attempt 2"),
             (Bytes::from_static(b"\x0a\x05\0\0\0\0\0\0\0"), "going on at message 5"),
@@ -545,8 +567,8 @@ mod tests {
             (assigned.encode_assign_compressed(), "assignment of consumer C of S"),
             (assigned.encode_remove(), "removal of consumer C of S"),
         ] {
-            let said = hear(&mut exchange, 1, (EntryKind::Normal, &data));
-            assert_eq!(said.what, format!("appends {told}; committed to 7"));
+            let observed = observe(&mut exchange, 1, (EntryKind::Normal, &data));
+            assert_eq!(observed.what, format!("appends {decoded}; committed to 7"));
         }
     }
 
@@ -554,19 +576,22 @@ mod tests {
     #[test]
     fn a_wish_for_a_snapshot_and_the_snapshot_are_told() {
         let mut exchange = Exchange::default();
-        hear(&mut exchange, 3, (EntryKind::Normal, b"\x04and a message"));
+        observe(&mut exchange, 3, (EntryKind::Normal, b"\x04and a message"));
         let (term, index, peer) = (Term::new(3), Index::new(2), PeerId::from_name("n2"));
         let wish = SnapshotRequest { term, index, peer }.to_bytes();
-        let heard = Heard { subject: "$NRG.R.abcdefgh", reply: "$NRG.R.snapshot" };
-        let said = exchange.hear(heard, &wish);
+        let envelope = Envelope { subject: "$NRG.R.abcdefgh", reply: "$NRG.R.snapshot" };
+        let observed = exchange.observe(envelope, &wish);
         let n1 = Some(PeerId::from_name("n1").to_string());
-        assert_eq!((said.kind, &said.to, said.index), ("snapshot_request", &n1, Some(2)));
+        assert_eq!(
+            (observed.kind, &observed.to, observed.index),
+            ("snapshot_request", &n1, Some(2))
+        );
         let mut builder = AppendEntryBuilder::new();
         assert!(builder.push(EntryKind::Snapshot, b"state"));
         let bytes = builder.finish(PeerId::from_name("n1"), term, index, term, index, term);
-        let said = exchange.hear(Heard { subject: "$NRG.R.snapshot", reply: "" }, &bytes);
-        assert_eq!((said.kind, said.malformed), ("append_entry", false));
-        assert_eq!((said.from, said.to), (n1, Some(peer.to_string())));
+        let observed = exchange.observe(Envelope { subject: "$NRG.R.snapshot", reply: "" }, &bytes);
+        assert_eq!((observed.kind, observed.malformed), ("append_entry", false));
+        assert_eq!((observed.from, observed.to), (n1, Some(peer.to_string())));
     }
 
     /// Real servers end a catchup with nothing, ours with their state.
@@ -574,9 +599,9 @@ mod tests {
     fn a_catchup_ends_with_nothing_or_with_a_state() {
         let mut exchange = Exchange::default();
         let mut ends = |bytes: &'static [u8]| {
-            let heard = Heard { subject: "$JSC.R.abcdefgh", reply: "" };
-            let said = exchange.hear(heard, &Bytes::from_static(bytes));
-            (said.ends, said.what)
+            let envelope = Envelope { subject: "$JSC.R.abcdefgh", reply: "" };
+            let observed = exchange.observe(envelope, &Bytes::from_static(bytes));
+            (observed.ends, observed.what)
         };
         assert_eq!(ends(b""), (true, "the catchup ends".into()));
         let state = b"\xff\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\

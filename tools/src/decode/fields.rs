@@ -121,11 +121,11 @@ fn explain_field(
 ) -> io::Result<()> {
     let name = paint.quiet(&format!("{name:width$}"));
     let elements: Vec<String> = match value {
-        Value::Array(values) => values.iter().take(ELEMENTS).map(brief).collect(),
+        Value::Array(values) => values.iter().take(MAX_ELEMENTS).map(brief).collect(),
         Value::Object(values) => {
             let element =
                 |(key, value): (&String, &Value)| format!("{}: {}", printable(key), brief(value));
-            values.iter().take(ELEMENTS).map(element).collect()
+            values.iter().take(MAX_ELEMENTS).map(element).collect()
         }
         _ => Vec::new(),
     };
@@ -136,23 +136,23 @@ fn explain_field(
         writeln!(out, "  {name}  {element}")?;
     }
     let all = value.as_array().map(Vec::len).or_else(|| value.as_object().map(Map::len));
-    match all.unwrap_or_default().saturating_sub(ELEMENTS) {
+    match all.unwrap_or_default().saturating_sub(MAX_ELEMENTS) {
         0 => Ok(()),
         more => writeln!(out, "  {name}  and {more} more"),
     }
 }
 
 /// Elements of a list that people are shown.
-const ELEMENTS: usize = 20;
+const MAX_ELEMENTS: usize = 20;
 /// Characters of a value that people are shown.
-const CHARACTERS: usize = 2_000;
+const MAX_CHARACTERS: usize = 2_000;
 
 fn brief(value: &Value) -> String {
     let text = match value {
         Value::String(text) => text.clone(),
         value => value.to_string(),
     };
-    match text.char_indices().nth(CHARACTERS) {
+    match text.char_indices().nth(MAX_CHARACTERS) {
         Some((end, _)) => format!("{}...", printable(&text[..end])),
         None => printable(&text).into_owned(),
     }

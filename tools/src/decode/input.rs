@@ -63,13 +63,13 @@ impl<R: Read> LineReader<R> {
 
     /// Continues a line that was [`Line::TooLong`], under a higher limit.
     pub(super) fn extend(&mut self, line: &mut Vec<u8>, max: usize) -> io::Result<Line> {
-        let room = max.saturating_sub(line.len()) as u64;
-        let read = self.input.by_ref().take(room).read_until(b'\n', line)?;
+        let remaining = max.saturating_sub(line.len()) as u64;
+        let read = self.input.by_ref().take(remaining).read_until(b'\n', line)?;
         if !std::mem::replace(&mut self.started, true) && line.starts_with(BOM) {
             line.drain(..BOM.len());
         }
         let complete = line.pop_if(|byte| *byte == b'\n').is_some();
-        self.mid_line = !complete && read as u64 == room;
+        self.mid_line = !complete && read as u64 == remaining;
         Ok(if complete {
             line.pop_if(|byte| *byte == b'\r');
             Line::Complete

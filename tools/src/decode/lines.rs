@@ -24,7 +24,7 @@ const MAX_QUOTE: usize = 400;
 
 /// A line of input; what else it has is not looked at.
 #[derive(Deserialize)]
-struct Question<'a> {
+struct InputLine<'a> {
     kind: String,
     #[serde(borrow)]
     hex: Cow<'a, str>,
@@ -40,7 +40,7 @@ struct GroupField {
 
 /// A line of output.
 #[derive(Serialize)]
-struct Answer<'a> {
+struct OutputLine<'a> {
     kind: Option<Cow<'a, str>>,
     ok: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,15 +52,15 @@ struct Answer<'a> {
 }
 
 /// Answers every line with a line, and fails at the end if any line did not decode.
-pub(super) fn answer(input: impl BufRead, mut out: impl Write) -> Result<(), DecodeError> {
+pub(super) fn decode_lines(input: impl BufRead, mut out: impl Write) -> Result<(), DecodeError> {
     let (mut input, mut line) = (LineReader::new(input), Vec::new());
     let (mut failed, mut first_failed) = (0_u64, None);
     for number in 1_u64.. {
         let ok = match read_line(&mut input, &mut line)? {
             Line::End => break,
-            Line::TooLong => write_answer(&mut out, None, Err(too_long()))?,
+            Line::TooLong => write_result(&mut out, None, Err(too_long()))?,
             _ if line.trim_ascii().is_empty() => true,
-            _ => answer_line(&line, &mut out)?,
+            _ => decode_line(&line, &mut out)?,
         };
         if !ok {
             failed += 1;
@@ -74,38 +74,38 @@ pub(super) fn answer(input: impl BufRead, mut out: impl Write) -> Result<(), Dec
     }))
 }
 
-fn answer_line(line: &[u8], out: &mut impl Write) -> io::Result<bool> {
-    let question: Question<'_> = match serde_json::from_slice(line) {
-        Ok(question) => question,
+fn decode_line(line: &[u8], out: &mut impl Write) -> io::Result<bool> {
+    let parsed: InputLine<'_> = match serde_json::from_slice(line) {
+        Ok(parsed) => parsed,
         Err(error) => {
             let error = DecodeError::Input(format!("not a line with kind and hex: {error}"));
-            return write_answer(out, None, Err(error));
+            return write_result(out, None, Err(error));
         }
     };
-    let decoded = unhex(&question.hex).and_then(|bytes| {
-        let in_fields = || question.fields?.group?.as_str().map(str::to_owned);
-        let group = question.group.or_else(in_fields);
-        kinds::decode(&question.kind, &Message { bytes, group })
+    let decoded = unhex(&parsed.hex).and_then(|bytes| {
+        let in_fields = || parsed.fields?.group?.as_str().map(str::to_owned);
+        let group = parsed.group.or_else(in_fields);
+        kinds::decode(&parsed.kind, &Message { bytes, group })
     });
-    write_answer(out, Some(&question.kind), decoded)
+    write_result(out, Some(&parsed.kind), decoded)
 }
 
 /// Writes the fields or the error, and returns whether the message decoded.
-pub(super) fn write_answer(
+pub(super) fn write_result(
     out: &mut impl Write,
     kind: Option<&str>,
     decoded: Result<Decoded, DecodeError>,
 ) -> io::Result<bool> {
     let kind = kind.map(|kind| shorten(kind, MAX_QUOTE));
-    let answer = match decoded {
-        Ok(decoded) => Answer {
+    let output = match decoded {
+        Ok(decoded) => OutputLine {
             kind,
             ok: true,
             fields: Some(decoded.fields),
             reencoded: Some(hex(&decoded.reencoded)),
             error: None,
         },
-        Err(error) => Answer {
+        Err(error) => OutputLine {
             kind,
             ok: false,
             fields: None,
@@ -113,9 +113,9 @@ pub(super) fn write_answer(
             error: Some(shorten(&error.to_string(), MAX_QUOTE).into_owned()),
         },
     };
-    serde_json::to_writer(&mut *out, &answer)?;
+    serde_json::to_writer(&mut *out, &output)?;
     out.write_all(b"\n")?;
-    Ok(answer.ok)
+    Ok(output.ok)
 }
 
 fn too_long() -> DecodeError {
@@ -183,7 +183,7 @@ impl<R: BufRead> RecordingReader<R> {
     }
 
     /// What is wrong with the last line.
-    pub(crate) fn wrong(&self, why: &impl Display) -> DecodeError {
+    pub(crate) fn line_error(&self, why: &impl Display) -> DecodeError {
         let why = why.to_string();
         DecodeError::Input(format!("{}:{}: {}", self.path, self.number, shorten(&why, MAX_QUOTE)))
     }
@@ -195,14 +195,14 @@ impl<R: BufRead> RecordingReader<R> {
             match read_line(&mut self.input, &mut self.line) {
                 Err(error) => return Err(DecodeError::File { path: self.path.clone(), error }),
                 Ok(Line::End) => return Ok(None),
-                Ok(Line::TooLong) => return Err(self.wrong(&too_long())),
+                Ok(Line::TooLong) => return Err(self.line_error(&too_long())),
                 Ok(_) if self.line.trim_ascii().is_empty() => {}
                 Ok(read) => break read,
             }
         };
         match serde_json::from_slice::<Recorded>(&self.line) {
             Ok(recorded) => {
-                let bytes = unhex(&recorded.hex).map_err(|why| self.wrong(&why))?;
+                let bytes = unhex(&recorded.hex).map_err(|why| self.line_error(&why))?;
                 Ok(Some((recorded, bytes)))
             }
             Err(why) if why.is_eof() && self.number > 1 && read == Line::Unterminated => {
@@ -210,7 +210,7 @@ impl<R: BufRead> RecordingReader<R> {
                 tracing::warn!("{at}: ends in the middle of a line, as if the tap was killed");
                 Ok(None)
             }
-            Err(why) => Err(self.wrong(&format!("not a recorded message: {why}"))),
+            Err(why) => Err(self.line_error(&format!("not a recorded message: {why}"))),
         }
     }
 }

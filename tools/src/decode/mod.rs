@@ -45,11 +45,11 @@ pub(crate) use exchange::UNKNOWN;
 #[cfg(feature = "nats")]
 pub(crate) use fields::hex;
 
-pub(crate) use bounded::Bounded;
-pub(crate) use exchange::{Exchange, Heard, Said};
+pub(crate) use bounded::BoundedMap;
+pub(crate) use exchange::{Envelope, Exchange, Observation};
 pub(crate) use lines::RecordingReader;
 pub(crate) use paint::Paint;
-pub(crate) use timeline::{head, json_of, line};
+pub(crate) use timeline::{header, line, to_json};
 
 /// Say what captured NATS cluster bytes mean.
 ///
@@ -156,13 +156,13 @@ pub fn run(
     }
     if let Some(path) = trace {
         let filter = timeline::Filter { groups: group, kinds: kind };
-        return timeline::tell(RecordingReader::open(path)?, out, filter, *json, &paint);
+        return timeline::print(RecordingReader::open(path)?, out, filter, *json, &paint);
     }
     let Some(hex) = hex else {
         if !kind.is_empty() {
             return Err(DecodeError::Usage("--kind: expected --hex or --trace with it".into()));
         }
-        return lines::answer(input, out);
+        return lines::decode_lines(input, out);
     };
     let message = Message { bytes: fields::unhex(hex)?, group: group.first().cloned() };
     let kind = match (subject, kind.as_slice()) {
@@ -171,14 +171,14 @@ pub fn run(
         _ => return Err(DecodeError::Usage("--hex: expected --subject or one --kind".into())),
     };
     if *json {
-        return match lines::write_answer(&mut out, Some(kind), kinds::decode(kind, &message))? {
+        return match lines::write_result(&mut out, Some(kind), kinds::decode(kind, &message))? {
             true => Ok(()),
             false => Err(DecodeError::Input("the message does not decode".into())),
         };
     }
     let mut decoded = kinds::decode(kind, &message)?;
     if kind == "append_entry" {
-        raft_kinds::put_entries_into_words(&mut decoded, &message)?;
+        raft_kinds::describe_entries(&mut decoded, &message)?;
     }
     fields::explain(&mut out, kind, &decoded, &paint)?;
     Ok(())

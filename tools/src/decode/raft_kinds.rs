@@ -4,12 +4,12 @@ use jetwake::ids::GroupName;
 use jetwake::subject::{self, Subject};
 use jetwake::wire::{
     AppendEntry, AppendResponse, Entry, EntryKind, NamedPeer, PeerState, RaftSnapshot,
-    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferSays, VoteRequest, VoteResponse,
+    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest, VoteResponse,
 };
 use serde_json::{Value, json};
 
 use super::DecodeError;
-use super::entries::Entries;
+use super::entries::EntryDescriber;
 use super::fields::{Decoded, binary, list, number, peer, text};
 use super::kinds::Message;
 use super::limits::limits;
@@ -43,15 +43,15 @@ fn entry_fields(entry: &Entry) -> Value {
 }
 
 /// For people: what the entries say, where programs get their bytes.
-pub(super) fn put_entries_into_words(
+pub(super) fn describe_entries(
     decoded: &mut Decoded,
     message: &Message,
 ) -> Result<(), DecodeError> {
-    let mut entries = Entries::default();
+    let mut entries = EntryDescriber::default();
     let message = AppendEntry::decode(&message.bytes)?;
-    let words: Vec<Value> =
-        message.entries.iter().map(|entry| entries.one(&entry).into()).collect();
-    decoded.fields.insert("entries".into(), words.into());
+    let descriptions: Vec<Value> =
+        message.entries.iter().map(|entry| entries.describe(&entry).into()).collect();
+    decoded.fields.insert("entries".into(), descriptions.into());
     Ok(())
 }
 
@@ -109,11 +109,11 @@ pub(super) fn snapshot_transfer(message: &Message) -> Outcome {
         transfer.to_bytes(),
     );
     let says = match &transfer.says {
-        TransferSays::Offer { part } => vec![("says", "offers".into()), ("part", number(*part))],
-        TransferSays::Ask { offset, bytes } => {
+        TransferMessage::Offer { part } => vec![("says", "offers".into()), ("part", number(*part))],
+        TransferMessage::Ask { offset, bytes } => {
             vec![("says", "asks".into()), ("offset", number(*offset)), ("bytes", number(*bytes))]
         }
-        TransferSays::Part { offset, bytes } => {
+        TransferMessage::Part { offset, bytes } => {
             vec![("says", "sends".into()), ("offset", number(*offset)), ("data", binary(bytes))]
         }
     };
@@ -194,11 +194,15 @@ pub(super) fn term_and_vote(message: &Message) -> Outcome {
 
 pub(super) fn raft_file(message: &Message) -> Outcome {
     // A peer state is never as long: its peers have eight bytes each, and ten besides.
-    if message.bytes.len() == TERM_AND_VOTE { term_and_vote(message) } else { peer_state(message) }
+    if message.bytes.len() == TERM_AND_VOTE_LEN {
+        term_and_vote(message)
+    } else {
+        peer_state(message)
+    }
 }
 
 /// Bytes of a term and a vote.
-const TERM_AND_VOTE: usize = 16;
+const TERM_AND_VOTE_LEN: usize = 16;
 
 pub(super) fn subject(message: &Message) -> Outcome {
     let text_of = |token: subject::Token| text(&token);

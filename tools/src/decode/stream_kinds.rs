@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::Sequence;
 use jetwake::wire::{
-    BatchMessage, BatchMessageView, CatchupNote, CatchupState, Comparison, ComparisonSays,
+    BatchMessage, BatchMessageView, CatchupNote, CatchupState, Comparison, ComparisonMessage,
     ConfigureStream, ConsumerOp, ConsumerState, DeleteBlock, DeleteRange, MessageDelete, Op,
     SequencePair, SequenceSet, StreamMessage, StreamMessageView, StreamPurge, StreamState, s2,
     s2_stream,
@@ -18,7 +18,7 @@ use super::{DecodeError, assignment_kinds, json_kinds};
 type Outcome = Result<Decoded, DecodeError>;
 
 /// Sequences that are listed one by one; more are told as blocks only, or as runs.
-const LISTED: u64 = 1_000_000;
+const MAX_LISTED: u64 = 1_000_000;
 
 pub(super) fn entry(message: &Message) -> Outcome {
     match Op::of(&message.bytes)? {
@@ -236,16 +236,16 @@ pub(super) fn comparison(message: &Message) -> Outcome {
         comparison.to_bytes(),
     );
     let says = match says {
-        ComparisonSays::Asks { applied } => {
+        ComparisonMessage::Asks { applied } => {
             vec![("says", "asks".into()), ("applied", number(applied.get()))]
         }
-        ComparisonSays::Has { digest, applied } => vec![
+        ComparisonMessage::Has { digest, applied } => vec![
             ("says", "has".into()),
             ("applied", number(applied.get())),
             ("msgs", number(digest.messages)),
             ("sum", number(digest.sum)),
         ],
-        ComparisonSays::Differs { of, more } => {
+        ComparisonMessage::Differs { of, more } => {
             vec![("says", "differs".into()), ("of", peer(Some(of))), ("more", more.into())]
         }
     };
@@ -255,7 +255,7 @@ pub(super) fn comparison(message: &Message) -> Outcome {
 
 fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
     let deleted = state.deleted.iter().flat_map(sequences_of).map(plain);
-    let deleted = one_by_one(state.deleted.sequences(), deleted);
+    let deleted = list_if_short(state.deleted.sequences(), deleted);
     let sources = state.sources.iter().map(|source| {
         let seen = [sequence(source.sequence), text(source.identity)];
         (String::from_utf8_lossy(source.name).into_owned(), Value::from(seen.to_vec()))
@@ -277,8 +277,8 @@ fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
 }
 
 /// A list, unless it has too many elements.
-fn one_by_one(count: u64, elements: impl Iterator<Item = Value>) -> Value {
-    if count > LISTED { "more than are listed one by one".into() } else { list(elements) }
+fn list_if_short(count: u64, elements: impl Iterator<Item = Value>) -> Value {
+    if count > MAX_LISTED { "more than are listed one by one".into() } else { list(elements) }
 }
 
 fn block_fields(block: &DeleteBlock) -> Value {
@@ -309,9 +309,9 @@ pub(super) fn sequence_set(message: &Message) -> Outcome {
     let set = SequenceSet::decode(&message.bytes, &limits())?;
     // Behind magic and version; decoding has checked that it is there.
     let nodes = message.bytes.get(2..6).and_then(|nodes| <[u8; 4]>::try_from(nodes).ok());
-    let members = one_by_one(set.len(), set.iter().map(|member| plain(member.get())));
+    let members = list_if_short(set.len(), set.iter().map(|member| plain(member.get())));
     let runs = set.runs().map(|(first, count)| json!([sequence(first), number(count)]));
-    let runs = one_by_one(set.runs().count() as u64, runs);
+    let runs = list_if_short(set.runs().count() as u64, runs);
     let edge = |edge: Option<Sequence>| edge.map_or(Value::Null, |edge| plain(edge.get()));
     Ok(Decoded::new(
         [

@@ -35,7 +35,7 @@ pub(super) fn operation(op: &StreamOp) -> String {
 
 /// What a consumer's group does, in a few words.
 pub(super) fn consumer_step(step: &ConsumerOp) -> String {
-    let waits = |reply: &Bytes| format!("the request of {} waits", reply.escape_ascii());
+    let pending = |reply: &Bytes| format!("the request of {} waits", reply.escape_ascii());
     match step {
         ConsumerOp::Delivered { stream, count: 0 | 1, .. } => {
             format!("delivery of message {stream}")
@@ -45,8 +45,8 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
         }
         ConsumerOp::Acks { stream, .. } => format!("acknowledgement of message {stream}"),
         ConsumerOp::Skip { stream } => format!("going on at message {stream}"),
-        ConsumerOp::AddPendingRequest { reply } => waits(reply),
-        ConsumerOp::RemovePendingRequest { reply } => format!("{} no more", waits(reply)),
+        ConsumerOp::AddPendingRequest { reply } => pending(reply),
+        ConsumerOp::RemovePendingRequest { reply } => format!("{} no more", pending(reply)),
         ConsumerOp::ResetSequence { stream, .. } => format!("starting anew at message {stream}"),
         _ => "a step".into(),
     }

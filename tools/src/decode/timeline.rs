@@ -9,7 +9,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use super::DecodeError;
-use super::exchange::{Exchange, Heard, Said, UNKNOWN};
+use super::exchange::{Envelope, Exchange, Observation, UNKNOWN};
 use super::fields::{Decoded, hex};
 use super::kinds::{self, Message};
 use super::lines::{Recorded, RecordingReader};
@@ -24,17 +24,17 @@ pub(super) struct Filter<'a> {
 }
 
 impl Filter<'_> {
-    fn takes(self, said: &Said) -> bool {
+    fn matches(self, observed: &Observation) -> bool {
         let group = self.groups.is_empty()
-            || said.group.as_ref().is_some_and(|group| self.groups.contains(group));
-        let kind = self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == said.kind);
+            || observed.group.as_ref().is_some_and(|group| self.groups.contains(group));
+        let kind = self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == observed.kind);
         group && kind
     }
 }
 
 /// A message for other programs.
 #[derive(Serialize)]
-struct Told<'a> {
+struct JsonLine<'a> {
     us: u64,
     kind: &'a str,
     group: Option<&'a str>,
@@ -56,7 +56,7 @@ struct Told<'a> {
 }
 
 /// Tells an exchange as it is read. Memory grows with the inboxes in it only.
-pub(super) fn tell(
+pub(super) fn print(
     mut recording: RecordingReader<impl BufRead>,
     mut out: impl Write,
     filter: Filter<'_>,
@@ -66,46 +66,46 @@ pub(super) fn tell(
     let mut exchange = Exchange::default();
     let mut counts = Counts::default();
     // Above the first line that is told: a file that is no recording gets an error alone.
-    let mut headed = json;
-    let mut unheard: BTreeSet<&String> = filter.groups.iter().collect();
+    let mut has_header = json;
+    let mut unseen: BTreeSet<&String> = filter.groups.iter().collect();
     while let Some((recorded, bytes)) = recording.next_message()? {
-        let said =
-            exchange.hear(Heard { subject: &recorded.subject, reply: &recorded.reply }, &bytes);
-        if let Some(group) = &said.group {
-            unheard.remove(group);
+        let observed = exchange
+            .observe(Envelope { subject: &recorded.subject, reply: &recorded.reply }, &bytes);
+        if let Some(group) = &observed.group {
+            unseen.remove(group);
         }
-        if !filter.takes(&said) {
+        if !filter.matches(&observed) {
             continue;
         }
-        counts.count(&recorded, &said);
-        if !headed {
-            head(&mut out, paint)?;
-            headed = true;
+        counts.count(&recorded, &observed);
+        if !has_header {
+            header(&mut out, paint)?;
+            has_header = true;
         }
         if json {
-            tell_programs(&mut out, &recorded, &bytes, &said)?;
+            write_json(&mut out, &recorded, &bytes, &observed)?;
         } else {
-            tell_people(&mut out, &recorded, &said, paint)?;
+            write_text(&mut out, &recorded, &observed, paint)?;
         }
     }
-    if let Some(group) = unheard.first() {
+    if let Some(group) = unseen.first() {
         let why = format!("group {group}: the recording has nothing of it");
         return Err(DecodeError::Input(why));
     }
     if !json {
-        counts.sum_up(&mut out, paint)?;
+        counts.write_summary(&mut out, paint)?;
     }
     Ok(())
 }
 
-fn tell_programs(
+fn write_json(
     out: &mut impl Write,
     recorded: &Recorded,
     bytes: &Bytes,
-    said: &Said,
+    observed: &Observation,
 ) -> io::Result<()> {
-    let message = Message { bytes: bytes.clone(), group: said.group.clone() };
-    let decoded = match said.kind {
+    let message = Message { bytes: bytes.clone(), group: observed.group.clone() };
+    let decoded = match observed.kind {
         UNKNOWN => Err("not a message between peers".to_owned()),
         kind => kinds::decode(kind, &message).map_err(|error| error.to_string()),
     };
@@ -113,16 +113,16 @@ fn tell_programs(
         Ok(Decoded { fields, reencoded }) => (Some(fields), Some(hex(&reencoded)), None),
         Err(error) => (None, None, Some(error)),
     };
-    let told = Told {
+    let json_line = JsonLine {
         us: recorded.us,
-        kind: said.kind,
-        group: said.group.as_deref(),
-        from: said.from.as_deref(),
-        to: said.to.as_deref(),
-        term: said.term,
-        index: said.index,
-        gap: said.gap,
-        what: &said.what,
+        kind: observed.kind,
+        group: observed.group.as_deref(),
+        from: observed.from.as_deref(),
+        to: observed.to.as_deref(),
+        term: observed.term,
+        index: observed.index,
+        gap: observed.gap,
+        what: &observed.what,
         subject: &recorded.subject,
         reply: &recorded.reply,
         ok: error.is_none(),
@@ -130,65 +130,65 @@ fn tell_programs(
         reencoded,
         error,
     };
-    serde_json::to_writer(&mut *out, &told)?;
+    serde_json::to_writer(&mut *out, &json_line)?;
     out.write_all(b"\n")
 }
 
 /// What stands above the columns.
-pub(crate) fn head(out: &mut impl Write, paint: &Paint) -> io::Result<()> {
-    let head = format!(
+pub(crate) fn header(out: &mut impl Write, paint: &Paint) -> io::Result<()> {
+    let header = format!(
         "{:>12}  {:18}  {:>8}    {:8}  {:>6}  {:>8}  {:>6}  what",
         "seconds", "group", "from", "to", "term", "index", "gap"
     );
-    writeln!(out, "{}", paint.quiet(&head))
+    writeln!(out, "{}", paint.quiet(&header))
 }
 
-fn tell_people(
+fn write_text(
     out: &mut impl Write,
     recorded: &Recorded,
-    said: &Said,
+    observed: &Observation,
     paint: &Paint,
 ) -> io::Result<()> {
-    writeln!(out, "{}", line(recorded.us, said, paint))
+    writeln!(out, "{}", line(recorded.us, observed, paint))
 }
 
 /// A message in columns. Its texts come from the network, so control characters are escaped.
-pub(crate) fn line(us: u64, said: &Said, paint: &Paint) -> String {
+pub(crate) fn line(us: u64, observed: &Observation, paint: &Paint) -> String {
     let number = |number: Option<u64>| number.map_or_else(String::new, |it| it.to_string());
     let name = |name: &Option<String>| printable(name.as_deref().unwrap_or("?")).into_owned();
-    let behind = said.gap.is_some_and(|gap| gap > 0);
+    let behind = observed.gap.is_some_and(|gap| gap > 0);
     let time = format!("{:>5}.{:06}", us / 1_000_000, us % 1_000_000);
-    let group = format!("{:18}", name(&said.group));
-    let gap = format!("{:>6}", number(said.gap.filter(|_| behind)));
+    let group = format!("{:18}", name(&observed.group));
+    let gap = format!("{:>6}", number(observed.gap.filter(|_| behind)));
     let gap = if behind { paint.coloured(AnsiColor::Yellow, &gap) } else { gap };
-    let what = printable(&said.what);
-    let what = match (colour(said), said.routine) {
+    let what = printable(&observed.what);
+    let what = match (colour(observed), observed.routine) {
         (_, true) => paint.quiet(&what),
         (colour, _) => paint.coloured(colour, &what),
     };
     format!(
         "{}  {group}  {:>8} {} {:8}  {:>6}  {:>8}  {gap}  {what}",
         paint.quiet(&time),
-        name(&said.from),
+        name(&observed.from),
         paint.quiet("->"),
-        name(&said.to),
-        number(said.term),
-        number(said.index),
+        name(&observed.to),
+        number(observed.term),
+        number(observed.index),
     )
 }
 
 /// A message as tools that follow groups tell it to programs.
-pub(crate) fn json_of(us: u64, said: &Said) -> Value {
+pub(crate) fn to_json(us: u64, observed: &Observation) -> Value {
     json!({
-        "us": us, "kind": said.kind, "group": said.group, "from": said.from, "to": said.to,
-        "term": said.term, "index": said.index, "gap": said.gap, "what": said.what,
-        "alarming": said.alarming,
+        "us": us, "kind": observed.kind, "group": observed.group, "from": observed.from, "to": observed.to,
+        "term": observed.term, "index": observed.index, "gap": observed.gap, "what": observed.what,
+        "alarming": observed.alarming,
     })
 }
 
-fn colour(said: &Said) -> AnsiColor {
-    match said.kind {
-        _ if said.alarming => AnsiColor::Red,
+fn colour(observed: &Observation) -> AnsiColor {
+    match observed.kind {
+        _ if observed.alarming => AnsiColor::Red,
         "append_entry" => AnsiColor::Green,
         "vote_request" | "vote_response" => AnsiColor::Magenta,
         "sync_request" | "catchup_message" | "catchup_ack" => AnsiColor::Cyan,
@@ -206,14 +206,14 @@ struct Counts {
 }
 
 impl Counts {
-    fn count(&mut self, recorded: &Recorded, said: &Said) {
-        *self.kinds.entry(said.kind).or_default() += 1;
-        self.alarming += u64::from(said.alarming);
+    fn count(&mut self, recorded: &Recorded, observed: &Observation) {
+        *self.kinds.entry(observed.kind).or_default() += 1;
+        self.alarming += u64::from(observed.alarming);
         self.first.get_or_insert(recorded.us);
         self.last = recorded.us;
     }
 
-    fn sum_up(&self, out: &mut impl Write, paint: &Paint) -> io::Result<()> {
+    fn write_summary(&self, out: &mut impl Write, paint: &Paint) -> io::Result<()> {
         let total: u64 = self.kinds.values().sum();
         let time = self.last.saturating_sub(self.first.unwrap_or_default());
         let kinds: Vec<String> =

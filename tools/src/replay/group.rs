@@ -7,23 +7,23 @@ use jetwake::wire::{AppendEntry, VoteResponse, WireError};
 use serde::Serialize;
 
 use super::observer::{Observer, Verdict};
-use super::rules::{Broken, Rules};
-use crate::decode::{Heard, Said};
+use super::rules::{Rules, Violation};
+use crate::decode::{Envelope, Observation};
 
 /// What a message brought to light.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Finding {
     /// Its sender leads from now on.
-    Leads,
+    NewLeader,
     /// Records from the first to the last of these were not recorded.
-    Lacks(Index, Index),
+    Gap(Index, Index),
     /// A rule was broken.
-    Broken(Broken),
+    Violation(Violation),
 }
 
 /// How a group stands, and what became of it.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Stands {
+pub(super) struct GroupState {
     /// Who leads, if somebody does who is heard.
     pub(super) leader: Option<String>,
     pub(super) term: u64,
@@ -45,10 +45,10 @@ pub(super) struct Group {
     /// None until its leader is heard, who says where the log is.
     observer: Option<Observer>,
     rules: Rules,
-    leads: Option<(Term, PeerId)>,
+    leadership: Option<(Term, PeerId)>,
     /// The newest term in which somebody asked for votes since a leader was heard.
-    asked: Option<Term>,
-    stands: Stands,
+    candidate_term: Option<Term>,
+    state: GroupState,
 }
 
 impl Group {
@@ -57,112 +57,114 @@ impl Group {
             name,
             observer: None,
             rules: Rules::default(),
-            leads: None,
-            asked: None,
-            stands: Stands::default(),
+            leadership: None,
+            candidate_term: None,
+            state: GroupState::default(),
         }
     }
 
     /// How often a rule was broken.
     pub(super) const fn broken(&self) -> u64 {
-        self.stands.broken
+        self.state.broken
     }
 
     /// How it stands after this time.
-    pub(super) fn stands(&mut self, now: Time) -> Stands {
-        let mut stands = self.stands.clone();
-        let led = self.leads.map(|(term, _)| term);
-        stands.term = self.asked.max(led).unwrap_or_default().get();
+    pub(super) fn state(&mut self, now: Time) -> GroupState {
+        let mut state = self.state.clone();
+        let led = self.leadership.map(|(term, _)| term);
+        state.term = self.candidate_term.max(led).unwrap_or_default().get();
         if let Some(observer) = &mut self.observer {
             observer.pass_time(now);
             let status = observer.status();
-            let leader = status.leader.filter(|_| self.asked.is_none());
-            stands.leader = leader.map(|leader| leader.to_string());
-            stands.last = status.last.index.get();
+            let leader = status.leader.filter(|_| self.candidate_term.is_none());
+            state.leader = leader.map(|leader| leader.to_string());
+            state.last = status.last.index.get();
             // It takes for committed what it began with.
-            stands.commit = status.commit.min(self.rules.commit()).get();
+            state.commit = status.commit.min(self.rules.commit()).get();
         }
-        stands
+        state
     }
 
     /// A message of the group, and what it says.
-    pub(super) fn hear(
+    pub(super) fn observe(
         &mut self,
         now: Time,
-        heard: Heard<'_>,
-        said: &Said,
+        envelope: Envelope<'_>,
+        observed: &Observation,
         bytes: &Bytes,
     ) -> Result<Vec<Finding>, WireError> {
-        let findings = match said.kind {
-            _ if said.malformed => Vec::new(),
+        let findings = match observed.kind {
+            _ if observed.malformed => Vec::new(),
             "append_entry" => {
                 let entry = AppendEntry::decode(bytes)?;
-                match said.to.as_deref() {
-                    Some("all") => self.live(now, heard, &entry, bytes),
-                    _ => self.rules.catchup(&entry).into_iter().map(Finding::Broken).collect(),
+                match observed.to.as_deref() {
+                    Some("all") => self.live(now, envelope, &entry, bytes),
+                    _ => self.rules.catchup(&entry).into_iter().map(Finding::Violation).collect(),
                 }
             }
             "vote_request" => {
-                self.asked = self.asked.max(said.term.map(Term::new));
-                self.vote(said, said.from.as_deref())
+                self.candidate_term = self.candidate_term.max(observed.term.map(Term::new));
+                self.vote(observed, observed.from.as_deref())
             }
             "vote_response" if VoteResponse::decode(bytes)?.granted => {
-                self.vote(said, said.to.as_deref())
+                self.vote(observed, observed.to.as_deref())
             }
             _ => Vec::new(),
         };
-        let broken = findings.iter().filter(|finding| matches!(finding, Finding::Broken(_)));
-        self.stands.broken += broken.count() as u64;
+        let broken = findings.iter().filter(|finding| matches!(finding, Finding::Violation(_)));
+        self.state.broken += broken.count() as u64;
         Ok(findings)
     }
 
-    fn vote(&mut self, said: &Said, candidate: Option<&str>) -> Vec<Finding> {
-        let (Some(term), Some(voter), Some(candidate)) = (said.term, &said.from, candidate) else {
+    fn vote(&mut self, observed: &Observation, candidate: Option<&str>) -> Vec<Finding> {
+        let (Some(term), Some(voter), Some(candidate)) = (observed.term, &observed.from, candidate)
+        else {
             return Vec::new();
         };
         let broken = self.rules.vote(Term::new(term), voter, candidate);
-        broken.into_iter().map(Finding::Broken).collect()
+        broken.into_iter().map(Finding::Violation).collect()
     }
 
     /// An append entry that a leader sends to all.
     fn live(
         &mut self,
         now: Time,
-        heard: Heard<'_>,
+        envelope: Envelope<'_>,
         entry: &AppendEntry,
         bytes: &Bytes,
     ) -> Vec<Finding> {
         let committed = self.rules.commit();
         let mut findings: Vec<_> =
-            self.rules.live(entry).into_iter().map(Finding::Broken).collect();
+            self.rules.live(entry).into_iter().map(Finding::Violation).collect();
         let observer = self.observer.get_or_insert_with(|| {
-            self.stands.first = entry.previous_index.next().get();
+            self.state.first = entry.previous_index.next().get();
             Observer::begin(now, &self.name, entry)
         });
-        match observer.hear(now, heard, bytes) {
-            Verdict::Fine => {}
+        match observer.observe(now, envelope, bytes) {
+            Verdict::Accepted => {}
             Verdict::Refused(what) => {
-                findings.push(Finding::Broken(Broken { rule: "refused", what }));
+                findings.push(Finding::Violation(Violation { rule: "refused", what }));
             }
-            Verdict::Lacks => {
+            Verdict::Gap => {
                 let (first, last) = (observer.status().last.index.next(), entry.previous_index);
                 if first <= last {
-                    self.stands.lacks += last.since(first) + 1;
-                    findings.push(Finding::Lacks(first, last));
+                    self.state.lacks += last.since(first) + 1;
+                    findings.push(Finding::Gap(first, last));
                 }
-                self.rules.forget_behind(committed);
+                self.rules.forget_after(committed);
                 *observer = Observer::begin(now, &self.name, entry);
-                observer.hear(now, heard, bytes);
+                observer.observe(now, envelope, bytes);
             }
         }
         let status = observer.status();
-        let leads = status.leader.map(|leader| (status.term, leader));
-        if leads.is_some() && leads != self.leads {
-            self.stands.elections += u64::from(self.leads.is_some() || self.asked.is_some());
-            self.leads = leads;
-            findings.push(Finding::Leads);
+        let leadership = status.leader.map(|leader| (status.term, leader));
+        if leadership.is_some() && leadership != self.leadership {
+            self.state.elections +=
+                u64::from(self.leadership.is_some() || self.candidate_term.is_some());
+            self.leadership = leadership;
+            findings.push(Finding::NewLeader);
         }
-        self.asked = None;
+        self.candidate_term = None;
         findings
     }
 }

@@ -15,11 +15,12 @@ use jetwake::time::Time;
 use serde_json::{Value, json};
 
 use crate::decode::{
-    DecodeError, Exchange, Heard, JsonEscaper, Paint, RecordingReader, Said, head, json_of, line,
+    DecodeError, Envelope, Exchange, JsonEscaper, Observation, Paint, RecordingReader, header,
+    line, to_json,
 };
 use crate::text::printable;
 use group::{Finding, Group};
-use rules::Broken;
+use rules::Violation;
 
 /// What is told of a recording, and how.
 #[derive(Clone, Copy, Debug, Default)]
@@ -49,11 +50,11 @@ pub fn run(
     let mut recording = RecordingReader::new(name, input);
     let mut replay = Replay::new(options);
     replay.play(&mut recording, &mut out)?;
-    let unheard = options.groups.iter().find(|name| !replay.groups.contains_key(*name));
-    if unheard.is_none() || !replay.groups.is_empty() {
-        replay.sum_up(&mut out)?;
+    let unseen = options.groups.iter().find(|name| !replay.groups.contains_key(*name));
+    if unseen.is_none() || !replay.groups.is_empty() {
+        replay.write_summary(&mut out)?;
     }
-    if let Some(name) = unheard {
+    if let Some(name) = unseen {
         return Err(DecodeError::Input(format!("group {name}: the recording has nothing of it")));
     }
     Ok(replay.groups.values().map(Group::broken).sum())
@@ -69,7 +70,7 @@ struct Replay<'a> {
     /// Microseconds from the recording's begin to the last message.
     us: u64,
     /// Whether the columns have their heads.
-    headed: bool,
+    has_header: bool,
 }
 
 impl<'a> Replay<'a> {
@@ -82,7 +83,7 @@ impl<'a> Replay<'a> {
             messages: 0,
             malformed: 0,
             us: 0,
-            headed: options.json,
+            has_header: options.json,
         }
     }
 
@@ -95,58 +96,59 @@ impl<'a> Replay<'a> {
             let before = std::mem::replace(&mut self.us, recorded.us);
             if recorded.us < before {
                 let why = format!("the time goes back, from {before} us to {}", recorded.us);
-                return Err(recording.wrong(&why));
+                return Err(recording.line_error(&why));
             }
-            let heard = Heard { subject: &recorded.subject, reply: &recorded.reply };
-            let said = self.exchange.hear(heard, &bytes);
+            let envelope = Envelope { subject: &recorded.subject, reply: &recorded.reply };
+            let observed = self.exchange.observe(envelope, &bytes);
             let wanted = |name: &String| {
                 self.options.groups.is_empty() || self.options.groups.contains(name)
             };
-            let Some(name) = said.group.clone().filter(wanted) else { continue };
+            let Some(name) = observed.group.clone().filter(wanted) else { continue };
             self.messages += 1;
-            self.malformed += u64::from(said.malformed);
+            self.malformed += u64::from(observed.malformed);
             let Ok(group_name) = GroupName::new(name.as_str()) else { continue };
             let group = self.groups.entry(name).or_insert_with(|| Group::new(group_name));
-            let findings = group.hear(time(recorded.us), heard, &said, &bytes);
-            let findings = findings.map_err(|why| recording.wrong(&why))?;
-            self.tell(out, recording.number(), said, findings)?;
+            let findings = group.observe(time(recorded.us), envelope, &observed, &bytes);
+            let findings = findings.map_err(|why| recording.line_error(&why))?;
+            self.report(out, recording.number(), observed, findings)?;
         }
         Ok(())
     }
 
     /// Tells a message if it is worth it, and what it brought to light.
-    fn tell(
+    fn report(
         &mut self,
         out: &mut impl Write,
         at: u64,
-        mut said: Said,
+        mut observed: Observation,
         findings: Vec<Finding>,
     ) -> io::Result<()> {
-        if findings.contains(&Finding::Leads) {
-            said.what = format!("leads; {}", said.what);
+        if findings.contains(&Finding::NewLeader) {
+            observed.what = format!("leads; {}", observed.what);
         }
-        let vote = matches!(said.kind, "vote_request" | "vote_response");
-        let beside = |finding: &Finding| !matches!(finding, Finding::Lacks(..));
-        if vote || said.alarming || said.weighty || findings.iter().any(beside) {
-            self.write(out, &said, "story", json_of(self.us, &said))?;
+        let vote = matches!(observed.kind, "vote_request" | "vote_response");
+        let is_notable = |finding: &Finding| !matches!(finding, Finding::Gap(..));
+        if vote || observed.alarming || observed.significant || findings.iter().any(is_notable) {
+            self.write(out, &observed, "story", to_json(self.us, &observed))?;
         }
-        (said.alarming, said.routine) = (true, false);
-        let (us, group) = (self.us, said.group.clone());
+        (observed.alarming, observed.routine) = (true, false);
+        let (us, group) = (self.us, observed.group.clone());
         for finding in findings {
             match finding {
-                Finding::Leads => {}
-                Finding::Lacks(first, last) => {
-                    said.what = format!("before it, records {first} to {last} are not recorded");
+                Finding::NewLeader => {}
+                Finding::Gap(first, last) => {
+                    observed.what =
+                        format!("before it, records {first} to {last} are not recorded");
                     let (first, last) = (first.get(), last.get());
                     let gap =
                         json!({"us": us, "line": at, "group": group, "first": first, "last": last});
-                    self.write(out, &said, "gap", gap)?;
+                    self.write(out, &observed, "gap", gap)?;
                 }
-                Finding::Broken(Broken { rule, what }) => {
-                    said.what = format!("breaks a rule, in line {at}: {what}");
+                Finding::Violation(Violation { rule, what }) => {
+                    observed.what = format!("breaks a rule, in line {at}: {what}");
                     let broken =
                         json!({"us": us, "line": at, "group": group, "rule": rule, "what": what});
-                    self.write(out, &said, "broken", broken)?;
+                    self.write(out, &observed, "broken", broken)?;
                 }
             }
         }
@@ -157,25 +159,25 @@ impl<'a> Replay<'a> {
     fn write(
         &mut self,
         out: &mut impl Write,
-        said: &Said,
+        observed: &Observation,
         name: &str,
         json: Value,
     ) -> io::Result<()> {
-        if !self.headed {
-            head(out, &self.paint)?;
-            self.headed = true;
+        if !self.has_header {
+            header(out, &self.paint)?;
+            self.has_header = true;
         }
         match self.options.json {
             true => writeln!(out, "{}", json!({ name: json })),
-            false => writeln!(out, "{}", line(self.us, said, &self.paint)),
+            false => writeln!(out, "{}", line(self.us, observed, &self.paint)),
         }
     }
 
     /// How the groups stand at the end.
-    fn sum_up(&mut self, out: &mut impl Write) -> io::Result<()> {
+    fn write_summary(&mut self, out: &mut impl Write) -> io::Result<()> {
         let now = time(self.us);
-        let stands = |(name, group): (&String, &mut Group)| (name.clone(), group.stands(now));
-        let groups: Vec<_> = self.groups.iter_mut().map(stands).collect();
+        let state = |(name, group): (&String, &mut Group)| (name.clone(), group.state(now));
+        let groups: Vec<_> = self.groups.iter_mut().map(state).collect();
         let (messages, malformed) = (self.messages, self.malformed);
         if self.options.json {
             let groups: BTreeMap<_, _> = groups.into_iter().collect();
@@ -185,7 +187,7 @@ impl<'a> Replay<'a> {
         let seconds = self.us as f64 / 1e6;
         let text = format!("\n{seconds:.1} s: {messages} messages, {malformed} malformed");
         writeln!(out, "{}", self.paint.quiet(&text))?;
-        let head = format!(
+        let header = format!(
             "{:20} {:>10} {:>6} {:>9} {:>10} {:>10} {:>10} {:>12} {:>12}",
             "group",
             "leader",
@@ -197,7 +199,7 @@ impl<'a> Replay<'a> {
             "not recorded",
             "rules broken"
         );
-        writeln!(out, "{}", self.paint.quiet(&head))?;
+        writeln!(out, "{}", self.paint.quiet(&header))?;
         for (name, group) in groups {
             writeln!(
                 out,

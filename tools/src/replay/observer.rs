@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, Report};
 use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{Event, Opened, Request, SnapshotFound, Standing, TermAndVote};
+use jetwake::event::{Event, Opened, RecoveryStatus, Request, SnapshotFound, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
@@ -16,7 +16,7 @@ use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, DomainState, PeerState, RaftSnapshot};
 
-use crate::decode::Heard;
+use crate::decode::Envelope;
 
 /// The only group of an observer.
 const GROUP: GroupId = GroupId(0);
@@ -36,9 +36,9 @@ pub(super) struct Observer {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// It knows all that it needs to.
-    Fine,
+    Accepted,
     /// It cannot go on from what it has.
-    Lacks,
+    Gap,
     /// No member would take this, for this reason.
     Refused(String),
 }
@@ -74,11 +74,16 @@ impl Observer {
     }
 
     /// A message on one of the group's subjects.
-    pub(super) fn hear(&mut self, now: Time, heard: Heard<'_>, payload: &Bytes) -> Verdict {
+    pub(super) fn observe(
+        &mut self,
+        now: Time,
+        envelope: Envelope<'_>,
+        payload: &Bytes,
+    ) -> Verdict {
         self.pass_time(now);
         self.refused = None;
-        let subject = Subject::from(heard.subject.to_owned());
-        let reply = (!heard.reply.is_empty()).then(|| Subject::from(heard.reply.to_owned()));
+        let subject = Subject::from(envelope.subject.to_owned());
+        let reply = (!envelope.reply.is_empty()).then(|| Subject::from(envelope.reply.to_owned()));
         let payload = payload.clone();
         self.handle(now, Event::Received { from: None, subject, reply, payload });
         let status = self.status();
@@ -86,8 +91,8 @@ impl Observer {
             Some(why) => Verdict::Refused(why),
             // It stands aside if a leader contradicts what it took for committed, such as the record that
             // it began with. Whether that was committed is for the rules to say.
-            None if status.catching_up || status.aside.is_some() => Verdict::Lacks,
-            None => Verdict::Fine,
+            None if status.catching_up || status.aside.is_some() => Verdict::Gap,
+            None => Verdict::Accepted,
         }
     }
 
@@ -142,7 +147,7 @@ impl Observer {
 
 /// The disk of a member that has all before this entry, and has applied it.
 fn disk_before(group: &GroupName, entry: &AppendEntry) -> Opened {
-    let standing = Standing::Whole;
+    let standing = RecoveryStatus::Whole;
     if entry.previous_index == Index::ZERO {
         return Opened { standing, ..Opened::default() };
     }

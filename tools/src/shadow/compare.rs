@@ -11,17 +11,17 @@ use serde::Serialize;
 /// What each replica has at one sequence, in their order: a message's record, or no message.
 pub(super) type Versions = Vec<Option<Bytes>>;
 
-/// What one replica has handed out, and was not looked at.
+/// What one replica has queue out, and was not looked at.
 #[derive(Debug)]
-pub(super) struct Handed {
+pub(super) struct ReplicaQueue {
     messages: VecDeque<(Sequence, Bytes)>,
     bytes: usize,
     reached: Sequence,
 }
 
-impl Handed {
+impl ReplicaQueue {
     /// Nothing yet of what is behind a sequence.
-    pub(super) const fn behind(sequence: Sequence) -> Self {
+    pub(super) const fn after(sequence: Sequence) -> Self {
         Self { messages: VecDeque::new(), bytes: 0, reached: sequence }
     }
 
@@ -44,15 +44,15 @@ impl Handed {
         (self.messages.len(), self.bytes)
     }
 
-    /// The last sequence that it handed out.
+    /// The last sequence that it queue out.
     pub(super) const fn reached(&self) -> Sequence {
         self.reached
     }
 }
 
 /// The next sequence that all replicas have come to or past, of which one at least has a message.
-pub(super) fn next(replicas: &mut [Handed]) -> Option<(Sequence, Versions)> {
-    let passed = replicas.iter().map(Handed::reached).min()?;
+pub(super) fn next(replicas: &mut [ReplicaQueue]) -> Option<(Sequence, Versions)> {
+    let passed = replicas.iter().map(ReplicaQueue::reached).min()?;
     let fronts = replicas.iter().filter_map(|replica| replica.messages.front());
     let sequence = fronts.map(|(sequence, _)| *sequence).min().filter(|next| *next <= passed)?;
     Some((sequence, replicas.iter_mut().map(|replica| replica.take(sequence)).collect()))
@@ -163,12 +163,12 @@ impl Ranges {
 mod tests {
     use super::*;
 
-    fn handed(messages: &[(u64, &'static str)]) -> Handed {
-        let mut handed = Handed::behind(Sequence::ZERO);
+    fn queue(messages: &[(u64, &'static str)]) -> ReplicaQueue {
+        let mut queue = ReplicaQueue::after(Sequence::ZERO);
         for (sequence, record) in messages {
-            handed.push(Sequence::new(*sequence), Bytes::from_static(record.as_bytes()));
+            queue.push(Sequence::new(*sequence), Bytes::from_static(record.as_bytes()));
         }
-        handed
+        queue
     }
 
     fn record(text: &'static str) -> Option<Bytes> {
@@ -183,7 +183,7 @@ mod tests {
     #[test]
     fn a_sequence_is_looked_at_once_all_have_come_past_it() {
         let mut replicas =
-            [handed(&[(1, "a"), (3, "c"), (4, "d")]), handed(&[(1, "a"), (2, "b"), (3, "x")])];
+            [queue(&[(1, "a"), (3, "c"), (4, "d")]), queue(&[(1, "a"), (2, "b"), (3, "x")])];
         let mut seen = Vec::new();
         while let Some((sequence, versions)) = next(&mut replicas) {
             seen.push((sequence.get(), versions));
@@ -203,14 +203,14 @@ mod tests {
         found.add(at(6, [record("c"), None, record("c")]).expect("another way"));
         found.end();
         found.add(at(8, [record("c"), None, record("c")]).expect("the same way, but apart"));
-        let told: Vec<_> = found.all().iter().map(ToString::to_string).collect();
+        let reported: Vec<_> = found.all().iter().map(ToString::to_string).collect();
         let missing = "there on S1, S3; missing on S2";
         let expected = [
             "4 to 5: not the same on S1, S3 | S2",
             &format!("6: {missing}"),
             &format!("8: {missing}"),
         ];
-        assert_eq!(told, expected);
+        assert_eq!(reported, expected);
         assert!(found.has(Sequence::new(5)) && !found.has(Sequence::new(7)));
     }
 

@@ -18,16 +18,16 @@ use super::ShadowError;
 use crate::disk::Disk;
 
 /// Bytes that are gathered before they are written.
-const BLOCK: usize = 1 << 20;
+const BLOCK_BYTES: usize = 1 << 20;
 /// Messages of one read.
-const READ: usize = 1024;
+const READ_MESSAGES: usize = 1024;
 /// The store inside the folder: a node's folder has none of this name.
-const INSIDE: &str = "shadow";
+const STORE_DIR: &str = "shadow";
 const GROUP: GroupId = GroupId(0);
 
 /// Whose copy it is, and how far it was compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Book {
+pub(super) struct Manifest {
     /// The stream's name.
     pub(super) stream: String,
     /// When the stream was made, in nanoseconds since 1970.
@@ -38,16 +38,16 @@ pub(super) struct Book {
 
 /// The copy, open for one process.
 pub(super) struct Copy {
-    folder: PathBuf,
+    dir: PathBuf,
     disk: Disk,
     events: UnboundedReceiver<Event>,
     mark: StoreMark,
     /// The last number that something was asked with, and whether all that was asked is on disk.
-    asked: u64,
+    last_id: u64,
     is_saved: bool,
     block: BytesMut,
     places: Vec<Place>,
-    book: Option<Book>,
+    manifest: Option<Manifest>,
     /// What was read last, behind the sequence that was wanted last.
     read: VecDeque<StoredMessage>,
     wanted: Sequence,
@@ -59,51 +59,52 @@ fn failed(why: impl std::fmt::Display) -> ShadowError {
 
 impl Copy {
     /// Opens the folder, and makes it if it is not there.
-    pub(super) fn open(folder: &Path) -> Result<Self, ShadowError> {
-        let inside = folder.join(INSIDE);
-        let is_used = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some());
-        if is_used && !inside.is_dir() {
-            return Err(failed(format_args!("{}: has files of something else", folder.display())));
+    pub(super) fn open(dir: &Path) -> Result<Self, ShadowError> {
+        let store_dir = dir.join(STORE_DIR);
+        let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+        if is_used && !store_dir.is_dir() {
+            return Err(failed(format_args!("{}: has files of something else", dir.display())));
         }
-        let name = GroupName::new(INSIDE).map_err(failed)?;
+        let name = GroupName::new(STORE_DIR).map_err(failed)?;
         let (report, events) = unbounded_channel();
         // Nobody hears of what happens after the end.
-        let opened = Disk::open(&inside, &[name], move |event| drop(report.send(event)));
+        let opened = Disk::open(&store_dir, &[name], move |event| drop(report.send(event)));
         let (disk, mut opened) = opened.map_err(failed)?;
         let opened = opened.pop().unwrap_or_default();
         if let Some(damaged) = opened.damage.first() {
             return Err(failed(damaged.damage()));
         }
-        let book = opened.configured.map(|book| serde_json::from_slice(&book)).transpose();
+        let manifest =
+            opened.configured.map(|manifest| serde_json::from_slice(&manifest)).transpose();
         Ok(Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             disk,
             events,
             mark: opened.store.unwrap_or_default(),
-            asked: 0,
+            last_id: 0,
             is_saved: false,
             block: BytesMut::new(),
             places: Vec::new(),
-            book: book.map_err(failed)?,
+            manifest: manifest.map_err(failed)?,
             read: VecDeque::new(),
             wanted: Sequence::MAX,
         })
     }
 
     /// Opens a folder that has the copy of a stream.
-    pub(super) fn existing(folder: &Path, stream: &str) -> Result<Self, ShadowError> {
-        if !folder.join(INSIDE).is_dir() {
-            return Err(ShadowError::NoCopy(folder.to_owned()));
+    pub(super) fn existing(dir: &Path, stream: &str) -> Result<Self, ShadowError> {
+        if !dir.join(STORE_DIR).is_dir() {
+            return Err(ShadowError::NoCopy(dir.to_owned()));
         }
-        let copy = Self::open(folder)?;
+        let copy = Self::open(dir)?;
         copy.check(stream)?;
         Ok(copy)
     }
 
     fn check(&self, stream: &str) -> Result<(), ShadowError> {
-        match self.book.as_ref().filter(|book| book.stream != stream) {
-            Some(Book { stream: other, .. }) => {
-                Err(failed(format_args!("{}: is one of stream {other:?}", self.folder.display())))
+        match self.manifest.as_ref().filter(|manifest| manifest.stream != stream) {
+            Some(Manifest { stream: other, .. }) => {
+                Err(failed(format_args!("{}: is one of stream {other:?}", self.dir.display())))
             }
             None => Ok(()),
         }
@@ -119,15 +120,15 @@ impl Copy {
         created: i64,
     ) -> Result<BTreeMap<String, Sequence>, ShadowError> {
         self.check(stream)?;
-        match &self.book {
-            Some(book) if book.created != created => Err(failed(format_args!(
+        match &self.manifest {
+            Some(manifest) if manifest.created != created => Err(failed(format_args!(
                 "{}: is one of an earlier stream {stream:?}, which was deleted since",
-                self.folder.display()
+                self.dir.display()
             ))),
-            Some(book) => Ok(book.compared.clone()),
+            Some(manifest) => Ok(manifest.compared.clone()),
             None => {
                 let (stream, compared) = (stream.to_owned(), BTreeMap::new());
-                self.book = Some(Book { stream, created, compared });
+                self.manifest = Some(Manifest { stream, created, compared });
                 Ok(BTreeMap::new())
             }
         }
@@ -152,7 +153,7 @@ impl Copy {
             self.mark.first = sequence;
         }
         self.mark.last = sequence;
-        if self.block.len() >= BLOCK {
+        if self.block.len() >= BLOCK_BYTES {
             self.store_block();
             self.sync().await?;
         }
@@ -164,15 +165,15 @@ impl Copy {
         &mut self,
         compared: &BTreeMap<String, Sequence>,
     ) -> Result<(), ShadowError> {
-        let Some(book) = &mut self.book else { return Ok(()) };
-        if self.is_saved && book.compared == *compared {
+        let Some(manifest) = &mut self.manifest else { return Ok(()) };
+        if self.is_saved && manifest.compared == *compared {
             return Ok(());
         }
         self.is_saved = false;
-        book.compared.clone_from(compared);
-        let book = serde_json::to_vec(book).map_err(failed)?;
+        manifest.compared.clone_from(compared);
+        let manifest = serde_json::to_vec(manifest).map_err(failed)?;
         self.store_block();
-        self.store(StoreChange::Configure(book.into()));
+        self.store(StoreChange::Configure(manifest.into()));
         self.sync().await?;
         self.is_saved = true;
         Ok(())
@@ -186,13 +187,13 @@ impl Copy {
     }
 
     fn store(&mut self, change: StoreChange) {
-        self.asked += 1;
-        let (id, mark) = (StoreId::new(self.asked), self.mark);
+        self.last_id += 1;
+        let (id, mark) = (StoreId::new(self.last_id), self.mark);
         self.disk.perform(Command::Store { id, group: GROUP, change, mark });
     }
 
     async fn sync(&mut self) -> Result<(), ShadowError> {
-        let last = StoreId::new(self.asked);
+        let last = StoreId::new(self.last_id);
         self.disk.perform(Command::SyncStore { group: GROUP, through: last });
         loop {
             match self.next().await? {
@@ -225,10 +226,17 @@ impl Copy {
         &mut self,
         first: Sequence,
     ) -> Result<Vec<StoredMessage>, ShadowError> {
-        let (last, bytes) = (self.mark.last, ByteCount::new(BLOCK as u64));
-        self.asked += 1;
-        let id = LoadId::new(self.asked);
-        self.disk.perform(Command::Read { id, group: GROUP, first, last, messages: READ, bytes });
+        let (last, bytes) = (self.mark.last, ByteCount::new(BLOCK_BYTES as u64));
+        self.last_id += 1;
+        let id = LoadId::new(self.last_id);
+        self.disk.perform(Command::Read {
+            id,
+            group: GROUP,
+            first,
+            last,
+            messages: READ_MESSAGES,
+            bytes,
+        });
         loop {
             match self.next().await? {
                 Event::Read { load, messages, .. } if load == id => return Ok(messages),

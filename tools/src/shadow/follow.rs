@@ -15,27 +15,27 @@ use super::compare::{Divergence, Ranges, Versions, majority};
 use super::copy::Copy;
 use super::replica::Replicas;
 use super::source::{Members, Source};
-use super::{News, ShadowError, Summary};
+use super::{ShadowError, ShadowEvent, Summary};
 
 /// How long a message that is deleted on one server may be there on another.
 const SETTLE: Duration = Duration::from_secs(2);
 /// How long to wait when no server has anything new.
 const PAUSE: Duration = Duration::from_millis(200);
 /// How long a server may have less than the others while nothing new comes.
-const BEHIND: Duration = Duration::from_secs(10);
+const LAG_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often to look which servers there are, and to save how far they are compared.
-const LOOK: Duration = Duration::from_secs(3);
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Differences that wait to be looked at again.
-const SUSPECTS: usize = 1_000;
+const MAX_SUSPECTS: usize = 1_000;
 /// How the copy is named beside servers.
 const COPY: &str = "the copy";
 
 /// A comparison that runs.
-pub(super) struct Follower<T> {
+pub(super) struct Comparator<T> {
     source: Source,
     copy: Option<Copy>,
     /// Takes what there is to tell.
-    tell: T,
+    report: T,
     summary: Summary,
     /// Up to where each server's replica was compared.
     compared: BTreeMap<String, Sequence>,
@@ -50,7 +50,7 @@ pub(super) struct Follower<T> {
     /// Differences that are sure, and not told yet.
     found: Ranges,
     /// Servers that lack the end of the stream: nobody waits for them any more.
-    left_out: BTreeSet<String>,
+    excluded: BTreeSet<String>,
 }
 
 /// Why a comparison of the same servers came to its end.
@@ -62,17 +62,17 @@ enum Ended {
     OtherServers,
 }
 
-impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
+impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
     pub(super) fn new(
         source: Source,
         copy: Option<Copy>,
         compared: BTreeMap<String, Sequence>,
-        tell: T,
+        report: T,
     ) -> Self {
         Self {
             source,
             copy,
-            tell,
+            report,
             summary: Summary::default(),
             compared,
             servers: BTreeSet::new(),
@@ -81,7 +81,7 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
             suspects: Ranges::default(),
             suspected: Instant::now(),
             found: Ranges::default(),
-            left_out: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         }
     }
 
@@ -93,61 +93,61 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
     ) -> Result<Summary, ShadowError> {
         let ended = tokio::select! {
             ended = self.follow(until) => ended,
-            () = stop => self.look_at_the_last().await,
+            () = stop => self.recheck_before_stop().await,
         };
-        self.note();
-        let told = self.tell_found();
+        self.advance_progress();
+        let reported = self.report_found();
         let saved = self.save().await;
-        self.source.forget_all().await;
-        ended.and(told).and(saved)?;
+        self.source.delete_consumers().await;
+        ended.and(reported).and(saved)?;
         Ok(self.summary)
     }
 
     /// Compares again and again, as servers come and go.
     async fn follow(&mut self, until: Option<Sequence>) -> Result<(), ShadowError> {
-        let mut replicas = self.meet().await?;
+        let mut replicas = self.open_replicas().await?;
         loop {
             let ended = self.compare(&mut replicas, until).await;
-            self.note();
-            self.tell_found()?;
-            self.source.forget_all().await;
+            self.advance_progress();
+            self.report_found()?;
+            self.source.delete_consumers().await;
             match ended {
                 Ok(Ended::All) => return Ok(()),
                 Ok(Ended::OtherServers) => {}
-                Err(ShadowError::Unread(why)) => (self.tell)(&News::Waits { why })?,
+                Err(ShadowError::Unread(why)) => (self.report)(&ShadowEvent::Waits { why })?,
                 Err(error) => return Err(error),
             }
-            replicas = self.meet_again().await?;
+            replicas = self.reopen_replicas().await?;
         }
     }
 
     /// Finds the servers' replicas, to be read from where one of them was not compared.
-    async fn meet(&mut self) -> Result<Replicas, ShadowError> {
-        let Members { there, away } = self.source.members().await?;
-        let servers: BTreeSet<_> = there.difference(&self.left_out).cloned().collect();
+    async fn open_replicas(&mut self) -> Result<Replicas, ShadowError> {
+        let Members { available, away } = self.source.members().await?;
+        let servers: BTreeSet<_> = available.difference(&self.excluded).cloned().collect();
         let compared = servers.iter().map(|name| self.compared.get(name).copied());
         let reached = compared.map(Option::unwrap_or_default).min().unwrap_or_default();
         let replicas = Replicas::find(&self.source, &servers, reached.next()).await?;
-        self.members = there.len() + away.len();
+        self.members = available.len() + away.len();
         self.suspects = Ranges::default();
         self.reached = reached;
         if self.servers != servers {
-            let away = away.union(&self.left_out).cloned().collect();
+            let away = away.union(&self.excluded).cloned().collect();
             let (read, from) = (servers.iter().cloned().collect(), reached.next());
-            (self.tell)(&News::Compares { servers: read, away, from })?;
+            (self.report)(&ShadowEvent::Compares { servers: read, away, from })?;
             self.servers = servers;
         }
         Ok(replicas)
     }
 
     /// The same, once servers answer: they may be about to start.
-    async fn meet_again(&mut self) -> Result<Replicas, ShadowError> {
+    async fn reopen_replicas(&mut self) -> Result<Replicas, ShadowError> {
         let begun = Instant::now();
         loop {
-            match self.meet().await {
+            match self.open_replicas().await {
                 Err(ShadowError::Unread(_) | ShadowError::NoJetStream) => {}
-                Err(ShadowError::NoStream(_)) if begun.elapsed() < BEHIND => {}
-                met => return met,
+                Err(ShadowError::NoStream(_)) if begun.elapsed() < LAG_TIMEOUT => {}
+                opened => return opened,
             }
             sleep(SETTLE).await;
         }
@@ -158,47 +158,47 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         replicas: &mut Replicas,
         until: Option<Sequence>,
     ) -> Result<Ended, ShadowError> {
-        let (mut quiet, mut looked) = (Instant::now(), Instant::now());
+        let (mut quiet, mut checked) = (Instant::now(), Instant::now());
         loop {
-            let came = replicas.fetch().await?;
+            let fetched = replicas.fetch().await?;
             while let Some((sequence, versions)) = replicas.next() {
                 self.take(sequence, &versions, replicas.servers()).await?;
             }
             let suspects = self.suspects.all().len();
-            if suspects >= SUSPECTS || suspects > 0 && self.suspected.elapsed() > SETTLE {
-                self.look_again().await?;
+            if suspects >= MAX_SUSPECTS || suspects > 0 && self.suspected.elapsed() > SETTLE {
+                self.recheck().await?;
             }
-            let is_even = came == 0 && replicas.behind().is_none();
+            let is_even = fetched == 0 && replicas.behind().is_none();
             let all = until.is_some_and(|until| replicas.passed() >= until || is_even);
             if all && self.suspects.all().is_empty() {
                 return Ok(Ended::All);
             }
-            if came > 0 {
+            if fetched > 0 {
                 quiet = Instant::now();
             } else if let Some(behind) = replicas.behind()
-                && quiet.elapsed() > BEHIND
+                && quiet.elapsed() > LAG_TIMEOUT
             {
                 // Or the last messages were deleted before all had handed them out.
                 self.suspects.add(behind);
-                self.look_again().await?;
+                self.recheck().await?;
                 return Ok(Ended::OtherServers);
             }
-            if came == 0 || looked.elapsed() > LOOK {
-                self.note();
-                self.tell_found()?;
+            if fetched == 0 || checked.elapsed() > CHECK_INTERVAL {
+                self.advance_progress();
+                self.report_found()?;
                 self.save().await?;
             }
-            if looked.elapsed() > LOOK {
-                looked = Instant::now();
-                let there = self.source.members().await?.there;
-                if there.difference(&self.left_out).any(|name| !self.servers.contains(name)) {
+            if checked.elapsed() > CHECK_INTERVAL {
+                checked = Instant::now();
+                let available = self.source.members().await?.available;
+                if available.difference(&self.excluded).any(|name| !self.servers.contains(name)) {
                     return Ok(Ended::OtherServers);
                 }
             }
-            if !self.left_out.is_disjoint(&self.servers) {
+            if !self.excluded.is_disjoint(&self.servers) {
                 return Ok(Ended::OtherServers);
             }
-            if came == 0 {
+            if fetched == 0 {
                 sleep(PAUSE).await;
             }
         }
@@ -247,8 +247,8 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
             Some(held) if held != *record => {
                 let have =
                     servers.iter().zip(versions).filter(|(_, has)| has.as_ref() == Some(record));
-                let most = have.map(|(server, _)| server.clone()).collect();
-                let (versions, missing) = (vec![most, vec![COPY.to_owned()]], Vec::new());
+                let agreeing = have.map(|(server, _)| server.clone()).collect();
+                let (versions, missing) = (vec![agreeing, vec![COPY.to_owned()]], Vec::new());
                 self.found.add(Divergence { first: sequence, last: sequence, versions, missing });
             }
             _ => self.found.end(),
@@ -257,7 +257,7 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
     }
 
     /// Reads anew where the servers differed, and keeps what still differs.
-    async fn look_again(&mut self) -> Result<(), ShadowError> {
+    async fn recheck(&mut self) -> Result<(), ShadowError> {
         let suspects = self.suspects.all();
         let (Some(first), Some(last)) = (suspects.first(), suspects.last()) else { return Ok(()) };
         let (first, last) = (first.first, last.last);
@@ -265,7 +265,7 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         let mut quiet = Instant::now();
         self.found.end();
         while replicas.passed() < last {
-            let came = replicas.fetch().await?;
+            let fetched = replicas.fetch().await?;
             while let Some((sequence, versions)) = replicas.next() {
                 let still = Divergence::of(sequence, replicas.servers(), &versions);
                 match still.filter(|_| self.suspects.has(sequence)) {
@@ -273,43 +273,43 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
                     None => self.found.end(),
                 }
             }
-            if came > 0 {
+            if fetched > 0 {
                 quiet = Instant::now();
                 continue;
             }
             match replicas.behind() {
                 // What came after that was deleted everywhere.
                 None => break,
-                Some(behind) if quiet.elapsed() > BEHIND => {
-                    self.left_out.extend(behind.missing.iter().cloned());
+                Some(behind) if quiet.elapsed() > LAG_TIMEOUT => {
+                    self.excluded.extend(behind.missing.iter().cloned());
                     self.found.add(behind);
                     break;
                 }
                 Some(_) => sleep(PAUSE).await,
             }
         }
-        replicas.leave(&self.source).await;
+        replicas.delete_consumers(&self.source).await;
         self.suspects = Ranges::default();
         Ok(())
     }
 
     /// Looks at what is not sure yet, before the end.
-    async fn look_at_the_last(&mut self) -> Result<(), ShadowError> {
+    async fn recheck_before_stop(&mut self) -> Result<(), ShadowError> {
         if !self.suspects.all().is_empty() {
             sleep(SETTLE.saturating_sub(self.suspected.elapsed())).await;
             // Who cannot be read now is compared from there on the next time.
-            let _ = timeout(BEHIND, self.look_again()).await;
+            let _ = timeout(LAG_TIMEOUT, self.recheck()).await;
         }
         Ok(())
     }
 
     /// Notes up to where the servers are compared: not beyond what is not sure yet.
-    fn note(&mut self) {
+    fn advance_progress(&mut self) {
         let suspect = self.suspects.all().first().map(|suspect| suspect.first.previous());
-        let sure = suspect.map_or(self.reached, |before| before.min(self.reached));
+        let confirmed = suspect.map_or(self.reached, |before| before.min(self.reached));
         for server in &self.servers {
             let compared = self.compared.entry(server.clone()).or_default();
-            *compared = sure.max(*compared);
+            *compared = confirmed.max(*compared);
         }
     }
 
@@ -322,10 +322,10 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
     }
 
     /// Tells the differences that are sure.
-    fn tell_found(&mut self) -> Result<(), ShadowError> {
+    fn report_found(&mut self) -> Result<(), ShadowError> {
         for divergence in std::mem::take(&mut self.found).all() {
             self.summary.divergences += 1;
-            (self.tell)(&News::Diverges(divergence.clone()))?;
+            (self.report)(&ShadowEvent::Diverges(divergence.clone()))?;
         }
         Ok(())
     }

@@ -30,9 +30,11 @@ use tokio::sync::mpsc;
 use crate::text::printable;
 use crate::transport::nats::{NatsAccess, NatsError};
 use copy::Copy;
-use follow::Follower;
+use follow::Comparator;
 use source::Source;
 
+#[doc(hidden)]
+pub use ShadowEvent as News;
 pub use compare::Divergence;
 
 /// What to compare.
@@ -52,7 +54,7 @@ pub struct ShadowOptions {
 /// it is.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum News {
+pub enum ShadowEvent {
     /// These servers are compared from now on.
     Compares {
         /// Those that are read.
@@ -72,7 +74,7 @@ pub enum News {
     },
 }
 
-impl fmt::Display for News {
+impl fmt::Display for ShadowEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Compares { servers, away, from } => {
@@ -147,11 +149,11 @@ impl ShadowError {
 pub async fn run(
     access: &NatsAccess,
     options: ShadowOptions,
-    tell: impl FnMut(&News) -> io::Result<()>,
+    report: impl FnMut(&ShadowEvent) -> io::Result<()>,
     stop: impl Future<Output = ()>,
 ) -> Result<Summary, ShadowError> {
     let (sender, mut refusals) = mpsc::unbounded_channel();
-    let hear = move |event: &Event| {
+    let on_event = move |event: &Event| {
         if let Event::ServerError(ServerError::Other(why)) = event
             && why.contains("ermissions")
         {
@@ -159,7 +161,7 @@ pub async fn run(
             let _ = sender.send(why.clone());
         }
     };
-    let client = access.connect("jetwake shadow", hear).await?;
+    let client = access.connect("jetwake shadow", on_event).await?;
     let follow = async {
         let source = Source::find(client, &options.stream).await?;
         let (mut copy, mut compared) = (None, BTreeMap::new());
@@ -171,7 +173,7 @@ pub async fn run(
             compared.clear();
         }
         let until = options.once.then(|| source.last());
-        Follower::new(source, copy, compared, tell).run(until, stop).await
+        Comparator::new(source, copy, compared, report).run(until, stop).await
     };
     tokio::select! {
         biased;

@@ -17,29 +17,29 @@ use jetwake::wire::StreamMessageView;
 use tokio::time::{Instant, timeout};
 
 use super::ShadowError;
-use super::compare::{self, Divergence, Handed, Versions};
+use super::compare::{self, Divergence, ReplicaQueue, Versions};
 use super::source::Source;
 use crate::transport::nats::header_block;
 
 /// Messages and bytes of one request, and those of one server that may wait for the others.
-const MESSAGES: usize = 512;
-const BYTES: usize = 4 << 20;
+const MAX_MESSAGES: usize = 512;
+const MAX_BYTES: usize = 4 << 20;
 /// How long a server may take for what was asked of it.
-const ANSWER: Duration = Duration::from_secs(10);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a consumer is kept that nobody asks for messages: ours may be killed.
-const INACTIVE: Duration = Duration::from_secs(60);
+const INACTIVE_THRESHOLD: Duration = Duration::from_secs(60);
 /// How many consumers are made for each server at most: with five replicas all are met but once in
 /// many thousand times.
-const TRIES: usize = 20;
+const ATTEMPTS_PER_SERVER: usize = 20;
 /// How long to go on with that: a consumer on a server that has just died is never heard of.
-const FOUND: Duration = Duration::from_secs(6);
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Replicas of a stream, each read from the server that keeps it.
 pub(super) struct Replicas {
     /// The servers' names, in order.
     servers: Vec<String>,
     consumers: Vec<PullConsumer>,
-    handed: Vec<Handed>,
+    queues: Vec<ReplicaQueue>,
 }
 
 impl Replicas {
@@ -50,26 +50,26 @@ impl Replicas {
         from: Sequence,
     ) -> Result<Self, ShadowError> {
         let (mut found, begun) = (BTreeMap::new(), Instant::now());
-        for _ in 0..servers.len() * TRIES {
-            if found.len() == servers.len() || begun.elapsed() > FOUND {
+        for _ in 0..servers.len() * ATTEMPTS_PER_SERVER {
+            if found.len() == servers.len() || begun.elapsed() > PLACEMENT_TIMEOUT {
                 break;
             }
             match source.consumer(consumer(from)).await? {
                 Some((server, consumer)) if servers.contains(&server) => {
                     if let Some(second) = found.insert(server, consumer) {
-                        source.forget(&second).await;
+                        source.delete_consumer(&second).await;
                     }
                 }
-                Some((_, consumer)) => source.forget(&consumer).await,
+                Some((_, consumer)) => source.delete_consumer(&consumer).await,
                 None => {}
             }
         }
         if let Some(server) = servers.iter().find(|name| !found.contains_key(*name)) {
             return Err(ShadowError::Unread(format!("no consumer comes to be on {server}")));
         }
-        let handed = found.iter().map(|_| Handed::behind(from.previous())).collect();
+        let queues = found.iter().map(|_| ReplicaQueue::after(from.previous())).collect();
         let (servers, consumers) = found.into_iter().unzip();
-        Ok(Self { servers, consumers, handed })
+        Ok(Self { servers, consumers, queues })
     }
 
     pub(super) fn servers(&self) -> &[String] {
@@ -79,14 +79,14 @@ impl Replicas {
     /// Takes what each server has next, if the others have not fallen behind it; says how many messages
     /// that were.
     pub(super) async fn fetch(&mut self) -> Result<usize, ShadowError> {
-        let asked = self.servers.iter().zip(&self.consumers).zip(&mut self.handed);
-        let has_room = |handed: &Handed| {
-            let (messages, bytes) = handed.waiting();
-            messages < MESSAGES && bytes < BYTES
+        let requests = self.servers.iter().zip(&self.consumers).zip(&mut self.queues);
+        let has_capacity = |queue: &ReplicaQueue| {
+            let (messages, bytes) = queue.waiting();
+            messages < MAX_MESSAGES && bytes < MAX_BYTES
         };
-        let asked = asked.filter(|(_, handed)| has_room(handed));
-        let fetches = asked.map(|((server, consumer), handed)| async move {
-            let fetched = timeout(ANSWER, fetch(consumer, handed)).await;
+        let requests = requests.filter(|(_, queue)| has_capacity(queue));
+        let fetches = requests.map(|((server, consumer), queue)| async move {
+            let fetched = timeout(FETCH_TIMEOUT, fetch(consumer, queue)).await;
             let fetched = fetched.unwrap_or_else(|_| Err(ShadowError::Unread("no answer".into())));
             fetched.map_err(|why| match why {
                 ShadowError::Unread(why) => ShadowError::Unread(format!("{server}: {why}")),
@@ -98,29 +98,31 @@ impl Replicas {
 
     /// The next sequence that all have come to or past, and what they have there.
     pub(super) fn next(&mut self) -> Option<(Sequence, Versions)> {
-        compare::next(&mut self.handed)
+        compare::next(&mut self.queues)
     }
 
     /// What all have come to or past.
     pub(super) fn passed(&self) -> Sequence {
-        self.handed.iter().map(Handed::reached).min().unwrap_or_default()
+        self.queues.iter().map(ReplicaQueue::reached).min().unwrap_or_default()
     }
 
     /// What some lack that others have come to.
     pub(super) fn behind(&self) -> Option<Divergence> {
         let passed = self.passed();
-        let last = self.handed.iter().map(Handed::reached).max().filter(|last| *last > passed)?;
-        let (mut there, mut missing) = (Vec::new(), Vec::new());
-        for (server, handed) in self.servers.iter().zip(&self.handed) {
-            if handed.reached() == passed { &mut missing } else { &mut there }.push(server.clone());
+        let last =
+            self.queues.iter().map(ReplicaQueue::reached).max().filter(|last| *last > passed)?;
+        let (mut available, mut missing) = (Vec::new(), Vec::new());
+        for (server, queue) in self.servers.iter().zip(&self.queues) {
+            if queue.reached() == passed { &mut missing } else { &mut available }
+                .push(server.clone());
         }
-        Some(Divergence { first: passed.next(), last, versions: vec![there], missing })
+        Some(Divergence { first: passed.next(), last, versions: vec![available], missing })
     }
 
     /// Lets the servers forget the consumers.
-    pub(super) async fn leave(&self, source: &Source) {
+    pub(super) async fn delete_consumers(&self, source: &Source) {
         for consumer in &self.consumers {
-            source.forget(consumer).await;
+            source.delete_consumer(consumer).await;
         }
     }
 }
@@ -132,13 +134,13 @@ fn consumer(from: Sequence) -> pull::Config {
         ack_policy: AckPolicy::None,
         num_replicas: 1,
         memory_storage: true,
-        inactive_threshold: INACTIVE,
+        inactive_threshold: INACTIVE_THRESHOLD,
         ..pull::Config::default()
     }
 }
 
-async fn fetch(consumer: &PullConsumer, into: &mut Handed) -> Result<usize, ShadowError> {
-    let some = consumer.fetch().max_messages(MESSAGES).max_bytes(BYTES);
+async fn fetch(consumer: &PullConsumer, into: &mut ReplicaQueue) -> Result<usize, ShadowError> {
+    let some = consumer.fetch().max_messages(MAX_MESSAGES).max_bytes(MAX_BYTES);
     if let Some(count) = take(some, into).await? {
         return Ok(count);
     }
@@ -150,10 +152,10 @@ async fn fetch(consumer: &PullConsumer, into: &mut Handed) -> Result<usize, Shad
 /// Takes what is asked for, and says how many messages that were; none if the first is too large to be in
 /// the answer.
 async fn take(
-    asked: pull::FetchBuilder<'_>,
-    into: &mut Handed,
+    requests: pull::FetchBuilder<'_>,
+    into: &mut ReplicaQueue,
 ) -> Result<Option<usize>, ShadowError> {
-    let mut messages = asked.messages().await.map_err(ShadowError::unread)?;
+    let mut messages = requests.messages().await.map_err(ShadowError::unread)?;
     let mut count = 0;
     while let Some(message) = messages.next().await {
         match message {

@@ -20,11 +20,11 @@ use jetwake::ids::Sequence;
 use super::ShadowError;
 
 /// How long an answer of JetStream's API may take.
-const ANSWER: Duration = Duration::from_secs(3);
+const API_TIMEOUT: Duration = Duration::from_secs(3);
 /// Silence after which a server counts as away: one that is well is heard every second.
-const SILENT: Duration = Duration::from_secs(5);
+const MAX_INACTIVE: Duration = Duration::from_secs(5);
 /// Records by which a server may be behind the stream's leader: one with more is catching up.
-const LAG: u64 = 1_000;
+const MAX_LAG: u64 = 1_000;
 
 /// The stream that is followed.
 pub(super) struct Source {
@@ -40,8 +40,8 @@ impl Source {
     /// Finds the stream, and refuses one that reading would change.
     pub(super) async fn find(client: Client, name: &str) -> Result<Self, ShadowError> {
         let connected = client.server_info().server_name;
-        let context = ContextBuilder::new().timeout(ANSWER).build(client);
-        let stream = context.get_stream(name).await.map_err(|why| refused(name, &why))?;
+        let context = ContextBuilder::new().timeout(API_TIMEOUT).build(client);
+        let stream = context.get_stream(name).await.map_err(|why| lookup_error(name, &why))?;
         match stream.cached_info().config.retention {
             RetentionPolicy::Limits => {
                 Ok(Self { context, stream, connected, consumers: Mutex::default() })
@@ -84,7 +84,7 @@ impl Source {
     }
 
     /// Lets the servers forget a consumer.
-    pub(super) async fn forget(&self, consumer: &PullConsumer) {
+    pub(super) async fn delete_consumer(&self, consumer: &PullConsumer) {
         let name = &consumer.cached_info().name;
         self.names().remove(name);
         // They forget it by themselves after a while.
@@ -92,7 +92,7 @@ impl Source {
     }
 
     /// Lets the servers forget all consumers that were made.
-    pub(super) async fn forget_all(&self) {
+    pub(super) async fn delete_consumers(&self) {
         let names = std::mem::take(&mut *self.names());
         let _ = join_all(names.iter().map(|name| self.stream.delete_consumer(name))).await;
     }
@@ -112,16 +112,17 @@ impl Source {
     /// [`ShadowError::NoStream`] also if another one has its name now.
     pub(super) async fn members(&self) -> Result<Members, ShadowError> {
         let found = self.context.get_stream(self.name()).await;
-        let found = found.map_err(|why| refused(self.name(), &why))?;
+        let found = found.map_err(|why| lookup_error(self.name(), &why))?;
         let info = found.cached_info();
         if created(info) != self.created() {
             return Err(ShadowError::NoStream(self.name().to_owned()));
         }
         let no_leader = || ShadowError::Unread("it has no leader".into());
         let leader = self.leader(info.cluster.as_ref()).ok_or_else(no_leader)?;
-        let mut members = Members { there: BTreeSet::from([leader]), away: BTreeSet::new() };
+        let mut members = Members { available: BTreeSet::from([leader]), away: BTreeSet::new() };
         for replica in info.cluster.iter().flat_map(|cluster| &cluster.replicas) {
-            let into = if is_there(replica) { &mut members.there } else { &mut members.away };
+            let into =
+                if is_available(replica) { &mut members.available } else { &mut members.away };
             into.insert(replica.name.clone());
         }
         Ok(members)
@@ -132,14 +133,14 @@ impl Source {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Members {
     /// Those that can be read.
-    pub(super) there: BTreeSet<String>,
+    pub(super) available: BTreeSet<String>,
     /// Those that are silent, or are catching up.
     pub(super) away: BTreeSet<String>,
 }
 
-fn is_there(replica: &PeerInfo) -> bool {
-    let follows = replica.current || replica.lag.is_none_or(|lag| lag < LAG);
-    !replica.offline && replica.active < SILENT && follows
+fn is_available(replica: &PeerInfo) -> bool {
+    let follows = replica.current || replica.lag.is_none_or(|lag| lag < MAX_LAG);
+    !replica.offline && replica.active < MAX_INACTIVE && follows
 }
 
 fn created(info: &Info) -> i64 {
@@ -147,7 +148,7 @@ fn created(info: &Info) -> i64 {
 }
 
 /// Why there is no answer of a stream, in the words of who asked for it.
-fn refused(stream: &str, why: &GetStreamError) -> ShadowError {
+fn lookup_error(stream: &str, why: &GetStreamError) -> ShadowError {
     let request = why.source().and_then(|source| source.downcast_ref::<RequestError>());
     match why.kind() {
         GetStreamErrorKind::JetStream(error) => match error.error_code() {

@@ -34,7 +34,7 @@ use watch::Watch;
 /// What a tap listens to that records: everything.
 const ALL: [&str; 3] = ["$NRG.>", "$JSC.>", "$SYS.SERVER.*.STATSZ"];
 /// What leaders append, which others hear a part of.
-const APPENDED: &str = "$NRG.AE.>";
+const APPENDS: &str = "$NRG.AE.>";
 /// What they hear all of.
 const OTHERS: [&str; 8] = [
     "$NRG.V.>",
@@ -47,13 +47,13 @@ const OTHERS: [&str; 8] = [
     "$SYS.SERVER.*.STATSZ",
 ];
 /// Bytes that leaders may append in one beat before the tap hears no more of them until the next.
-const ENOUGH: usize = 128 * 1024;
+const SAMPLE_BYTES: usize = 128 * 1024;
 /// How often the view is made anew.
-const BEAT: Duration = Duration::from_millis(500);
+const TICK: Duration = Duration::from_millis(500);
 /// Messages of one subscription that are taken before the next has its turn.
-const TURN: usize = 1024;
+const MAX_BATCH: usize = 1024;
 /// How long nothing may be heard at first: servers tell how they stand every ten seconds.
-const SILENCE: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How a tap shows what it hears.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,7 +96,7 @@ pub enum TapError {
     /// Nothing is to be heard.
     #[error(
         "nothing was heard in {} s: this user is not one of the system account, or the server has none",
-        SILENCE.as_secs()
+        STARTUP_TIMEOUT.as_secs()
     )]
     NotSystem,
     /// There are servers, and nothing replicated.
@@ -138,17 +138,17 @@ pub async fn run(
 ) -> Result<(), TapError> {
     let out = &mut JsonEscaper(out);
     let (sender, events) = mpsc::unbounded_channel();
-    let tell = move |event: &Event| drop(sender.send(event.clone()));
-    let client = access.connect("jetwake tap", tell).await?;
+    let on_event = move |event: &Event| drop(sender.send(event.clone()));
+    let client = access.connect("jetwake tap", on_event).await?;
     let recording = options.record.map(Recording::create).transpose()?;
-    let mut hearing = Hearing::start(client, recording.is_some()).await?;
+    let mut subscriptions = Subscriptions::start(client, recording.is_some()).await?;
     let filter = GroupFilter::new(options.groups);
     if filter.needs_lookup() {
-        hearing.look_up_streams().await?;
+        subscriptions.look_up_streams().await?;
     }
     let began = Instant::now();
     let view = View::new(options.show, filter);
-    let mut tap = Tap { watch: Watch::default(), view, recording, began, hearing, events };
+    let mut tap = Tap { watch: Watch::default(), view, recording, began, subscriptions, events };
     let listened = tap.listen(out, stop).await;
     let ended = tap.view.end(out, &tap.watch, tap.began.elapsed());
     if let Some(recording) = &mut tap.recording {
@@ -164,10 +164,10 @@ pub async fn run(
 /// The bytes that leaders append are nearly all that is said in a busy cluster, and to pass them on costs
 /// its servers. So after [`ENOUGH`] of them the tap lets them go until the next beat, and hears the rest. One
 /// that records hears all.
-struct Hearing {
+struct Subscriptions {
     client: Client,
     /// What leaders append, unless it is let go. It is read first: others answer it.
-    leaders: Option<Subscriber>,
+    appends: Option<Subscriber>,
     /// These stay: a subscription that ends takes with it what has come and is not read.
     others: Vec<Subscriber>,
     /// Whether all is to be heard, however much it is.
@@ -182,12 +182,13 @@ async fn subscribe(client: &Client, subjects: &[&str]) -> Result<Vec<Subscriber>
     try_join_all(subscribed).await.map_err(|_| TapError::Ended)
 }
 
-impl Hearing {
+impl Subscriptions {
     async fn start(client: Client, all: bool) -> Result<Self, TapError> {
         let others = subscribe(&client, if all { &ALL } else { &OTHERS }).await?;
-        let mut hearing = Self { client, leaders: None, others, all, appended: 0, inbox: None };
-        hearing.go_on().await?;
-        Ok(hearing)
+        let mut subscriptions =
+            Self { client, appends: None, others, all, appended: 0, inbox: None };
+        subscriptions.resume().await?;
+        Ok(subscriptions)
     }
 
     /// Asks all servers for the groups of their streams.
@@ -206,7 +207,7 @@ impl Hearing {
     }
 
     fn subscribers(&mut self) -> impl Iterator<Item = &mut Subscriber> {
-        self.leaders.iter_mut().chain(&mut self.others)
+        self.appends.iter_mut().chain(&mut self.others)
     }
 
     /// The next message; none if the connection ended for good.
@@ -215,14 +216,14 @@ impl Hearing {
     }
 
     /// Hears no more of what leaders append until [`go_on`](Self::go_on), if that was enough.
-    fn rest(&mut self) -> bool {
-        self.appended > ENOUGH && self.leaders.take().is_some()
+    fn pause_if_sampled(&mut self) -> bool {
+        self.appended > SAMPLE_BYTES && self.appends.take().is_some()
     }
 
-    async fn go_on(&mut self) -> Result<(), TapError> {
+    async fn resume(&mut self) -> Result<(), TapError> {
         self.appended = 0;
-        if !self.all && self.leaders.is_none() {
-            self.leaders = subscribe(&self.client, &[APPENDED]).await?.pop();
+        if !self.all && self.appends.is_none() {
+            self.appends = subscribe(&self.client, &[APPENDS]).await?.pop();
         }
         Ok(())
     }
@@ -233,7 +234,7 @@ struct Tap {
     view: View,
     recording: Option<Recording>,
     began: Instant,
-    hearing: Hearing,
+    subscriptions: Subscriptions,
     events: mpsc::UnboundedReceiver<Event>,
 }
 
@@ -244,58 +245,58 @@ impl Tap {
         stop: impl Future<Output = ()>,
     ) -> Result<(), TapError> {
         let mut stop = pin!(stop);
-        let mut beat = tokio::time::interval(BEAT);
+        let mut tick = tokio::time::interval(TICK);
         loop {
             let message = tokio::select! {
                 () = &mut stop => return Ok(()),
                 event = self.events.recv() => {
-                    self.happened(out, event.ok_or(TapError::Ended)?)?;
+                    self.handle_event(out, event.ok_or(TapError::Ended)?)?;
                     continue;
                 }
-                _ = beat.tick() => {
-                    self.beat(out)?;
-                    self.hearing.go_on().await?;
+                _ = tick.tick() => {
+                    self.tick(out)?;
+                    self.subscriptions.resume().await?;
                     continue;
                 }
-                message = self.hearing.next() => message,
+                message = self.subscriptions.next() => message,
             };
-            self.hear(out, &message.ok_or(TapError::Ended)?)?;
-            self.hear_what_is_there(out)?;
-            self.watch.counts.sampled += u64::from(self.hearing.rest());
+            self.observe(out, &message.ok_or(TapError::Ended)?)?;
+            self.drain_buffered(out)?;
+            self.watch.counts.sampled += u64::from(self.subscriptions.pause_if_sampled());
         }
     }
 
     /// Takes what came meanwhile, each subscription in turn.
-    fn hear_what_is_there(&mut self, out: &mut impl Write) -> Result<(), TapError> {
-        for place in 0..self.hearing.subscribers().count() {
-            for _ in 0..TURN {
-                let subscriber = self.hearing.subscribers().nth(place);
+    fn drain_buffered(&mut self, out: &mut impl Write) -> Result<(), TapError> {
+        for place in 0..self.subscriptions.subscribers().count() {
+            for _ in 0..MAX_BATCH {
+                let subscriber = self.subscriptions.subscribers().nth(place);
                 let message = subscriber.and_then(|subscriber| subscriber.next().now_or_never());
                 let Some(Some(message)) = message else { break };
-                self.hear(out, &message)?;
+                self.observe(out, &message)?;
             }
         }
         Ok(())
     }
 
-    fn hear(&mut self, out: &mut impl Write, message: &Message) -> Result<(), TapError> {
+    fn observe(&mut self, out: &mut impl Write, message: &Message) -> Result<(), TapError> {
         let us = self.now();
-        if self.hearing.inbox.as_deref() == Some(&*message.subject) {
+        if self.subscriptions.inbox.as_deref() == Some(&*message.subject) {
             self.view.filter.learn(&message.payload);
             return Ok(());
         }
         if message.subject.starts_with("$SYS.") {
-            self.watch.hear_status(&message.payload);
+            self.watch.observe_status(&message.payload);
             return Ok(());
         }
-        if message.subject.starts_with(APPENDED.trim_end_matches('>')) {
-            self.hearing.appended += message.payload.len();
+        if message.subject.starts_with(APPENDS.trim_end_matches('>')) {
+            self.subscriptions.appended += message.payload.len();
         }
         if let Some(recording) = &mut self.recording {
             recording.add(us, message)?;
         }
-        if let Some(said) = self.watch.hear(us, message) {
-            self.view.story(out, us, &said)?;
+        if let Some(observed) = self.watch.observe(us, message) {
+            self.view.story(out, us, &observed)?;
         }
         Ok(())
     }
@@ -305,9 +306,11 @@ impl Tap {
     }
 
     /// Something became of the connection.
-    fn happened(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
-        let news = match event {
-            Event::ServerError(ServerError::Other(why)) if self.hearing.concerns_lookup(&why) => {
+    fn handle_event(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
+        let text = match event {
+            Event::ServerError(ServerError::Other(why))
+                if self.subscriptions.concerns_lookup(&why) =>
+            {
                 format!("cannot look up streams by name: {why}")
             }
             Event::ServerError(ServerError::Other(why)) if why.contains("ermissions") => {
@@ -326,23 +329,23 @@ impl Tap {
             other => other.to_string(),
         };
         let us = self.now();
-        Ok(self.view.note(out, us, &news)?)
+        Ok(self.view.note(out, us, &text)?)
     }
 
-    fn beat(&mut self, out: &mut impl Write) -> Result<(), TapError> {
+    fn tick(&mut self, out: &mut impl Write) -> Result<(), TapError> {
         let elapsed = self.began.elapsed();
-        self.watch.beat(self.now());
+        self.watch.tick(self.now());
         if let Some(recording) = &mut self.recording {
             recording.flush()?;
         }
-        if elapsed > SILENCE {
+        if elapsed > STARTUP_TIMEOUT {
             match (self.watch.counts.messages, self.watch.servers()) {
                 (0, 0) => return Err(TapError::NotSystem),
                 (0, _) if !self.watch.has_jetstream() => return Err(TapError::NoJetStream),
                 _ => self.check_groups()?,
             }
         }
-        Ok(self.view.beat(out, &self.watch, elapsed)?)
+        Ok(self.view.tick(out, &self.watch, elapsed)?)
     }
 
     /// Fails if a selected group has sent nothing. A live group sends heartbeats or vote requests.

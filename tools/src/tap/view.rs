@@ -9,15 +9,15 @@ use serde_json::{Value, json};
 use super::Show;
 use super::filter::GroupFilter;
 use super::watch::{Catchup, Group, Watch};
-use crate::decode::{Paint, Said, head, json_of, line};
+use crate::decode::{Observation, Paint, header, line, to_json};
 use crate::text::printable;
 
 /// Lines of the story that a live view has.
-const LINES: usize = 16;
+const LIVE_LINES: usize = 16;
 /// Beats between two states for programs.
-const BEATS_A_STATE: u32 = 2;
+const TICKS_PER_STATE: u32 = 2;
 /// Goes to the top of the terminal, and clears what is below.
-const ANEW: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// The view.
 pub(super) struct View {
@@ -25,75 +25,80 @@ pub(super) struct View {
     pub(super) filter: GroupFilter,
     paint: Paint,
     lines: VecDeque<String>,
-    beats: u32,
+    ticks: u32,
     begun: bool,
 }
 
 impl View {
     pub(super) fn new(show: Show, filter: GroupFilter) -> Self {
         let paint = Paint::new(matches!(show, Show::Live { colours: true }));
-        Self { show, filter, paint, lines: VecDeque::new(), beats: 0, begun: false }
+        Self { show, filter, paint, lines: VecDeque::new(), ticks: 0, begun: false }
     }
 
     /// A message of the story.
-    pub(super) fn story(&mut self, out: &mut impl Write, us: u64, said: &Said) -> io::Result<()> {
-        if !self.filter.includes(said.group.as_ref()) {
+    pub(super) fn story(
+        &mut self,
+        out: &mut impl Write,
+        us: u64,
+        observed: &Observation,
+    ) -> io::Result<()> {
+        if !self.filter.includes(observed.group.as_ref()) {
             return Ok(());
         }
         match self.show {
-            Show::Json => writeln!(out, "{}", json!({ "story": json_of(us, said) })),
+            Show::Json => writeln!(out, "{}", json!({ "story": to_json(us, observed) })),
             Show::Story | Show::Live { .. } => {
-                let line = line(us, said, &self.paint);
-                self.tell(out, line)
+                let line = line(us, observed, &self.paint);
+                self.push_line(out, line)
             }
         }
     }
 
     /// Something that no peer said.
-    pub(super) fn note(&mut self, out: &mut impl Write, us: u64, news: &str) -> io::Result<()> {
+    pub(super) fn note(&mut self, out: &mut impl Write, us: u64, text: &str) -> io::Result<()> {
         match self.show {
-            Show::Json => writeln!(out, "{}", json!({"story": {"us": us, "what": news}})),
+            Show::Json => writeln!(out, "{}", json!({"story": {"us": us, "what": text}})),
             Show::Story | Show::Live { .. } => {
-                let news = printable(news);
-                let line = format!("{:>5}.{:06}  -- {news}", us / 1_000_000, us % 1_000_000);
-                self.tell(out, line)
+                let text = printable(text);
+                let line = format!("{:>5}.{:06}  -- {text}", us / 1_000_000, us % 1_000_000);
+                self.push_line(out, line)
             }
         }
     }
 
-    fn tell(&mut self, out: &mut impl Write, line: String) -> io::Result<()> {
+    fn push_line(&mut self, out: &mut impl Write, line: String) -> io::Result<()> {
         if self.show == Show::Story {
             if !self.begun {
-                head(out, &self.paint)?;
+                header(out, &self.paint)?;
                 self.begun = true;
             }
             writeln!(out, "{line}")?;
             return out.flush();
         }
         self.lines.push_back(line);
-        if self.lines.len() > LINES {
+        if self.lines.len() > LIVE_LINES {
             self.lines.pop_front();
         }
         Ok(())
     }
 
     /// Time passed.
-    pub(super) fn beat(
+    pub(super) fn tick(
         &mut self,
         out: &mut impl Write,
         watch: &Watch,
         elapsed: Duration,
     ) -> io::Result<()> {
-        self.beats += 1;
+        self.ticks += 1;
         match self.show {
             Show::Story => Ok(()),
-            Show::Json if self.beats.is_multiple_of(BEATS_A_STATE) => self.state(out, watch),
+            Show::Json if self.ticks.is_multiple_of(TICKS_PER_STATE) => self.state(out, watch),
             Show::Json => Ok(()),
             Show::Live { .. } => {
-                write!(out, "{ANEW}")?;
+                write!(out, "{CLEAR_SCREEN}")?;
                 self.table(out, watch, elapsed)?;
                 writeln!(out)?;
-                head(out, &self.paint)?;
+                header(out, &self.paint)?;
                 for line in &self.lines {
                     writeln!(out, "{line}")?;
                 }
@@ -149,11 +154,11 @@ impl View {
                 &format!("; in {} half seconds a sample of what leaders append", counts.sampled);
         }
         writeln!(out, "{}", self.paint.quiet(&text))?;
-        let head = format!(
+        let header = format!(
             "{:20} {:>10} {:>6} {:>10} {:>10} {:>10}  behind it",
             "group", "leader", "term", "last", "committed", "entries/s"
         );
-        writeln!(out, "{}", self.paint.quiet(&head))?;
+        writeln!(out, "{}", self.paint.quiet(&header))?;
         for (name, group) in
             watch.groups.iter().filter(|(name, _)| self.filter.includes(Some(name)))
         {

@@ -8,23 +8,23 @@ use async_nats::Message;
 use jetwake::ids::PeerId;
 use serde::{Deserialize, Serialize};
 
-use crate::decode::{Bounded, Exchange, Heard, Said, UNKNOWN};
+use crate::decode::{BoundedMap, Envelope, Exchange, Observation, UNKNOWN};
 
 /// Microseconds that a catchup which has ended is still shown.
-const SHOWN: u64 = 10_000_000;
+const FINISHED_SHOWN_US: u64 = 10_000_000;
 /// Microseconds of silence after which a catchup counts as given up.
-const GIVEN_UP: u64 = 30_000_000;
+const ABANDONED_AFTER_US: u64 = 30_000_000;
 /// Members of one group that are remembered.
-const MEMBERS: usize = 64;
+const MAX_MEMBERS: usize = 64;
 /// Servers whose names are remembered.
-const SERVERS: usize = 1024;
+const MAX_SERVERS: usize = 1024;
 
 /// What was heard so far.
 pub(super) struct Watch {
     exchange: Exchange,
-    pub(super) groups: Bounded<String, Group>,
+    pub(super) groups: BoundedMap<String, Group>,
     /// By the inbox that they come to.
-    pub(super) catchups: Bounded<String, Catchup>,
+    pub(super) catchups: BoundedMap<String, Catchup>,
     servers: BTreeMap<String, Server>,
     pub(super) counts: Counts,
 }
@@ -33,8 +33,8 @@ impl Default for Watch {
     fn default() -> Self {
         Self {
             exchange: Exchange::terse(),
-            groups: Bounded::default(),
-            catchups: Bounded::default(),
+            groups: BoundedMap::default(),
+            catchups: BoundedMap::default(),
             servers: BTreeMap::new(),
             counts: Counts::default(),
         }
@@ -75,10 +75,10 @@ pub(super) struct Group {
     last_before: Option<u64>,
     /// When the leader was heard.
     #[serde(skip)]
-    heard: u64,
+    last_contact_us: u64,
     /// Whether the leader said that it hands over.
     #[serde(skip)]
-    hands_over: bool,
+    transferring: bool,
 }
 
 /// A catchup of a log or of a stream.
@@ -103,8 +103,8 @@ pub(super) struct Catchup {
 impl Catchup {
     /// One whose first message is heard and whose request is not: the tap came later than that, or the
     /// request takes a longer way here.
-    fn unasked(of: &'static str, us: u64, said: &Said) -> Self {
-        let at = said.index.unwrap_or_default();
+    fn without_request(of: &'static str, us: u64, observed: &Observation) -> Self {
+        let at = observed.index.unwrap_or_default();
         Self { of, first: at, at, began_us: us, heard_us: us, ..Self::default() }
     }
 
@@ -141,11 +141,11 @@ struct Statsz {
 
 impl Watch {
     /// A server told how it stands.
-    pub(super) fn hear_status(&mut self, payload: &[u8]) {
+    pub(super) fn observe_status(&mut self, payload: &[u8]) {
         let Ok(status) = serde_json::from_slice::<Status<'_>>(payload) else { return };
         let name = status.server.name.into_owned();
         let peer = PeerId::from_name(&name).to_string();
-        if self.servers.len() < SERVERS || self.servers.contains_key(&peer) {
+        if self.servers.len() < MAX_SERVERS || self.servers.contains_key(&peer) {
             let jetstream = status.statsz.jetstream.is_some();
             self.servers.insert(peer, Server { name, jetstream });
         }
@@ -167,88 +167,92 @@ impl Watch {
     }
 
     /// A message was heard; given back if it is one for the story.
-    pub(super) fn hear(&mut self, us: u64, message: &Message) -> Option<Said> {
+    pub(super) fn observe(&mut self, us: u64, message: &Message) -> Option<Observation> {
         let reply = message.reply.as_deref().unwrap_or_default();
-        let heard = Heard { subject: &message.subject, reply };
-        let mut said = self.exchange.hear(heard, &message.payload);
+        let envelope = Envelope { subject: &message.subject, reply };
+        let mut observed = self.exchange.observe(envelope, &message.payload);
         self.counts.messages += 1;
         self.counts.bytes += message.payload.len() as u64;
-        if said.kind == UNKNOWN {
+        if observed.kind == UNKNOWN {
             self.counts.unknown += 1;
             return None;
         }
-        self.counts.malformed += u64::from(said.malformed);
-        if said.malformed {
+        self.counts.malformed += u64::from(observed.malformed);
+        if observed.malformed {
             return None;
         }
         let bytes = message.payload.len() as u64;
-        let tell = match said.kind {
-            "append_entry" if said.to.as_deref() == Some("all") => self.append_entry(us, &mut said),
-            // A snapshot that somebody wanted who follows all the same.
-            "append_entry" if heard.subject.starts_with("$NRG.R.") => true,
-            "append_entry" => self.catchup_of_log(us, heard, bytes, &said),
-            "snapshot_transfer" if heard.subject.starts_with("$NRG.CR.") => {
-                self.catchup_of_log(us, heard, bytes, &said)
+        let show = match observed.kind {
+            "append_entry" if observed.to.as_deref() == Some("all") => {
+                self.append_entry(us, &mut observed)
             }
-            "append_entry_response" => self.append_response(us, heard, &said),
-            "vote_request" => self.vote_request(us, &mut said),
+            // A snapshot that somebody wanted who follows all the same.
+            "append_entry" if envelope.subject.starts_with("$NRG.R.") => true,
+            "append_entry" => self.catchup_of_log(us, envelope, bytes, &observed),
+            "snapshot_transfer" if envelope.subject.starts_with("$NRG.CR.") => {
+                self.catchup_of_log(us, envelope, bytes, &observed)
+            }
+            "append_entry_response" => self.append_response(us, envelope, &observed),
+            "vote_request" => self.vote_request(us, &mut observed),
             "vote_response" => true,
-            "sync_request" => self.sync_request(us, heard, &said),
-            "catchup_message" => self.catchup_message(us, heard, bytes, &said),
-            _ => said.alarming,
+            "sync_request" => self.sync_request(us, envelope, &observed),
+            "catchup_message" => self.catchup_message(us, envelope, bytes, &observed),
+            _ => observed.alarming,
         };
-        for peer in [&mut said.from, &mut said.to].into_iter().flatten() {
+        for peer in [&mut observed.from, &mut observed.to].into_iter().flatten() {
             if let Some(server) = self.servers.get(peer) {
                 peer.clone_from(&server.name);
             }
         }
-        tell.then_some(said)
+        show.then_some(observed)
     }
 
-    fn append_entry(&mut self, us: u64, said: &mut Said) -> bool {
-        let Some(name) = &said.group else { return false };
+    fn append_entry(&mut self, us: u64, observed: &mut Observation) -> bool {
+        let Some(name) = &observed.group else { return false };
         let group = self.groups.get_or_insert_with(name, Group::default);
-        let term = said.term.unwrap_or_default();
+        let term = observed.term.unwrap_or_default();
         if term < group.term && group.leader.is_some() {
             // Of what a known leader appends nothing is put into words.
-            let what = if said.what.is_empty() { "appends" } else { &said.what };
-            said.what = format!("{what}; the term is over");
+            let what = if observed.what.is_empty() { "appends" } else { &observed.what };
+            observed.what = format!("{what}; the term is over");
             return true;
         }
-        let new = group.leader != said.from || group.term != term;
+        let new = group.leader != observed.from || group.term != term;
         if new {
-            group.leader.clone_from(&said.from);
+            group.leader.clone_from(&observed.from);
             group.members.clear();
-            said.what = format!("leads; {}", said.what);
+            observed.what = format!("leads; {}", observed.what);
         }
         group.term = term;
-        group.last = group.last.max(said.index.unwrap_or_default());
-        group.commit = group.commit.max(said.commit.unwrap_or_default());
-        group.heard = us;
-        group.hands_over = said.weighty && said.what.contains("leadership to");
-        new || said.weighty
+        group.last = group.last.max(observed.index.unwrap_or_default());
+        group.commit = group.commit.max(observed.commit.unwrap_or_default());
+        group.last_contact_us = us;
+        group.transferring = observed.significant && observed.what.contains("leadership to");
+        new || observed.significant
     }
 
-    fn append_response(&mut self, us: u64, heard: Heard<'_>, said: &Said) -> bool {
-        let (Some(name), Some(peer)) = (&said.group, &said.from) else { return said.alarming };
-        let index = said.index.unwrap_or_default();
+    fn append_response(&mut self, us: u64, envelope: Envelope<'_>, observed: &Observation) -> bool {
+        let (Some(name), Some(peer)) = (&observed.group, &observed.from) else {
+            return observed.alarming;
+        };
+        let index = observed.index.unwrap_or_default();
         if let Some(group) = self.groups.get_mut(name)
-            && (group.members.len() < MEMBERS || group.members.contains_key(peer))
+            && (group.members.len() < MAX_MEMBERS || group.members.contains_key(peer))
         {
             group.members.insert(peer.clone(), index);
-            if said.routine {
+            if observed.routine {
                 // What its leader appends may not have been heard.
                 group.last = group.last.max(index);
-                group.heard = us;
+                group.last_contact_us = us;
             }
         }
-        if said.alarming && !heard.reply.is_empty() {
+        if observed.alarming && !envelope.reply.is_empty() {
             let last = self.groups.get(name).map_or(0, |group| group.last);
             let catchup = Catchup {
                 of: "log",
-                group: said.group.clone(),
-                from: said.to.clone(),
-                to: said.from.clone(),
+                group: observed.group.clone(),
+                from: observed.to.clone(),
+                to: observed.from.clone(),
                 first: index,
                 at: index,
                 last: Some(last),
@@ -256,19 +260,19 @@ impl Watch {
                 heard_us: us,
                 ..Catchup::default()
             };
-            self.asked(heard.reply, catchup);
+            self.catchup_requested(envelope.reply, catchup);
         }
-        said.alarming
+        observed.alarming
     }
 
-    fn vote_request(&mut self, us: u64, said: &mut Said) -> bool {
-        let Some(name) = &said.group else { return false };
+    fn vote_request(&mut self, us: u64, observed: &mut Observation) -> bool {
+        let Some(name) = &observed.group else { return false };
         let group = self.groups.get_or_insert_with(name, Group::default);
         group.elections += 1;
         let leader = group.leader.clone();
-        let silent = us.saturating_sub(group.heard) as f64 / 1e6;
+        let silent = us.saturating_sub(group.last_contact_us) as f64 / 1e6;
         let why = match leader.as_deref() {
-            Some(leader) if group.hands_over => {
+            Some(leader) if group.transferring => {
                 format!("{} hands over", name_in(&self.servers, leader))
             }
             Some(leader) => {
@@ -276,33 +280,39 @@ impl Watch {
             }
             None => "nobody is known to lead".to_owned(),
         };
-        said.what = format!("{}; {why}", said.what);
+        observed.what = format!("{}; {why}", observed.what);
         group.why = Some(why);
         true
     }
 
-    fn catchup_of_log(&mut self, us: u64, heard: Heard<'_>, bytes: u64, said: &Said) -> bool {
-        let unasked = || Catchup::unasked("log", us, said);
-        let catchup = self.catchups.get_or_insert_with(heard.subject, unasked);
+    fn catchup_of_log(
+        &mut self,
+        us: u64,
+        envelope: Envelope<'_>,
+        bytes: u64,
+        observed: &Observation,
+    ) -> bool {
+        let without_request = || Catchup::without_request("log", us, observed);
+        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
         catchup.messages += 1;
         catchup.bytes += bytes;
         catchup.heard_us = us;
-        catchup.from.clone_from(&said.from);
-        catchup.at = catchup.at.max(said.index.unwrap_or_default());
+        catchup.from.clone_from(&observed.from);
+        catchup.at = catchup.at.max(observed.index.unwrap_or_default());
         let first = catchup.messages == 1;
         let over = catchup.last.is_some_and(|last| catchup.at >= last) && !catchup.done;
         catchup.done |= over;
-        first || over || said.weighty
+        first || over || observed.significant
     }
 
-    fn sync_request(&mut self, us: u64, heard: Heard<'_>, said: &Said) -> bool {
-        let first = said.index.unwrap_or_default();
-        let last = first.saturating_add(said.gap.unwrap_or_default()).saturating_sub(1);
+    fn sync_request(&mut self, us: u64, envelope: Envelope<'_>, observed: &Observation) -> bool {
+        let first = observed.index.unwrap_or_default();
+        let last = first.saturating_add(observed.gap.unwrap_or_default()).saturating_sub(1);
         let catchup = Catchup {
             of: "stream",
-            group: said.group.clone(),
-            from: said.to.clone(),
-            to: said.from.clone(),
+            group: observed.group.clone(),
+            from: observed.to.clone(),
+            to: observed.from.clone(),
             first,
             at: first.saturating_sub(1),
             last: Some(last),
@@ -310,49 +320,58 @@ impl Watch {
             heard_us: us,
             ..Catchup::default()
         };
-        self.asked(heard.reply, catchup);
+        self.catchup_requested(envelope.reply, catchup);
         true
     }
 
     /// A catchup was asked for. What was heard of it before counts.
-    fn asked(&mut self, inbox: &str, mut catchup: Catchup) {
-        if let Some(heard) = self.catchups.get(inbox).filter(|heard| heard.last.is_none()) {
-            catchup.at = catchup.at.max(heard.at);
-            (catchup.messages, catchup.bytes) = (heard.messages, heard.bytes);
-            (catchup.began_us, catchup.done) = (heard.began_us, heard.done);
-            catchup.from = heard.from.clone().or(catchup.from);
+    fn catchup_requested(&mut self, inbox: &str, mut catchup: Catchup) {
+        if let Some(earlier) = self.catchups.get(inbox).filter(|earlier| earlier.last.is_none()) {
+            catchup.at = catchup.at.max(earlier.at);
+            (catchup.messages, catchup.bytes) = (earlier.messages, earlier.bytes);
+            (catchup.began_us, catchup.done) = (earlier.began_us, earlier.done);
+            catchup.from = earlier.from.clone().or(catchup.from);
         }
         self.catchups.insert(inbox.to_owned(), catchup);
     }
 
-    fn catchup_message(&mut self, us: u64, heard: Heard<'_>, bytes: u64, said: &Said) -> bool {
+    fn catchup_message(
+        &mut self,
+        us: u64,
+        envelope: Envelope<'_>,
+        bytes: u64,
+        observed: &Observation,
+    ) -> bool {
         // Answers to other questions come to such inboxes as well.
-        if !said.ends && said.index.is_none() && self.catchups.get(heard.subject).is_none() {
+        if !observed.ends
+            && observed.index.is_none()
+            && self.catchups.get(envelope.subject).is_none()
+        {
             return false;
         }
-        let unasked = || Catchup::unasked("stream", us, said);
-        let catchup = self.catchups.get_or_insert_with(heard.subject, unasked);
+        let without_request = || Catchup::without_request("stream", us, observed);
+        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
         catchup.heard_us = us;
-        if said.ends {
+        if observed.ends {
             catchup.done = true;
             return true;
         }
         catchup.messages += 1;
         catchup.bytes += bytes;
-        catchup.at = catchup.at.max(said.index.unwrap_or_default());
-        said.alarming
+        catchup.at = catchup.at.max(observed.index.unwrap_or_default());
+        observed.alarming
     }
 
     /// Time passes.
-    pub(super) fn beat(&mut self, us: u64) {
-        let beat = super::BEAT.as_secs_f64();
+    pub(super) fn tick(&mut self, us: u64) {
+        let tick = super::TICK.as_secs_f64();
         self.groups.retain(|_, group| {
             let before = group.last_before.replace(group.last).unwrap_or(group.last);
-            group.rate = group.last.saturating_sub(before) as f64 / beat;
+            group.rate = group.last.saturating_sub(before) as f64 / tick;
             true
         });
         self.catchups.retain(|_, catchup| {
-            let kept = if catchup.done { SHOWN } else { GIVEN_UP };
+            let kept = if catchup.done { FINISHED_SHOWN_US } else { ABANDONED_AFTER_US };
             us.saturating_sub(catchup.heard_us) < kept
         });
     }
@@ -367,7 +386,7 @@ mod tests {
     use bytes::Bytes;
     use jetwake::ids::{Index, Sequence, Term};
     use jetwake::wire::{
-        SnapshotId, SnapshotTransfer, StreamMessageView, SyncRequest, TransferSays,
+        SnapshotId, SnapshotTransfer, StreamMessageView, SyncRequest, TransferMessage,
     };
 
     use super::*;
@@ -408,18 +427,18 @@ mod tests {
     fn a_catchup_is_told_whose_messages_come_before_the_request() {
         let (request, answers) = exchange();
         let mut watch = Watch::default();
-        assert!(watch.hear(1, &answers[0]).is_none());
+        assert!(watch.observe(1, &answers[0]).is_none());
         assert_eq!(look(&watch), (None, 1, 1, false));
-        assert!(watch.hear(2, &request).is_some());
+        assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 1, 1, false));
-        let told: Vec<_> = answers[1..].iter().map(|one| watch.hear(3, one).is_some()).collect();
+        let told: Vec<_> = answers[1..].iter().map(|one| watch.observe(3, one).is_some()).collect();
         assert_eq!(told, [false, false, true], "its end is told");
         assert_eq!(look(&watch), (Some(3), 3, 3, true));
 
         let mut watch = Watch::default();
-        let told = answers.iter().filter(|one| watch.hear(1, one).is_some()).count();
+        let told = answers.iter().filter(|one| watch.observe(1, one).is_some()).count();
         assert_eq!((told, look(&watch)), (1, (None, 3, 3, true)));
-        assert!(watch.hear(2, &request).is_some());
+        assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 3, 3, true), "it is over all the same");
     }
 
@@ -431,15 +450,17 @@ mod tests {
         let snapshot = SnapshotId { index, term, length: 10, seal: [0; 8] };
         let sender = PeerId::from_name("S1");
         let mut watch = Watch::default();
-        let mut hear = |says| {
+        let mut observe = |says| {
             let transfer = SnapshotTransfer { sender, term, snapshot, says }.to_bytes();
-            watch.hear(1, &message(INBOX, Some("$NRG.CP.abcdefgh"), transfer)).map(|said| said.what)
+            watch
+                .observe(1, &message(INBOX, Some("$NRG.CP.abcdefgh"), transfer))
+                .map(|observed| observed.what)
         };
-        let offered = hear(TransferSays::Offer { part: 5 });
+        let offered = observe(TransferMessage::Offer { part: 5 });
         assert_eq!(offered.as_deref(), Some("offers its snapshot at 70, 10 bytes"));
         for offset in [0, 5] {
             let bytes = Bytes::from_static(b"bytes");
-            assert_eq!(hear(TransferSays::Part { offset, bytes }), None, "one of many");
+            assert_eq!(observe(TransferMessage::Part { offset, bytes }), None, "one of many");
         }
         let catchup = watch.catchups.get(INBOX).expect("a catchup");
         assert_eq!((catchup.messages, catchup.done), (3, false));
@@ -449,7 +470,7 @@ mod tests {
     #[test]
     fn answers_to_other_questions_are_no_catchups() {
         let mut watch = Watch::default();
-        assert!(watch.hear(1, &message(INBOX, None, "{}")).is_none());
+        assert!(watch.observe(1, &message(INBOX, None, "{}")).is_none());
         assert!(watch.catchups.get(INBOX).is_none());
     }
 }
