@@ -1,9 +1,9 @@
-//! What the meta group has assigned, read from its leader as a member reads it that lacks all.
+//! Reads the meta group's stream assignments by acting as a follower with an empty log.
 //!
-//! A follower whose log does not join answers an append entry with a refusal and an inbox, and the
-//! leader feeds that inbox with its snapshot and its log. Nothing of that is acknowledged here, as
-//! older servers count it towards their quorum: a leader sends two mebibytes without. The refusal
-//! must be in the name of a member, as a leader adds others whom it hears to its group.
+//! A follower whose log does not match rejects an append entry and names an inbox, to which the
+//! leader sends its snapshot and log. This module acknowledges none of it, because older servers
+//! count such acknowledgements towards their quorum; a leader sends 2 MiB without any. The
+//! rejection must carry a member's peer id, because a leader adds unknown senders to its group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,12 +20,12 @@ use tokio::time::timeout;
 
 use super::{AdoptError, failed};
 
-/// Where the leader of the meta group is heard.
+/// The subject of the meta leader's append entries.
 const APPENDS: &str = "$NRG.AE._meta_";
-/// How long to wait for the leader, which is heard each second, and for each part of its log.
+/// The timeout for the leader's heartbeat, sent every second, and for each part of its log.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads all assignments of streams, in the name of a member that is dead.
+/// Reads all stream assignments, using the peer id of a dead `member`.
 pub(super) async fn read(
     client: &Client,
     member: PeerId,
@@ -59,16 +59,16 @@ async fn next(from: &mut Subscriber, otherwise: &str) -> Result<async_nats::Mess
     timeout(TIMEOUT, from.next()).await.map_err(|_| silent())?.ok_or_else(silent)
 }
 
-/// What was read so far.
+/// The assignments read so far.
 #[derive(Default)]
 struct Assignments {
     through: Index,
-    /// By account and name.
+    /// Keyed by account and stream name.
     streams: BTreeMap<(String, String), StreamAssignment>,
 }
 
 impl Assignments {
-    /// Takes a part of the log; what is not committed does not count.
+    /// Applies one catchup message, ignoring entries after `commit`.
     fn take(&mut self, part: &AppendEntry, commit: Index) -> Result<(), WireError> {
         let limits = Limits::default();
         for entry in part.entries.iter() {

@@ -1,15 +1,16 @@
-//! Takes over the role of a dead replica of a nats-server's stream, until its server is back.
+//! Takes over a stream replica from a dead nats-server until that server returns.
 //!
-//! A group that nats-servers manage takes nobody in whom their meta group did not assign. But a
-//! member is known by its peer id, which follows from its server's name: a node under the name of a
-//! dead server is that server's replica. What it must know is read from the live cluster: who runs
-//! from `$SYS.REQ.SERVER.PING`, the group, its members and its subject for catchups from the log of
-//! the meta group, which its leader hands to whoever asks in the name of a member.
+//! A group managed by nats-server admits only the members that the meta group assigned. However, a
+//! member is identified by its peer id, which is derived from its server name, so a node with a
+//! dead server's name is that server's replica. The node gets its configuration from the live
+//! cluster: the running servers from `$SYS.REQ.SERVER.PING`, and the group, its members and its
+//! sync subject from the meta group's log, which the meta leader sends to any requester with a
+//! member's peer id.
 //!
-//! The node begins with an empty disk, so it counts as one that forgot its promises (see
-//! `raft::trust` in the core): it votes and acknowledges nothing before all others have told their
-//! term, and it has a record of a newer one. nats-servers do not tell a follower where their log ends,
-//! as leaders of ours do, so the group's next election is what it waits for.
+//! The node starts with an empty disk, so it is impaired (see `raft::recovery` in the core). It
+//! neither votes nor acknowledges until all other members have reported their terms and it has a
+//! record from a newer term. Unlike a jetwake leader, nats-server does not send a follower the end
+//! of its log, so the node waits for the group's next election.
 
 mod assignments;
 mod servers;
@@ -27,50 +28,50 @@ use thiserror::Error;
 pub use AdoptTarget as Wish;
 pub use servers::returned;
 
-/// Whose role is taken over, and of which stream.
+/// The replica to take over: a stream and a dead server.
 #[derive(Clone, Debug, Default)]
 pub struct AdoptTarget {
-    /// The stream.
+    /// The stream's name.
     pub stream: String,
-    /// The account that the stream is in; not needed if no other has a stream of this name.
+    /// The stream's account. Needed only if several accounts have a stream of this name.
     pub account: Option<String>,
     /// The dead server's name.
     pub server: String,
     /// Names of other servers that may be down.
     pub others: Vec<String>,
-    /// Whether the role was taken over before, and its disk is still there.
+    /// Whether this resumes an earlier takeover whose data directory still exists.
     pub resumes: bool,
 }
 
-/// The role of a dead replica.
+/// The configuration of the replica to take over.
 #[derive(Clone, Debug)]
 pub struct Role {
     /// The group, with the names of its members.
     pub group: GroupConfig,
-    /// Where catchups of its stream are asked for.
+    /// The subject for the stream's catchup requests.
     pub sync: Subject,
 }
 
-/// Why a role is not taken over.
+/// The reason why a replica cannot be taken over.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum AdoptError {
-    /// The connection to the NATS server ended, or its queues are gone.
+    /// The connection to the NATS server or a subscription ended.
     #[error("the NATS server: {0}")]
     Connection(String),
-    /// Not even the server that we are connected to says that it runs.
+    /// No server responded to the ping, not even the connected one.
     #[error("no server answers on {0}: this needs a user of the system account")]
     NoSystemAccount(&'static str),
-    /// Two replicas of one name would promise in each other's name.
+    /// The server is running. Two replicas with one name would vote and acknowledge for each other.
     #[error("server {0:?} is alive: two members of one name would break each other's promises")]
     Alive(String),
-    /// A wrong name, or a server that was removed.
+    /// The name is wrong, or the server was removed.
     #[error("server {0:?} is no member of the cluster's meta group")]
     NotAMember(String),
-    /// The meta group has no leader that answers.
+    /// The meta leader did not respond, or its assignment is invalid.
     #[error("the meta group: {0}")]
     Meta(String),
-    /// What is assigned cannot be read.
+    /// The meta group's log cannot be decoded.
     #[error("the meta group's log: {0}")]
     Wire(#[from] WireError),
     /// There is no such stream.
@@ -84,31 +85,31 @@ pub enum AdoptError {
         /// The accounts.
         accounts: String,
     },
-    /// The stream does what we cannot do.
+    /// The stream uses a feature that jetwake does not support.
     #[error("stream {stream:?} cannot be kept here: {why}")]
     Unsupported {
         /// The stream.
         stream: String,
-        /// What it does.
+        /// The unsupported feature.
         why: String,
     },
-    /// The server keeps no replica.
+    /// The server has no replica of the stream.
     #[error("server {server:?} keeps no replica of {stream:?}; those that do: {members}")]
     NoReplica {
         /// The server.
         server: String,
         /// The stream.
         stream: String,
-        /// Who keeps one.
+        /// The servers that have a replica.
         members: String,
     },
-    /// The others cannot bring an empty replica up to date safely.
+    /// An empty replica cannot recover safely, because other replicas are down.
     #[error(
         "of the other replicas, {down} cannot be reached: what the dead one promised is only known \
          when all others tell what they have"
     )]
     Missing {
-        /// Who is down.
+        /// The servers that are down.
         down: String,
     },
     /// The stream has no other replica.
@@ -116,17 +117,17 @@ pub enum AdoptError {
     OnlyReplica(String),
 }
 
-/// Finds out what the role is, and whether it may be taken over.
+/// Looks up the replica's configuration, and checks that it is safe to take over.
 ///
 /// # Errors
-/// [`AdoptError`] says what stands against it.
+/// [`AdoptError`] if the lookup fails or the takeover is not possible.
 pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptError> {
     let servers::Cluster { alive, members } = servers::cluster(client).await?;
     if alive.contains(&target.server) {
         return Err(AdoptError::Alive(target.server.clone()));
     }
     let me = PeerId::from_name(&target.server);
-    // Whoever speaks to the leader of the meta group in another name is added to it, as a member that never answers.
+    // The meta leader would add an unknown sender to its group, as a member that never responds.
     if !members.is_empty() && !members.contains_key(&me.to_string()) {
         return Err(AdoptError::NotAMember(target.server.clone()));
     }
@@ -152,7 +153,7 @@ pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptEr
     }
     let down = peers.iter().filter(|id| {
         let runs = known.get(id).is_some_and(|name| alive.contains(*name));
-        // A replica that was brought up to date needs no more than names.
+        // A replica that has already recovered needs only the names of the other members.
         **id != me && !(runs || target.resumes && known.contains_key(id))
     });
     let down: Vec<String> = down.map(name_of).collect();
@@ -165,7 +166,7 @@ pub async fn role(client: &Client, target: &AdoptTarget) -> Result<Role, AdoptEr
     Ok(Role { group: GroupConfig { name, members, kind }, sync: Subject::from(stream.sync) })
 }
 
-/// The assignment that is meant, if we can act on it.
+/// Finds the target's assignment, and rejects it if jetwake does not support the stream.
 fn find(
     assigned: Vec<StreamAssignment>,
     target: &AdoptTarget,
@@ -195,7 +196,7 @@ fn find(
     }
 }
 
-/// A connection that does not do what it should.
+/// Wraps a connection error.
 fn failed(error: impl std::fmt::Display) -> AdoptError {
     AdoptError::Connection(error.to_string())
 }

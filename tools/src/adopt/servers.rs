@@ -1,4 +1,4 @@
-//! Which servers run, and what they can: asked for, and listened for.
+//! Discovers the running servers and their capabilities, from pings and status messages.
 //!
 //! Upstream: `$SYS.REQ.SERVER.PING`, `$SYS.SERVER.*.STATSZ` and `ServerCapability` in
 //! `server/events.go`.
@@ -15,24 +15,24 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{AdoptError, failed};
 
-/// Every server of the cluster answers here.
+/// Every server in the cluster responds on this subject.
 const PING: &str = "$SYS.REQ.SERVER.PING";
-/// What every server says of itself from time to time, and when it starts.
+/// Every server publishes its status here at startup and periodically.
 const STATS: &str = "$SYS.SERVER.*.STATSZ";
-/// How long to wait for answers.
+/// How long to collect responses to a ping.
 const PING_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How often to ask who is back.
+/// The interval between pings while waiting for the dead server to return.
 const PING_INTERVAL: Duration = Duration::from_secs(2);
-/// Among what a server can: it reads snapshots of streams in their binary form.
+/// The capability flag for reading binary stream snapshots.
 const BINARY_SNAPSHOTS: u64 = 1 << 1;
 
-/// What a server says of itself, as far as it matters here.
+/// The part of a status message that identifies the server.
 #[derive(Deserialize)]
 struct ServerStatus {
     server: Server,
 }
 
-/// The way to what the leader of the meta group says of its members.
+/// The part of the meta leader's status message that lists the members.
 #[derive(Deserialize)]
 struct LeaderStatus {
     statsz: Stats,
@@ -50,7 +50,7 @@ struct JetStream {
 
 #[derive(Deserialize)]
 struct MetaGroup {
-    /// All members but the leader, which alone tells them.
+    /// All members except the leader. Only the leader reports them.
     replicas: Vec<Replica>,
 }
 
@@ -64,16 +64,16 @@ struct Replica {
 /// The servers of a cluster.
 #[derive(Debug, Default)]
 pub(super) struct Cluster {
-    /// The names of those that run.
+    /// The names of the running servers.
     pub(super) alive: BTreeSet<String>,
-    /// The ids and names of all members of the meta group but its leader; none if no leader told.
+    /// Peer ids and names of the meta group's followers. Empty if no meta leader responded.
     pub(super) members: BTreeMap<String, String>,
 }
 
 #[derive(Deserialize)]
 struct Server {
     name: String,
-    /// What it can, a bit each; servers before 2.10 say nothing of that.
+    /// Capability flags. Servers before 2.10 omit them.
     #[serde(default)]
     flags: u64,
 }
@@ -82,7 +82,7 @@ fn server_in(message: &Message) -> Option<Server> {
     serde_json::from_slice(&message.payload).ok().map(|status: ServerStatus| status.server)
 }
 
-/// Which servers there are, and which of them run.
+/// Lists the meta group's members and the running servers.
 pub(super) async fn cluster(client: &Client) -> Result<Cluster, AdoptError> {
     let inbox = client.new_inbox();
     let mut answers = client.subscribe(inbox.clone()).await.map_err(failed)?;
@@ -103,11 +103,11 @@ pub(super) async fn cluster(client: &Client) -> Result<Cluster, AdoptError> {
     }
 }
 
-/// Comes true when a server is heard that was dead. Says of each other whether it reads binary snapshots
-/// of streams, when that is heard first and when it changes.
+/// Completes when the dead `server` is running again. For each other server, calls `reads_binary`
+/// with whether it reads binary stream snapshots, on first contact and on every change.
 ///
 /// # Errors
-/// [`AdoptError::Connection`] if nobody can be heard any more.
+/// [`AdoptError::Connection`] if the connection or a subscription ends.
 pub async fn returned(
     client: &Client,
     server: &str,

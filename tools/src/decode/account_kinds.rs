@@ -1,4 +1,4 @@
-//! What is asked and told on the subjects that name an account.
+//! Decoders for the messages on subjects that name an account.
 
 use jetwake::wire::{AccountUsage, TierUsage};
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ use super::limits::limits;
 
 type Outcome = Result<Decoded, DecodeError>;
 
-/// All is in the subject: the bytes are none, or are not looked at.
+/// The subject holds the whole request; the payload is empty or ignored.
 pub(super) fn info_request(message: &Message) -> Outcome {
     Ok(Decoded::new([("ignored", text(&message.bytes))], message.bytes.clone()))
 }

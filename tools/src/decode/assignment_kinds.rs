@@ -1,4 +1,4 @@
-//! Assignments of streams and consumers.
+//! Decoders for stream and consumer assignments.
 
 use bytes::Bytes;
 use jetwake::wire::{
@@ -65,7 +65,7 @@ pub(super) fn consumer(message: &Message) -> Outcome {
     Ok(decoded)
 }
 
-/// What a server tells of a stream or consumer; a compressed one is encoded as it is before that.
+/// A server's report on a stream or consumer. A compressed report is re-encoded uncompressed.
 pub(super) fn report(message: &Message) -> Outcome {
     let report = AssignmentReport::decode(&message.bytes, &limits())?;
     let document = report.to_bytes();
@@ -91,7 +91,7 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
             "consumers": list(consumers),
         })
     });
-    // As it came: newer servers may write what ours pass over.
+    // Show the original document: newer servers may write fields that jetwake ignores.
     let document = match message.bytes.len() {
         0 => Value::Null,
         _ => text(&s2::decode_block(&message.bytes, limits().decompressed.get())?),
@@ -99,7 +99,7 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
     Ok(Decoded::new([("streams", list(streams)), ("json", document)], snapshot.encode()?))
 }
 
-/// The document behind the op byte.
+/// The JSON document after the op byte.
 fn json_document(bytes: &Bytes) -> Value {
     text(bytes.get(1..).unwrap_or_default().trim_ascii())
 }

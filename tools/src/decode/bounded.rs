@@ -1,16 +1,16 @@
-//! A map of bounded size: at the bound whatever came first goes.
+//! A map of limited size that evicts its oldest entry when it is full.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Entries at most. Far more than a cluster has groups, or inboxes that are in use.
+/// Far more than the number of groups or active inboxes in a cluster.
 const MAX_ENTRIES: usize = 16 * 1024;
 
-/// The map. What was forgotten and is heard of again is known again.
+/// A map with FIFO eviction. An evicted key can be inserted again.
 #[derive(Clone, Debug)]
 pub(crate) struct BoundedMap<K, V> {
     entries: BTreeMap<K, V>,
-    /// In the order in which they came.
+    /// The keys in insertion order.
     order: VecDeque<K>,
 }
 
@@ -35,7 +35,7 @@ impl<K: Ord + Clone, V> BoundedMap<K, V> {
         self.entries.get_mut(key)
     }
 
-    /// Adds an entry, or puts another in its place.
+    /// Adds or replaces an entry. A replaced entry keeps its place in the eviction order.
     pub(crate) fn insert(&mut self, key: K, value: V) {
         if self.entries.insert(key.clone(), value).is_none() {
             self.order.push_back(key);
@@ -47,7 +47,7 @@ impl<K: Ord + Clone, V> BoundedMap<K, V> {
         }
     }
 
-    /// The entry, which is made if it is not there.
+    /// Returns the value for `key`, inserting it first if it is absent.
     pub(crate) fn get_or_insert_with<Q>(&mut self, key: &Q, make: impl FnOnce() -> V) -> &mut V
     where
         K: Borrow<Q>,
@@ -59,12 +59,12 @@ impl<K: Ord + Clone, V> BoundedMap<K, V> {
         self.entries.get_mut(key).expect("it was there, or was added and another went for it")
     }
 
-    /// In the order of the keys.
+    /// Iterates in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.entries.iter()
     }
 
-    /// Keeps what `keep` says.
+    /// Removes the entries for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.entries.retain(&mut keep);
         self.order.retain(|key| self.entries.contains_key(key));

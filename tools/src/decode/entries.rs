@@ -1,4 +1,4 @@
-//! Entries of logs in a few words.
+//! Short descriptions of log entries.
 
 use bytes::Bytes;
 use jetwake::wire::{
@@ -9,15 +9,15 @@ use super::bounded::BoundedMap;
 use super::limits::limits;
 use super::summary::{consumer_assignment, consumer_step, operation, printable};
 
-/// Who puts entries into words, and remembers what they assign.
+/// Describes entries, and remembers the stream assignments among them.
 #[derive(Debug, Default)]
 pub(super) struct EntryDescriber {
-    /// The groups of streams, by the subject where they serve catchups.
+    /// The group of each stream, keyed by the stream's sync subject.
     syncs: BoundedMap<String, String>,
 }
 
 impl EntryDescriber {
-    /// The first of many entries.
+    /// Describes the first few entries and counts the rest.
     pub(super) fn describe_all(&mut self, entries: &[Entry]) -> String {
         const SHOWN: usize = 3;
         let mut descriptions: Vec<String> =
@@ -28,7 +28,7 @@ impl EntryDescriber {
         descriptions.join(", ")
     }
 
-    /// An entry: what it asks for, who the members are, or how large a snapshot is.
+    /// Describes one entry: its operation, the membership, or the size of a snapshot.
     pub(super) fn describe(&mut self, entry: &Entry) -> String {
         match entry.kind {
             EntryKind::Normal => self.data(&entry.data),
@@ -46,7 +46,7 @@ impl EntryDescriber {
         }
     }
 
-    /// The data of a normal entry.
+    /// Describes the data of a normal entry.
     pub(super) fn data(&mut self, data: &Bytes) -> String {
         let limits = limits();
         match Op::of(data) {
@@ -55,7 +55,7 @@ impl EntryDescriber {
             ) => {
                 match StreamAssignment::decode(data, &limits) {
                     Ok(assignment) => self.stream_assignment(op, assignment),
-                    // Other groups than those of JetStream have entries of their own.
+                    // Groups outside JetStream have their own entry formats.
                     Err(_) => format!("{} bytes", data.len()),
                 }
             }
@@ -101,7 +101,7 @@ impl EntryDescriber {
         descriptions
     }
 
-    /// The group of the stream that serves catchups on this subject.
+    /// The group of the stream that serves catchups on `subject`.
     pub(super) fn group_for_sync_subject(&self, subject: &str) -> Option<&String> {
         self.syncs.get(subject)
     }

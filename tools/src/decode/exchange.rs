@@ -1,7 +1,7 @@
-//! Who speaks to whom in a recorded exchange, and about what.
+//! Infers the sender, recipient and group of each message in cluster traffic, and describes it.
 //!
-//! A message names its sender, or the inbox that it comes to does: an inbox belongs to whoever
-//! gave it as a reply subject before.
+//! Most messages name their sender. The recipient of a message to an inbox is the peer that earlier
+//! used that inbox as a reply subject.
 
 use bytes::Bytes;
 use jetwake::subject::{Kind, Report, Subject, Token};
@@ -17,63 +17,62 @@ use super::limits::limits;
 use super::subjects::kind_on;
 use super::summary::{operation, printable};
 
-/// The kind of what is no message between peers.
+/// The kind of a message on a subject that peers do not use.
 pub(crate) const UNKNOWN: &str = "unknown";
 
-/// Where a message came, and where its sender awaits an answer; empty if nowhere.
+/// The subject and reply subject of a message. `reply` is empty if there is none.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Envelope<'a> {
     pub(crate) subject: &'a str,
     pub(crate) reply: &'a str,
 }
 
-/// A message of the exchange.
+/// The interpretation of one message.
 #[derive(Debug, Default)]
 pub(crate) struct Observation {
     pub(crate) kind: &'static str,
-    /// The group that it concerns, if that is known.
+    /// The message's group, if known.
     pub(crate) group: Option<String>,
     pub(crate) from: Option<String>,
     pub(crate) to: Option<String>,
     pub(crate) term: Option<u64>,
-    /// An index of the log, or in a stream's catchup a sequence.
+    /// A log index, or a stream sequence in a stream catchup.
     pub(crate) index: Option<u64>,
-    /// How far that is from where it should be.
+    /// The distance from `index` to the leader's last index, or the sequences left in a catchup.
     pub(crate) gap: Option<u64>,
     pub(crate) what: String,
     /// Whether it ends a stream's catchup.
     pub(crate) ends: bool,
-    /// How far the sender says the log to be committed.
+    /// The sender's commit index.
     pub(crate) commit: Option<u64>,
-    /// Whether it tells who belongs to the group or should lead it, or replaces its log.
+    /// Whether it carries membership, a leadership transfer or a snapshot.
     pub(crate) significant: bool,
-    /// Whether its bytes are not of its kind.
+    /// Whether the payload failed to decode.
     pub(crate) malformed: bool,
-    /// Whether it is of the sort that comes all the time.
+    /// Whether it is steady-state traffic, such as a heartbeat or an acknowledgement.
     pub(crate) routine: bool,
-    /// Whether it asks for help or refuses.
+    /// Whether it reports a problem, such as a rejection or missing data.
     pub(crate) alarming: bool,
 }
 
-/// Whose an inbox is.
+/// The owner and purpose of an inbox.
 #[derive(Clone, Debug, Default)]
 struct Inbox {
     owner: Option<String>,
     group: Option<String>,
-    /// The last sequence asked for, if a stream's catchup comes here.
+    /// The last requested sequence, if the inbox receives a stream catchup.
     last: Option<u64>,
 }
 
-/// What has been heard so far.
+/// The state learned from the messages observed so far.
 #[derive(Debug, Default)]
 pub(crate) struct Exchange {
     inboxes: BoundedMap<String, Inbox>,
-    /// Catchups of streams, by the token of their acknowledgements.
+    /// Stream catchups, keyed by the token in their ack subject.
     catchups: BoundedMap<Token, Catchup>,
     groups: BoundedMap<String, Group>,
     entries: EntryDescriber,
-    /// Whether what a known leader appends is put into words, if it is of the sort that comes all the
-    /// time.
+    /// Whether to skip the description of routine appends from a known leader.
     terse: bool,
 }
 
@@ -87,18 +86,18 @@ struct Catchup {
 struct Group {
     leader: Option<String>,
     term: u64,
-    /// The newest entry that was sent to all.
+    /// The highest index that a leader broadcast.
     newest: u64,
 }
 
 impl Exchange {
-    /// One that is told the messages of a busy cluster, and finds no words for what nobody tells on.
+    /// An exchange for busy clusters: it does not describe routine appends, which are never shown.
     #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the tap is in a hurry"))]
     pub(crate) fn terse() -> Self {
         Self { terse: true, ..Self::default() }
     }
 
-    /// Hears a message, and says what it makes of it.
+    /// Interprets a message and updates the state.
     pub(crate) fn observe(&mut self, envelope: Envelope<'_>, bytes: &Bytes) -> Observation {
         let subject = Subject::from(envelope.subject.to_owned());
         let Some(kind) = Kind::parse(&subject) else {
@@ -133,7 +132,7 @@ impl Exchange {
                     "append_entry_response" => self.append_response(&mut observed, envelope, bytes),
                     "snapshot_request" => self.snapshot_request(&mut observed, envelope, bytes),
                     "snapshot_transfer" => self.snapshot_transfer(&mut observed, envelope, bytes),
-                    // The answer to that.
+                    // The response to a snapshot request.
                     "append_entry" => self.append_entry(&mut observed, envelope, bytes, false),
                     _ => vote_response(&mut observed, bytes),
                 }
@@ -197,9 +196,9 @@ impl Exchange {
         observed.group = Some(group.to_owned());
     }
 
-    /// Notes whose the reply subject is.
+    /// Records the owner of the reply subject.
     fn note_reply(&mut self, envelope: Envelope<'_>, observed: &Observation, last: Option<u64>) {
-        // An inbox of peers has one form; what others may name must not fill the memory.
+        // Track only the inbox forms that peers use, so that arbitrary subjects cannot fill memory.
         let reply = Subject::from(envelope.reply.to_owned());
         let known = |inbox: &Inbox| {
             (&inbox.owner, &inbox.group, inbox.last) == (&observed.from, &observed.group, last)
@@ -251,7 +250,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// Whether its leader is known, and it assigns nothing, which is to be remembered.
+    /// Whether the leader and term are known, and there is no stream assignment to remember.
     fn is_routine(&self, observed: &Observation, entry: &AppendEntry) -> bool {
         let group = observed.group.as_ref().and_then(|group| self.groups.get(group));
         let assigns = |entry: Entry| {
@@ -302,7 +301,7 @@ impl Exchange {
         Ok(())
     }
 
-    /// A leader of our own kind sends a large snapshot in parts, as its follower asks for them.
+    /// A jetwake leader sends a large snapshot in chunks, which the follower requests.
     fn snapshot_transfer(
         &mut self,
         observed: &mut Observation,
@@ -442,7 +441,7 @@ fn vote_response(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireEr
     Ok(())
 }
 
-/// Members of our own kind find out whether they have the same.
+/// Scrubbing: jetwake replicas check that they hold the same messages.
 fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError> {
     let Comparison { sender, first, last, says } = Comparison::decode(bytes)?;
     observed.from = Some(sender.to_string());
@@ -462,7 +461,7 @@ fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError
     Ok(())
 }
 
-/// Whoever asks does not say who it is.
+/// A request to all servers. It does not name its sender.
 fn broadcast_request(observed: &mut Observation, what: String) {
     (observed.to, observed.what, observed.routine) = (Some("all".into()), what, true);
 }
@@ -483,7 +482,7 @@ fn account_usage(
     Ok(())
 }
 
-/// What a server tells the leader of the meta group of what is assigned to it.
+/// A server's report to the meta leader on one of its assignments.
 fn assignment_report(
     observed: &mut Observation,
     report: Report,

@@ -1,5 +1,5 @@
-//! The fields of a message as JSON, as the vectors have them: numbers of 64 bits as text, at least
-//! where JSON would lose digits; binary as hex.
+//! Message fields as JSON, in the format of the golden vectors: binary data is hex, and 64-bit
+//! numbers are strings, at least where JSON would lose precision.
 
 use std::fmt::Write as _;
 use std::io::{self, Write};
@@ -12,29 +12,29 @@ use super::DecodeError;
 use super::paint::Paint;
 use crate::text::printable;
 
-/// What a message says.
+/// A decoded message.
 #[derive(Debug)]
 pub struct Decoded {
-    /// Its fields, by the names that the vectors have.
+    /// The fields, named as in the golden vectors.
     pub fields: Map<String, Value>,
-    /// The bytes that the fields encode to.
+    /// The result of encoding the fields again.
     pub reencoded: Bytes,
 }
 
 impl Decoded {
-    /// Fields, and what they encode to.
+    /// Combines the fields with their encoding.
     pub(super) fn new<const N: usize>(fields: [(&str, Value); N], reencoded: Bytes) -> Self {
         let fields = fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         Self { fields, reencoded }
     }
 }
 
-/// A number of 64 bits, as text: JSON would lose its digits.
+/// A 64-bit number as a string, because a JSON number would lose precision.
 pub(super) fn number(number: u64) -> Value {
     number.to_string().into()
 }
 
-/// A number that the vectors do not have as text, unless JSON would lose its digits.
+/// A JSON number, as in the vectors, or a string if the number would lose precision.
 pub(super) fn plain(number: u64) -> Value {
     const EXACT: u64 = 1 << f64::MANTISSA_DIGITS;
     if number <= EXACT { number.into() } else { self::number(number) }
@@ -48,22 +48,22 @@ pub(super) fn sequence(sequence: Sequence) -> Value {
     number(sequence.get())
 }
 
-/// Binary, as hex.
+/// Binary data as hex.
 pub(super) fn binary(bytes: &[u8]) -> Value {
     hex(bytes).into()
 }
 
-/// Bytes that should be text.
+/// Bytes as text, with invalid UTF-8 replaced.
 pub(super) fn text(bytes: &[u8]) -> Value {
     String::from_utf8_lossy(bytes).into_owned().into()
 }
 
-/// A peer's id, or null for nobody.
+/// A peer id, or null.
 pub(super) fn peer(peer: Option<PeerId>) -> Value {
     peer.map_or(Value::Null, |peer| peer.to_string().into())
 }
 
-/// A list, or null for none, as Go has it.
+/// A list, or null if it is empty, like a nil slice in Go.
 pub(super) fn list(values: impl Iterator<Item = Value>) -> Value {
     let values: Vec<Value> = values.collect();
     if values.is_empty() { Value::Null } else { values.into() }
@@ -77,7 +77,7 @@ pub(crate) fn hex(bytes: &[u8]) -> String {
     })
 }
 
-/// The bytes of hex digits, between which there may be space, as other programs print them.
+/// Parses hex digits. Whitespace is ignored, so that the output of other tools can be pasted.
 pub(super) fn unhex(text: &str) -> Result<Bytes, DecodeError> {
     let digit = |byte: u8| char::from(byte).to_digit(16);
     let mut digits = text.bytes().enumerate().filter(|(_, byte)| !byte.is_ascii_whitespace());
@@ -91,13 +91,13 @@ pub(super) fn unhex(text: &str) -> Result<Bytes, DecodeError> {
             let why = format!("hex: found \"{found}\" at {place}, expected two hex digits");
             return Err(DecodeError::Input(why));
         };
-        // Two digits fit a byte.
+        // Two hex digits fit in a byte.
         bytes.push((first << 4 | second) as u8);
     }
     Ok(bytes.into())
 }
 
-/// Writes a message for people: a field a line, the longest cut.
+/// Writes a message in human-readable form: one field per line, with long values truncated.
 pub(super) fn explain(
     out: &mut impl Write,
     kind: &str,
@@ -142,9 +142,9 @@ fn explain_field(
     }
 }
 
-/// Elements of a list that people are shown.
+/// Maximum list elements in human-readable output.
 const MAX_ELEMENTS: usize = 20;
-/// Characters of a value that people are shown.
+/// Maximum characters of a value in human-readable output.
 const MAX_CHARACTERS: usize = 2_000;
 
 fn brief(value: &Value) -> String {

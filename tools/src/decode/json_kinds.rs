@@ -1,4 +1,4 @@
-//! Formats that are JSON and nothing else: their one field is the document.
+//! Decoders for the pure JSON formats. Each has the document in the field `json`.
 
 use jetwake::wire::{
     ApiResponse, ClusterInfo, ConsumerConfig, ConsumerInfo, ConsumerInfoResponse,
@@ -15,7 +15,7 @@ use super::limits::limits;
 
 type Outcome = Result<Decoded, DecodeError>;
 
-/// A function that decodes a type and encodes it again.
+/// Defines a function that decodes a type and encodes it again.
 macro_rules! document {
     ($name:ident, $type:ty) => {
         pub(super) fn $name(message: &Message) -> Outcome {
@@ -36,7 +36,7 @@ document!(consumer_config, ConsumerConfig);
 document!(consumer_info, ConsumerInfo);
 document!(consumer_response, ConsumerInfoResponse);
 
-/// What tells answers about streams and consumers apart: those to clients have a type.
+/// The fields that distinguish stream and consumer responses. Responses to clients have a type.
 #[derive(Default, Deserialize)]
 struct Head {
     #[serde(rename = "type")]
@@ -44,9 +44,9 @@ struct Head {
     stream_name: Option<IgnoredAny>,
 }
 
-/// What is answered to a question about a stream or consumer, to a server or a client.
+/// Decodes a response about a stream or consumer, sent to a server or to a client.
 pub(super) fn answer(message: &Message) -> Outcome {
-    // What cannot be read is refused by who reads all of it.
+    // If this fails, the full decoder below reports the error.
     let head: Head = serde_json::from_slice(&message.bytes).unwrap_or_default();
     let Some(named) = &head.response_type else {
         let of_consumer = head.stream_name.is_some();

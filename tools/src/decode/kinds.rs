@@ -1,4 +1,4 @@
-//! The kinds of messages, by name.
+//! The table of message kinds.
 
 use bytes::Bytes;
 
@@ -8,18 +8,18 @@ use super::{DecodeError, account_kinds, assignment_kinds, json_kinds, raft_kinds
 /// A message to decode.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Its bytes.
+    /// The payload.
     pub bytes: Bytes,
-    /// The group that it belongs to; the hash of a snapshot rests on it.
+    /// The message's group. Needed for a snapshot, whose checksum is keyed by the group name.
     pub group: Option<String>,
 }
 
 /// A kind of message.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// Its name, as in the vectors.
+    /// The name, as in the golden vectors.
     pub name: &'static str,
-    /// What it is, in a line.
+    /// A one-line description.
     pub about: &'static str,
     decode: fn(&Message) -> Result<Decoded, DecodeError>,
 }
@@ -30,7 +30,7 @@ const fn kind(name: &'static str, about: &'static str, decode: Decode) -> Kind {
     Kind { name, about, decode }
 }
 
-/// Every kind.
+/// All supported kinds.
 pub const KINDS: &[Kind] = &[
     kind("append_entry", "$NRG.AE.*, $NRG.CR.*: what a leader sends", raft_kinds::append_entry),
     kind("append_entry_response", "$NRG.R.*: what a follower answers", raft_kinds::append_response),
@@ -118,11 +118,11 @@ pub const KINDS: &[Kind] = &[
     kind("subject", "the bytes are a subject between peers", raft_kinds::subject),
 ];
 
-/// The kind of this name, or of a name that vectors have for cases of it: bytes that must be
-/// refused (`_bad`), and what other levels of compression made (`_better`, `_best`).
+/// Looks up a kind by name. Also accepts the suffixes that the golden vectors use for invalid input
+/// (`_bad`) and for other compression levels (`_better`, `_best`).
 pub(super) fn find(name: &str) -> Option<&'static Kind> {
     let name = match name {
-        // These begin behind the op byte.
+        // These vectors start after the op byte.
         "stream_msg_bad" => "stream_msg_body",
         "batch_msg_bad" => "batch_msg_body",
         "s2_block_better" | "s2_block_best" => "s2_block",
@@ -131,7 +131,7 @@ pub(super) fn find(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
 }
 
-/// Decodes a message of the kind of this name.
+/// Decodes a message as the kind `name`.
 pub(super) fn decode(name: &str, message: &Message) -> Result<Decoded, DecodeError> {
     match find(name) {
         Some(kind) => (kind.decode)(message),

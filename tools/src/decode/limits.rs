@@ -1,17 +1,17 @@
-//! What one message may take when it is decoded.
+//! The limits for decoding one message.
 
 use jetwake::ids::ByteCount;
 use jetwake::limits::Limits;
 
-/// Members that a group is told to have at most.
+/// Maximum members of a group.
 const MAX_MEMBERS: usize = 1 << 20;
-/// Bytes of JSON, as much as a message may have.
+/// Maximum bytes of a JSON document; equal to the maximum message size.
 const MAX_JSON_BYTES: u64 = 64 << 20;
-/// Bytes that a message may unpack to.
+/// Maximum bytes of a message after decompression.
 const MAX_DECOMPRESSED_BYTES: u64 = 512 << 20;
 
-/// More than a node takes, which reads thousands of messages at once: here it is one, and somebody
-/// wants to know what it says. Bounded all the same, as others wrote it.
+/// Higher limits than a node's: a node handles thousands of messages at once, while this tool
+/// inspects one at a time. The limits remain finite because the input is untrusted.
 pub(super) fn limits() -> Limits {
     Limits {
         members: MAX_MEMBERS,

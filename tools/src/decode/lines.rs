@@ -1,4 +1,4 @@
-//! JSON lines in, JSON lines out.
+//! Decodes JSON lines from stdin, and reads recordings.
 
 use std::borrow::Cow;
 use std::fmt::Display;
@@ -22,14 +22,14 @@ const MAX_PLAIN_LINE: usize = 1 << 20;
 /// Maximum bytes of an error or a kind in the output; both can quote the input.
 const MAX_QUOTE: usize = 400;
 
-/// A line of input; what else it has is not looked at.
+/// A line of input. Other fields are ignored.
 #[derive(Deserialize)]
 struct InputLine<'a> {
     kind: String,
     #[serde(borrow)]
     hex: Cow<'a, str>,
     group: Option<String>,
-    /// Vectors have the group here.
+    /// The golden vectors have the group here.
     fields: Option<GroupField>,
 }
 
@@ -51,7 +51,7 @@ struct OutputLine<'a> {
     error: Option<String>,
 }
 
-/// Answers every line with a line, and fails at the end if any line did not decode.
+/// Writes one output line per input line, and fails at the end if any line did not decode.
 pub(super) fn decode_lines(input: impl BufRead, mut out: impl Write) -> Result<(), DecodeError> {
     let (mut input, mut line) = (LineReader::new(input), Vec::new());
     let (mut failed, mut first_failed) = (0_u64, None);
@@ -142,7 +142,7 @@ fn read_line(input: &mut LineReader<impl BufRead>, line: &mut Vec<u8>) -> io::Re
     Ok(read)
 }
 
-/// A message of a recorded exchange.
+/// A message in a recording.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Recorded {
     /// Microseconds since the recording began.
@@ -153,7 +153,7 @@ pub(crate) struct Recorded {
     hex: String,
 }
 
-/// Reads a recorded exchange, line by line.
+/// Reads a recording line by line.
 pub(crate) struct RecordingReader<R> {
     path: String,
     input: LineReader<R>,
@@ -177,18 +177,18 @@ impl<R: BufRead> RecordingReader<R> {
         Self { path, input: LineReader::new(input), line: Vec::new(), number: 0 }
     }
 
-    /// The line of the last message, counted from 1.
+    /// The line number of the last message, starting at 1.
     pub(crate) const fn number(&self) -> u64 {
         self.number
     }
 
-    /// What is wrong with the last line.
+    /// An error that names the file and the current line.
     pub(crate) fn line_error(&self, why: &impl Display) -> DecodeError {
         let why = why.to_string();
         DecodeError::Input(format!("{}:{}: {}", self.path, self.number, shorten(&why, MAX_QUOTE)))
     }
 
-    /// The next message and its bytes; none at the end.
+    /// Returns the next message and its payload, or `None` at the end.
     pub(crate) fn next_message(&mut self) -> Result<Option<(Recorded, Bytes)>, DecodeError> {
         let read = loop {
             self.number += 1;

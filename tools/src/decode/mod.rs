@@ -1,9 +1,8 @@
-//! `jetwake decode`: what captured bytes say.
+//! `jetwake decode`: decodes captured cluster traffic.
 //!
-//! Every format has a kind (`kinds.rs`) with the names that its fields have in the vectors. Bytes
-//! come as JSON lines (`lines.rs`), as one message by its subject (`subjects.rs`), or as a
-//! recorded exchange that is told as a story (`exchange.rs` finds out who speaks to whom,
-//! `story.rs` writes it down).
+//! Each wire format is a kind (`kinds.rs`), with the field names of the golden vectors. The input
+//! is JSON lines (`lines.rs`), one message with its subject (`subjects.rs`), or a recording. For a
+//! recording, `exchange.rs` infers senders and recipients, and `timeline.rs` prints the messages.
 
 mod account_kinds;
 mod assignment_kinds;
@@ -51,43 +50,45 @@ pub(crate) use lines::RecordingReader;
 pub(crate) use paint::Paint;
 pub(crate) use timeline::{header, line, to_json};
 
-/// Say what captured NATS cluster bytes mean.
+/// Decode captured NATS cluster traffic.
 ///
-/// Reads JSON lines {"kind":...,"hex":...} from stdin and answers each with its fields and the
-/// bytes that they encode to. With --subject or --kind and --hex it explains one message, with
-/// --trace a recorded exchange. Exits 1 if a line of stdin, or the one message, does not decode.
+/// Reads JSON lines {"kind":...,"hex":...} from stdin and prints the fields and the re-encoded
+/// bytes of each. With --hex and either --subject or --kind, decodes one message. With --trace,
+/// prints a recording as a timeline. Exits 1 if a line of stdin, or the one message, does not
+/// decode.
 ///
-/// A message may have 64 MiB, and unpack to 512 MiB: more than a node takes.
+/// A message may be up to 64 MiB, or 512 MiB after decompression, which is more than a node
+/// accepts.
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub struct DecodeArguments {
-    /// List the kinds of messages, with a line each.
+    /// List the supported message kinds.
     #[arg(long, exclusive = true)]
     kinds: bool,
 
-    /// Explain the message of --hex, whose kind follows from this subject.
+    /// Decode the --hex message, and infer its kind from this subject.
     #[arg(long, requires = "hex", conflicts_with = "kind")]
     subject: Option<String>,
 
-    /// Explain the message of --hex, which is of this kind; with --trace, tell only such messages
-    /// (may be repeated).
+    /// Decode the --hex message as this kind. With --trace, show only messages of this kind (may be
+    /// repeated).
     #[arg(long)]
     kind: Vec<String>,
 
-    /// The bytes of one message.
+    /// The payload of one message, in hex.
     #[arg(long)]
     hex: Option<String>,
 
-    /// Tell the story of a recorded exchange: JSON lines with us, subject, reply and hex.
+    /// Print a recording as a timeline. The file has JSON lines with us, subject, reply and hex.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["subject", "hex"])]
     trace: Option<PathBuf>,
 
-    /// With --trace, tell only what concerns this group (may be repeated); otherwise the group
-    /// whose snapshot this is.
+    /// With --trace, show only this group (may be repeated). With --hex, the group that a snapshot
+    /// belongs to.
     #[arg(long)]
     group: Vec<String>,
 
-    /// Write JSON lines for other programs.
+    /// Write JSON lines.
     #[arg(long)]
     json: bool,
 }
@@ -99,25 +100,25 @@ Examples:
       --hex 0100000000000000000000000000000000000000000000007a3357497a50746a
   jetwake decode --trace exchange.jsonl --group S-R3F-abcdefgh --kind vote_request";
 
-/// Why there is nothing to tell.
+/// An error from decoding or replaying.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// The command line asks for what there is not.
+    /// The command-line arguments are invalid.
     #[error("{0}")]
     Usage(String),
-    /// The bytes are not of their kind.
+    /// The payload is not a valid message of its kind.
     #[error(transparent)]
     Wire(#[from] WireError),
-    /// What surrounds the bytes is wrong: not hex, not JSON, a field is missing.
+    /// The input around the payload is invalid: bad hex, bad JSON or a missing field.
     #[error("{0}")]
     Input(String),
     /// A file could not be read.
     #[error("{path}: {error}")]
     File {
-        /// Which one.
+        /// The file.
         path: String,
-        /// Why.
+        /// The cause.
         error: io::Error,
     },
     /// Input or output failed.
@@ -125,10 +126,10 @@ pub enum DecodeError {
     Io(#[from] io::Error),
 }
 
-/// Runs the command. `colours` says whether whoever reads `out` sees colours.
+/// Runs the command. `colours` enables ANSI colours in `out`.
 ///
-/// A line of `input` that does not decode is answered with the reason, and the command fails after
-/// the last line. A malformed message in a recorded exchange is described and is no failure.
+/// If a line of `input` does not decode, its output line has the reason, and the command fails
+/// after the last line. A malformed message in a recording is described and is not an error.
 ///
 /// # Errors
 /// [`DecodeError`].

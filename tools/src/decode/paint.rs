@@ -1,15 +1,15 @@
-//! Colours, where somebody sees them.
+//! Optional ANSI styling of terminal output.
 
 use clap::builder::styling::{AnsiColor, Style};
 
-/// Colours text, or leaves it as it is.
+/// Styles text, or passes it through if colours are off.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Paint {
     colours: bool,
 }
 
 impl Paint {
-    /// Colours only if `colours`.
+    /// Styling is enabled if `colours` is true.
     pub(crate) const fn new(colours: bool) -> Self {
         Self { colours }
     }
@@ -18,17 +18,17 @@ impl Paint {
         if self.colours { format!("{style}{text}{style:#}") } else { text.to_owned() }
     }
 
-    /// In a colour.
+    /// Coloured text.
     pub(crate) fn coloured(self, colour: AnsiColor, text: &str) -> String {
         self.with(Style::new().fg_color(Some(colour.into())), text)
     }
 
-    /// What matters most.
+    /// Bold text.
     pub(crate) fn strong(self, text: &str) -> String {
         self.with(Style::new().bold(), text)
     }
 
-    /// What matters least.
+    /// Dimmed text.
     pub(crate) fn quiet(self, text: &str) -> String {
         self.with(Style::new().dimmed(), text)
     }

@@ -1,4 +1,4 @@
-//! What the members of a group say to each other and keep.
+//! Decoders for Raft messages, Raft files and peer subjects.
 
 use jetwake::ids::GroupName;
 use jetwake::subject::{self, Subject};
@@ -27,7 +27,7 @@ pub(super) fn append_entry(message: &Message) -> Outcome {
             ("pterm", number(entry.previous_term.get())),
             ("pindex", number(entry.previous_index.get())),
             ("entries", entries.into()),
-            // Servers before 2.11 leave it out.
+            // Servers before 2.11 omit this field.
             (
                 "lterm",
                 if entry.has_leader_term { number(entry.leader_term.get()) } else { Value::Null },
@@ -42,7 +42,7 @@ fn entry_fields(entry: &Entry) -> Value {
     json!({ "type": number, "type_name": name, "data": binary(&entry.data) })
 }
 
-/// For people: what the entries say, where programs get their bytes.
+/// Replaces the hex data of the entries with descriptions, for human-readable output.
 pub(super) fn describe_entries(
     decoded: &mut Decoded,
     message: &Message,
@@ -55,7 +55,7 @@ pub(super) fn describe_entries(
     Ok(())
 }
 
-/// A type of entries, as upstream names it.
+/// nats-server's name for an entry type.
 fn entry_type(kind: EntryKind) -> String {
     let name = match kind {
         EntryKind::Normal => "Normal",
@@ -193,7 +193,7 @@ pub(super) fn term_and_vote(message: &Message) -> Outcome {
 }
 
 pub(super) fn raft_file(message: &Message) -> Outcome {
-    // A peer state is never as long: its peers have eight bytes each, and ten besides.
+    // A peer state has 10 + 8 * peers bytes, so it never has this length.
     if message.bytes.len() == TERM_AND_VOTE_LEN {
         term_and_vote(message)
     } else {
@@ -201,7 +201,7 @@ pub(super) fn raft_file(message: &Message) -> Outcome {
     }
 }
 
-/// Bytes of a term and a vote.
+/// The encoded length of a term and vote.
 const TERM_AND_VOTE_LEN: usize = 16;
 
 pub(super) fn subject(message: &Message) -> Outcome {
@@ -261,7 +261,7 @@ pub(super) fn subject(message: &Message) -> Outcome {
     Ok(Decoded::new([("role", role.into()), (part, value)], message.bytes.clone()))
 }
 
-/// A subject that names an account.
+/// The fields of a subject that names an account.
 fn of_account<const N: usize>(role: &str, parts: [(&str, Value); N], message: &Message) -> Decoded {
     let mut decoded = Decoded::new(parts, message.bytes.clone());
     decoded.fields.insert("role".into(), role.into());

@@ -1,4 +1,4 @@
-//! What the group of a stream or consumer replicates, and the catchups of streams.
+//! Decoders for stream and consumer log entries, and for stream catchup messages.
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::Sequence;
@@ -17,7 +17,7 @@ use super::{DecodeError, assignment_kinds, json_kinds};
 
 type Outcome = Result<Decoded, DecodeError>;
 
-/// Sequences that are listed one by one; more are told as blocks only, or as runs.
+/// Maximum sequences to list individually. Larger sets are shown only as blocks or runs.
 const MAX_LISTED: u64 = 1_000_000;
 
 pub(super) fn entry(message: &Message) -> Outcome {
@@ -276,7 +276,7 @@ fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
     )
 }
 
-/// A list, unless it has too many elements.
+/// A list, or a placeholder if it has too many elements.
 fn list_if_short(count: u64, elements: impl Iterator<Item = Value>) -> Value {
     if count > MAX_LISTED { "more than are listed one by one".into() } else { list(elements) }
 }
@@ -284,7 +284,7 @@ fn list_if_short(count: u64, elements: impl Iterator<Item = Value>) -> Value {
 fn block_fields(block: &DeleteBlock) -> Value {
     let (name, first, last) = match block {
         DeleteBlock::Run { first, count } => {
-            // A block has been checked to hold at least one, and to end within 64 bits.
+            // Decoding has checked that a run is not empty and that its end fits in 64 bits.
             ("*server.DeleteRange", *first, first.plus(count.saturating_sub(1)))
         }
         DeleteBlock::Set(set) => {
@@ -307,7 +307,7 @@ fn sequences_of(block: DeleteBlock) -> Vec<u64> {
 
 pub(super) fn sequence_set(message: &Message) -> Outcome {
     let set = SequenceSet::decode(&message.bytes, &limits())?;
-    // Behind magic and version; decoding has checked that it is there.
+    // The node count follows the magic and version bytes. Decoding has checked that it is present.
     let nodes = message.bytes.get(2..6).and_then(|nodes| <[u8; 4]>::try_from(nodes).ok());
     let members = list_if_short(set.len(), set.iter().map(|member| plain(member.get())));
     let runs = set.runs().map(|(first, count)| json!([sequence(first), number(count)]));
@@ -331,7 +331,7 @@ pub(super) fn catchup_message(message: &Message) -> Outcome {
         None => Ok(Decoded::new([("end", true.into())], Bytes::new())),
         Some(_) if CatchupState::is_one(&message.bytes) => catchup_state(message),
         Some(_) if Comparison::is_one(&message.bytes) => comparison(message),
-        // Answers to questions about streams and consumers come to inboxes of the same form.
+        // Stream and consumer info responses arrive on inboxes of the same form.
         Some(b'{') => json_kinds::answer(message),
         Some(_) => entry(message),
     }

@@ -1,4 +1,4 @@
-//! The kind of a message by the subject that it came on.
+//! Infers the kind of a message from its subject.
 
 use bytes::Bytes;
 use jetwake::subject::{Kind, Subject};
@@ -6,7 +6,7 @@ use jetwake::wire::{AppendResponse, Comparison, SnapshotRequest, SnapshotTransfe
 
 use super::DecodeError;
 
-/// The kind of a message between peers.
+/// The kind of a message on `subject`, which must be one that peers use.
 pub(super) fn kind_of(subject: &str, bytes: &Bytes) -> Result<&'static str, DecodeError> {
     let parsed = Subject::from(subject.to_owned());
     Kind::borrowed(&parsed).map(|kind| kind_on(&kind, bytes)).ok_or_else(|| {
@@ -14,13 +14,13 @@ pub(super) fn kind_of(subject: &str, bytes: &Bytes) -> Result<&'static str, Deco
     })
 }
 
-/// The kind of a message on a subject of this kind.
+/// The kind of a message on an already parsed subject.
 pub(super) fn kind_on<G, N>(subject: &Kind<G, N>, bytes: &Bytes) -> &'static str {
     let inbox = matches!(
         subject,
         Kind::RaftReply(_) | Kind::RaftCatchupInParts(_) | Kind::CatchupProgress(_)
     );
-    // An answer may begin like one, as it begins with a term.
+    // An append response starts with a term, which can look like the start of a transfer.
     if inbox && SnapshotTransfer::is_one(bytes) && bytes.len() != AppendResponse::LEN {
         return "snapshot_transfer";
     }
@@ -29,7 +29,7 @@ pub(super) fn kind_on<G, N>(subject: &Kind<G, N>, bytes: &Bytes) -> &'static str
         Kind::Vote(_) => "vote_request",
         Kind::Proposal(_) => "entry",
         Kind::RemovePeer(_) => "remove_peer",
-        // All of these come to the same sort of inbox; only their sizes tell them apart.
+        // These share one form of inbox, and only their lengths distinguish them.
         Kind::RaftReply(_) => match bytes.len() {
             AppendResponse::LEN => "append_entry_response",
             SnapshotRequest::LEN => "snapshot_request",

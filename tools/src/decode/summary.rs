@@ -1,9 +1,9 @@
-//! Entries of streams and consumers in a few words.
+//! Short descriptions of stream and consumer operations.
 
 use bytes::Bytes;
 use jetwake::wire::{ConsumerAssignment, ConsumerOp, Op, StreamOp};
 
-/// What a stream's group or its catchup does, in a few words.
+/// Describes an operation in a stream's log or catchup.
 pub(super) fn operation(op: &StreamOp) -> String {
     match op {
         StreamOp::Message(message) if message.is_skip() => "a message that is no more".into(),
@@ -33,7 +33,7 @@ pub(super) fn operation(op: &StreamOp) -> String {
     }
 }
 
-/// What a consumer's group does, in a few words.
+/// Describes an operation in a consumer's log.
 pub(super) fn consumer_step(step: &ConsumerOp) -> String {
     let pending = |reply: &Bytes| format!("the request of {} waits", reply.escape_ascii());
     match step {
@@ -52,7 +52,7 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
     }
 }
 
-/// What the meta group does with a consumer, in a few words.
+/// Describes a consumer assignment in the meta group's log.
 pub(super) fn consumer_assignment(data: &[u8], assignment: &ConsumerAssignment) -> String {
     let what = match Op::of(data) {
         Ok(Op::RemoveConsumer) => "removal",
@@ -63,7 +63,7 @@ pub(super) fn consumer_assignment(data: &[u8], assignment: &ConsumerAssignment) 
     format!("{what} of consumer {name} of {stream}")
 }
 
-/// Text that does not steer a terminal.
+/// Escapes text so that it cannot control a terminal.
 pub(super) fn printable(text: &str) -> String {
     text.escape_debug().to_string()
 }

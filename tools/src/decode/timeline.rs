@@ -1,4 +1,4 @@
-//! A recorded exchange as a story: a message a line, in columns.
+//! Prints a recording as a timeline, with one message per line.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead, Write};
@@ -16,7 +16,7 @@ use super::lines::{Recorded, RecordingReader};
 use super::paint::Paint;
 use crate::text::printable;
 
-/// What is told; all if a list is empty.
+/// Selects the messages to print. An empty list matches everything.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Filter<'a> {
     pub(super) groups: &'a [String],
@@ -32,7 +32,7 @@ impl Filter<'_> {
     }
 }
 
-/// A message for other programs.
+/// A message in the JSON output.
 #[derive(Serialize)]
 struct JsonLine<'a> {
     us: u64,
@@ -55,7 +55,7 @@ struct JsonLine<'a> {
     error: Option<String>,
 }
 
-/// Tells an exchange as it is read. Memory grows with the inboxes in it only.
+/// Prints a recording while reading it. Only the [`Exchange`] state is kept in memory.
 pub(super) fn print(
     mut recording: RecordingReader<impl BufRead>,
     mut out: impl Write,
@@ -65,7 +65,7 @@ pub(super) fn print(
 ) -> Result<(), DecodeError> {
     let mut exchange = Exchange::default();
     let mut counts = Counts::default();
-    // Above the first line that is told: a file that is no recording gets an error alone.
+    // The header waits for the first message, so that an invalid file produces only an error.
     let mut has_header = json;
     let mut unseen: BTreeSet<&String> = filter.groups.iter().collect();
     while let Some((recorded, bytes)) = recording.next_message()? {
@@ -134,7 +134,7 @@ fn write_json(
     out.write_all(b"\n")
 }
 
-/// What stands above the columns.
+/// Writes the column headers.
 pub(crate) fn header(out: &mut impl Write, paint: &Paint) -> io::Result<()> {
     let header = format!(
         "{:>12}  {:18}  {:>8}    {:8}  {:>6}  {:>8}  {:>6}  what",
@@ -177,7 +177,7 @@ pub(crate) fn line(us: u64, observed: &Observation, paint: &Paint) -> String {
     )
 }
 
-/// A message as tools that follow groups tell it to programs.
+/// A message in the JSON output of `tap` and `replay`.
 pub(crate) fn to_json(us: u64, observed: &Observation) -> Value {
     json!({
         "us": us, "kind": observed.kind, "group": observed.group, "from": observed.from, "to": observed.to,
@@ -196,7 +196,7 @@ fn colour(observed: &Observation) -> AnsiColor {
     }
 }
 
-/// How much was told.
+/// Totals of the printed messages.
 #[derive(Default)]
 struct Counts {
     kinds: BTreeMap<&'static str, u64>,

@@ -1,4 +1,4 @@
-//! One group of a recording: what its observer and the rules make of each message.
+//! Replays one group: passes each message to the group's observer and to the safety rules.
 
 use bytes::Bytes;
 use jetwake::ids::{GroupName, Index, PeerId, Term};
@@ -10,43 +10,43 @@ use super::observer::{Observer, Verdict};
 use super::rules::{Rules, Violation};
 use crate::decode::{Envelope, Observation};
 
-/// What a message brought to light.
+/// A fact revealed by a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// Its sender leads from now on.
+    /// The sender is the new leader.
     NewLeader,
-    /// Records from the first to the last of these were not recorded.
+    /// The records in this inclusive range are missing from the recording.
     Gap(Index, Index),
-    /// A rule was broken.
+    /// A safety rule was violated.
     Violation(Violation),
 }
 
-/// How a group stands, and what became of it.
+/// The state and statistics of a group.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct GroupState {
-    /// Who leads, if somebody does who is heard.
+    /// The leader, unless it timed out or an election is in progress.
     pub(super) leader: Option<String>,
     pub(super) term: u64,
-    /// How often somebody was elected.
+    /// The number of completed elections.
     pub(super) elections: u64,
-    /// The first record that could be heard: what came before was there when the recording began.
+    /// The first index that the recording can contain; earlier records predate it.
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) commit: u64,
-    /// How many records from the first to the last were not recorded.
+    /// The number of records between `first` and `last` that are missing from the recording.
     pub(super) lacks: u64,
-    /// How often a rule was broken.
+    /// The number of rule violations.
     pub(super) broken: u64,
 }
 
-/// The group.
+/// The replay state of one group.
 pub(super) struct Group {
     name: GroupName,
-    /// None until its leader is heard, who says where the log is.
+    /// `None` until the first append entry from a leader gives the log position.
     observer: Option<Observer>,
     rules: Rules,
     leadership: Option<(Term, PeerId)>,
-    /// The newest term in which somebody asked for votes since a leader was heard.
+    /// The highest term of a vote request since the last append entry from a leader.
     candidate_term: Option<Term>,
     state: GroupState,
 }
@@ -63,12 +63,12 @@ impl Group {
         }
     }
 
-    /// How often a rule was broken.
+    /// The number of rule violations.
     pub(super) const fn broken(&self) -> u64 {
         self.state.broken
     }
 
-    /// How it stands after this time.
+    /// The group's state at `now`.
     pub(super) fn state(&mut self, now: Time) -> GroupState {
         let mut state = self.state.clone();
         let led = self.leadership.map(|(term, _)| term);
@@ -79,13 +79,13 @@ impl Group {
             let leader = status.leader.filter(|_| self.candidate_term.is_none());
             state.leader = leader.map(|leader| leader.to_string());
             state.last = status.last.index.get();
-            // It takes for committed what it began with.
+            // The observer treats its starting point as committed, which it may not be.
             state.commit = status.commit.min(self.rules.commit()).get();
         }
         state
     }
 
-    /// A message of the group, and what it says.
+    /// Handles a message of this group.
     pub(super) fn observe(
         &mut self,
         now: Time,
@@ -125,7 +125,7 @@ impl Group {
         broken.into_iter().map(Finding::Violation).collect()
     }
 
-    /// An append entry that a leader sends to all.
+    /// Handles an append entry that a leader broadcast.
     fn live(
         &mut self,
         now: Time,

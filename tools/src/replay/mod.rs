@@ -1,7 +1,8 @@
-//! `jetwake replay` of what `jetwake tap` recorded: who led each group, and whether all that was said could be.
+//! `jetwake replay` for tap recordings: reconstructs each group's leadership and log, and checks
+//! Raft's safety rules.
 //!
-//! `observer.rs` is a node of ours that follows one group, `rules.rs` holds what the members said against each
-//! other, `group.rs` asks both.
+//! `observer.rs` runs a jetwake node that follows one group, `rules.rs` checks the members'
+//! messages against each other, and `group.rs` combines the two.
 
 mod group;
 mod observer;
@@ -22,24 +23,24 @@ use crate::text::printable;
 use group::{Finding, Group};
 use rules::Violation;
 
-/// What is told of a recording, and how.
+/// Options for [`run`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReplayOptions<'a> {
-    /// Only these groups; all if there are none.
+    /// Replay only these groups. If empty, replay all.
     pub groups: &'a [String],
-    /// JSON lines for other programs.
+    /// Whether to write JSON lines.
     pub json: bool,
-    /// Whether whoever reads it sees colours.
+    /// Whether to use ANSI colours.
     pub colours: bool,
 }
 
-/// Replays a recording of this name, and says how often a rule was broken in it.
+/// Replays a recording and returns the number of rule violations. `name` appears in errors.
 ///
-/// Memory grows with the groups in it.
+/// Memory grows with the number of groups in the recording.
 ///
 /// # Errors
-/// [`DecodeError`], with file and line if something there is not a recorded message, or with a group that is
-/// asked for and not in it.
+/// [`DecodeError`], with file and line if a line is not a recorded message, or with the name of a
+/// selected group that is not in the recording.
 pub fn run(
     name: String,
     input: impl BufRead,
@@ -67,9 +68,9 @@ struct Replay<'a> {
     groups: BTreeMap<String, Group>,
     messages: u64,
     malformed: u64,
-    /// Microseconds from the recording's begin to the last message.
+    /// Microseconds from the start of the recording to the last message.
     us: u64,
-    /// Whether the columns have their heads.
+    /// Whether the column headers are already written, or not needed.
     has_header: bool,
 }
 
@@ -115,7 +116,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Tells a message if it is worth it, and what it brought to light.
+    /// Prints a message if it is notable, followed by its findings.
     fn report(
         &mut self,
         out: &mut impl Write,
@@ -155,7 +156,7 @@ impl<'a> Replay<'a> {
         Ok(())
     }
 
-    /// Writes a line: for programs an object with this one name.
+    /// Writes a text line, or in JSON mode an object with the single key `name`.
     fn write(
         &mut self,
         out: &mut impl Write,
@@ -173,7 +174,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// How the groups stand at the end.
+    /// Prints the final state of each group.
     fn write_summary(&mut self, out: &mut impl Write) -> io::Result<()> {
         let now = time(self.us);
         let state = |(name, group): (&String, &mut Group)| (name.clone(), group.state(now));

@@ -1,6 +1,7 @@
-//! A member that only observes: a node of ours in one group, to which a recording is played.
+//! A jetwake node that follows one recorded group in observer mode.
 //!
-//! It has a disk and a machine that do at once what they are asked to, and nobody hears what it says.
+//! Its simulated disk and state machine complete every command immediately, and its outgoing
+//! messages are discarded.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -20,41 +21,41 @@ use crate::decode::Envelope;
 
 /// The only group of an observer.
 const GROUP: GroupId = GroupId(0);
-/// Bytes of records that the core keeps; what it applies later lies on the disk.
+/// Bytes of records that the core caches. It loads older records from the simulated disk.
 const CACHE: ByteCount = ByteCount::new(64 * 1024);
 
-/// The node, and its disk.
+/// The node and its simulated disk.
 pub(super) struct Observer {
     node: Node,
-    /// Records that are not applied yet: nobody asks for others.
+    /// The records that are not applied yet. The node never loads any others.
     log: BTreeMap<Index, Bytes>,
-    /// Why it refused what it heard last.
+    /// The reason why the node rejected the last message, if it did.
     refused: Option<String>,
 }
 
-/// What an observer makes of a message.
+/// An observer's verdict on a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It knows all that it needs to.
+    /// The observer is up to date.
     Accepted,
-    /// It cannot go on from what it has.
+    /// The observer cannot continue from its current log.
     Gap,
-    /// No member would take this, for this reason.
+    /// Any member would reject the message, for this reason.
     Refused(String),
 }
 
 impl Observer {
-    /// One that has everything before `entry`, as if it had been there.
+    /// Creates an observer whose log already covers everything before `entry`.
     ///
     /// # Panics
-    /// Never: a group without members is one that a node may wait to be added to.
+    /// Never: a group without members is valid for a node that is waiting to be added.
     pub(super) fn begin(now: Time, group: &GroupName, entry: &AppendEntry) -> Self {
-        // A leader is taken for gone when everybody would.
+        // Time out the leader only when every member would have: at the maximum election timeout.
         let usual = Timers::default();
         let election_min = usual.election_max.saturating_sub(Duration::from_millis(1));
         let timers = Timers { election_min, ..usual };
         let limits = Limits { log_cache: CACHE, ..Limits::default() };
-        // Who belongs to the group its log tells, if the recording reaches back to that.
+        // The members come from the log, if the recording includes them.
         let kind = GroupKind::Plain;
         let config = Config {
             name: "observer".into(),
@@ -73,7 +74,7 @@ impl Observer {
         observer
     }
 
-    /// A message on one of the group's subjects.
+    /// Handles a message on one of the group's subjects.
     pub(super) fn observe(
         &mut self,
         now: Time,
@@ -89,21 +90,21 @@ impl Observer {
         let status = self.status();
         match self.refused.take() {
             Some(why) => Verdict::Refused(why),
-            // It stands aside if a leader contradicts what it took for committed, such as the record that
-            // it began with. Whether that was committed is for the rules to say.
+            // The node halts if a leader contradicts a record that it assumed to be committed, such
+            // as its starting point. The rules decide whether that record really was committed.
             None if status.catching_up || status.aside.is_some() => Verdict::Gap,
             None => Verdict::Accepted,
         }
     }
 
-    /// Nothing was heard until now: a leader that is silent for too long leads no more.
+    /// Advances the clock to `now`, so that a silent leader times out.
     pub(super) fn pass_time(&mut self, now: Time) {
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
         }
     }
 
-    /// How the group stands.
+    /// The group's status as the observer sees it.
     pub(super) fn status(&self) -> Status {
         self.node.status(GROUP).unwrap_or_default()
     }
@@ -145,7 +146,7 @@ impl Observer {
     }
 }
 
-/// The disk of a member that has all before this entry, and has applied it.
+/// The disk state of a member that has stored and applied everything before `entry`.
 fn disk_before(group: &GroupName, entry: &AppendEntry) -> Opened {
     let standing = RecoveryStatus::Whole;
     if entry.previous_index == Index::ZERO {

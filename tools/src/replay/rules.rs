@@ -1,7 +1,7 @@
-//! What no group may do, whatever is lost or late. No single member sees all of it: so what everybody said is
-//! held against each other here.
+//! Raft safety rules, which must hold even when messages are lost or delayed. No single member sees
+//! enough to check them, so this module compares the messages of all members.
 //!
-//! Of votes, leaders and records those are forgotten that came first, at the bound of [`Bounded`].
+//! The oldest votes, leaders and records are evicted at the limit of [`BoundedMap`].
 
 use jetwake::ids::{Index, Term};
 use jetwake::wire::{AppendEntry, EntryKind};
@@ -9,43 +9,43 @@ use twox_hash::XxHash3_64;
 
 use crate::decode::BoundedMap;
 
-/// A rule that was broken.
+/// A violation of a safety rule.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Violation {
-    /// Which one, for programs.
+    /// The rule's identifier in the JSON output.
     pub(super) rule: &'static str,
-    /// How, for people.
+    /// A human-readable description.
     pub(super) what: String,
 }
 
-/// What is known of a record.
+/// The known facts about a record.
 #[derive(Clone, Copy, Debug)]
 struct Record {
     term: Term,
-    /// None if only what follows it was heard.
+    /// `None` if the record was seen only as the predecessor of an append entry.
     digest: Option<u64>,
 }
 
-/// What the members of one group have said.
+/// The history of one group that the rules are checked against.
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     leaders: BoundedMap<Term, String>,
-    /// For whom somebody voted, by term and voter.
+    /// The chosen candidate, keyed by term and voter.
     votes: BoundedMap<(Term, String), String>,
     records: BoundedMap<Index, Record>,
-    /// Up to where a leader said that the log is committed.
+    /// The highest commit index that a leader announced.
     commit: Index,
-    /// The newest term that somebody led in, and what was committed when that leader spoke last.
+    /// The highest term with a leader, and the commit index in that leader's last append entry.
     latest: (Term, Index),
 }
 
 impl Rules {
-    /// Up to where a leader said that the log is committed.
+    /// The highest commit index that a leader announced.
     pub(super) const fn commit(&self) -> Index {
         self.commit
     }
 
-    /// Somebody votes; whoever asks for votes, for itself.
+    /// Checks a vote. A vote request counts as the candidate's vote for itself.
     pub(super) fn vote(&mut self, term: Term, voter: &str, candidate: &str) -> Option<Violation> {
         let vote = (term, voter.to_owned());
         let before = self.votes.get_or_insert_with(&vote, || candidate.to_owned());
@@ -53,11 +53,11 @@ impl Rules {
         (before != candidate).then(|| Violation { rule: "one_vote", what: what() })
     }
 
-    /// An append entry that a leader sends to all.
+    /// Checks an append entry that a leader broadcast.
     pub(super) fn live(&mut self, entry: &AppendEntry) -> Vec<Violation> {
         let mut broken = Vec::from_iter(self.one_leader(entry));
         let (term, commit) = self.latest;
-        // Who was deposed and does not know may say what it likes.
+        // A deposed leader may not know of the newer term yet, so its log is not checked.
         if entry.term >= term {
             if entry.term == term && entry.commit < commit {
                 let what = format!("the commit index goes back from {commit} to {}", entry.commit);
@@ -70,11 +70,11 @@ impl Rules {
         broken
     }
 
-    /// An append entry for somebody who lacks it.
+    /// Checks an append entry sent in a log catchup.
     pub(super) fn catchup(&mut self, entry: &AppendEntry) -> Vec<Violation> {
         let mut broken = Vec::from_iter(self.one_leader(entry));
         let snapshot = |(kind, _)| matches!(kind, EntryKind::Snapshot | EntryKind::OldSnapshot);
-        // Servers before 2.11 do not say in which term they serve it.
+        // Servers before 2.11 do not include the term in which they serve the catchup.
         if entry.leader_term >= self.latest.0 && !entry.entries.views().any(snapshot) {
             broken.extend(self.records(entry));
         }
@@ -88,7 +88,7 @@ impl Rules {
         (*known != leader).then(|| Violation { rule: "one_leader", what: what() })
     }
 
-    /// The record that it carries, and the one before.
+    /// Checks the record in an append entry, and its predecessor.
     fn records(&mut self, entry: &AppendEntry) -> Option<Violation> {
         let previous = Record { term: entry.previous_term, digest: None };
         let broken = self.record(entry.previous_index, previous);
@@ -101,7 +101,7 @@ impl Rules {
     }
 
     fn record(&mut self, index: Index, record: Record) -> Option<Violation> {
-        // Nothing stands before the first, whatever term is named for that.
+        // There is no record at index 0, whatever term is given for it.
         if index == Index::ZERO {
             return None;
         }
@@ -119,7 +119,8 @@ impl Rules {
         differs.then(|| Violation { rule: "same_entries", what: what() })
     }
 
-    /// Something was not heard: records behind `last` may have become others.
+    /// Forgets the records after `last`, which may have been replaced during a gap in the
+    /// recording.
     pub(super) fn forget_after(&mut self, last: Index) {
         self.records.retain(|index, _| *index <= last);
     }

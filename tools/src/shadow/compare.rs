@@ -1,6 +1,7 @@
-//! Holds what the replicas of a stream have against each other, sequence by sequence.
+//! Compares the replicas of a stream, sequence by sequence.
 //!
-//! A sequence is looked at once every replica has come past it: one that is slow lacks nothing yet.
+//! A sequence is compared only after every replica has reached it, so a slow replica is not
+//! reported as missing messages.
 
 use std::collections::VecDeque;
 
@@ -8,10 +9,10 @@ use bytes::Bytes;
 use jetwake::ids::Sequence;
 use serde::Serialize;
 
-/// What each replica has at one sequence, in their order: a message's record, or no message.
+/// Each replica's encoded message at one sequence, if it has one, in replica order.
 pub(super) type Versions = Vec<Option<Bytes>>;
 
-/// What one replica has queue out, and was not looked at.
+/// The messages fetched from one replica that are not compared yet.
 #[derive(Debug)]
 pub(super) struct ReplicaQueue {
     messages: VecDeque<(Sequence, Bytes)>,
@@ -20,37 +21,37 @@ pub(super) struct ReplicaQueue {
 }
 
 impl ReplicaQueue {
-    /// Nothing yet of what is behind a sequence.
+    /// An empty queue for the messages after `sequence`.
     pub(super) const fn after(sequence: Sequence) -> Self {
         Self { messages: VecDeque::new(), bytes: 0, reached: sequence }
     }
 
-    /// Takes the next message.
+    /// Appends the next message.
     pub(super) fn push(&mut self, sequence: Sequence, record: Bytes) {
         self.reached = self.reached.max(sequence);
         self.bytes += record.len();
         self.messages.push_back((sequence, record));
     }
 
-    /// The message at a sequence, if it is the first one here.
+    /// Removes and returns the first message if it has this sequence.
     fn take(&mut self, sequence: Sequence) -> Option<Bytes> {
         let (_, record) = self.messages.pop_front_if(|(front, _)| *front == sequence)?;
         self.bytes -= record.len();
         Some(record)
     }
 
-    /// How many messages and bytes wait for the other replicas.
+    /// The number of messages and bytes that are waiting for the other replicas.
     pub(super) fn waiting(&self) -> (usize, usize) {
         (self.messages.len(), self.bytes)
     }
 
-    /// The last sequence that it queue out.
+    /// The last sequence fetched from the replica.
     pub(super) const fn reached(&self) -> Sequence {
         self.reached
     }
 }
 
-/// The next sequence that all replicas have come to or past, of which one at least has a message.
+/// Takes the next sequence that every replica has reached and at least one has a message for.
 pub(super) fn next(replicas: &mut [ReplicaQueue]) -> Option<(Sequence, Versions)> {
     let passed = replicas.iter().map(ReplicaQueue::reached).min()?;
     let fronts = replicas.iter().filter_map(|replica| replica.messages.front());
@@ -58,27 +59,27 @@ pub(super) fn next(replicas: &mut [ReplicaQueue]) -> Option<(Sequence, Versions)
     Some((sequence, replicas.iter_mut().map(|replica| replica.take(sequence)).collect()))
 }
 
-/// The message that more than half of all members have, of which some may not have been read.
+/// The version held by more than half of all `members`, including members that were not read.
 pub(super) fn majority(versions: &Versions, members: usize) -> Option<&Bytes> {
     let votes = |one: &Bytes| versions.iter().flatten().filter(|other| *other == one).count();
     versions.iter().flatten().find(|one| votes(one) * 2 > members)
 }
 
-/// Neighbouring messages that divide the replicas in the same way.
+/// A range of consecutive messages on which the replicas disagree in the same way.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Divergence {
     /// The first sequence.
     pub first: Sequence,
     /// The last sequence.
     pub last: Sequence,
-    /// Names of the servers that have the same, each set with messages of its own.
+    /// Server names, grouped so that the servers in each group have identical messages.
     pub versions: Vec<Vec<String>>,
-    /// Names of the servers that have no messages there.
+    /// The names of the servers that have no messages in the range.
     pub missing: Vec<String>,
 }
 
 impl Divergence {
-    /// How one sequence divides the servers; none if all have the same.
+    /// Groups the servers by their version of one message. Returns `None` if they all agree.
     pub(super) fn of(sequence: Sequence, servers: &[String], versions: &Versions) -> Option<Self> {
         let mut sets: Vec<(&Bytes, Vec<String>)> = Vec::new();
         let mut missing = Vec::new();
@@ -97,7 +98,7 @@ impl Divergence {
         differs.then_some(Self { first: sequence, last: sequence, versions, missing })
     }
 
-    /// Takes in the next one if it divides the servers in the same way.
+    /// Extends the range by `next` if that groups the servers in the same way.
     fn join(&mut self, next: &Self) -> bool {
         let same = self.versions == next.versions && self.missing == next.missing;
         if same {
@@ -126,16 +127,16 @@ impl std::fmt::Display for Divergence {
     }
 }
 
-/// Divergences in the order of their sequences; neighbours are one.
+/// Divergences in sequence order, with adjacent ones of the same shape merged.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Ranges {
     ranges: Vec<Divergence>,
-    /// Whether nothing that is the same everywhere came behind the last one.
+    /// Whether the last range can still grow, because no matching message has followed it.
     open: bool,
 }
 
 impl Ranges {
-    /// Adds the next one.
+    /// Adds the next divergence.
     pub(super) fn add(&mut self, next: Divergence) {
         let joined = self.open && self.ranges.last_mut().is_some_and(|last| last.join(&next));
         if !joined {
@@ -144,7 +145,7 @@ impl Ranges {
         self.open = true;
     }
 
-    /// Something came that is the same everywhere.
+    /// Closes the last range, because the next message matches on all servers.
     pub(super) const fn end(&mut self) {
         self.open = false;
     }
@@ -153,7 +154,7 @@ impl Ranges {
         &self.ranges
     }
 
-    /// Whether a sequence is in one of them.
+    /// Whether any range contains `sequence`.
     pub(super) fn has(&self, sequence: Sequence) -> bool {
         self.ranges.iter().any(|range| range.first <= sequence && sequence <= range.last)
     }

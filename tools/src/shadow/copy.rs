@@ -1,7 +1,7 @@
-//! The copy of a stream on our own disk: what a majority of the servers had at each sequence.
+//! The local copy of a stream: for each sequence, the message that a majority of the servers had.
 //!
-//! It is a store as nodes have it, with its checksums, of a stream that never lets a message go. Beside
-//! the messages stands whose they are, and how far each server was compared.
+//! The copy uses a node's checksummed message store, and never deletes a message. A manifest stored
+//! with the messages identifies the stream and records how far each server was compared.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -17,38 +17,38 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::ShadowError;
 use crate::disk::Disk;
 
-/// Bytes that are gathered before they are written.
+/// Bytes to buffer before a write.
 const BLOCK_BYTES: usize = 1 << 20;
-/// Messages of one read.
+/// Maximum messages per read.
 const READ_MESSAGES: usize = 1024;
-/// The store inside the folder: a node's folder has none of this name.
+/// The subdirectory that holds the store. A node's data directory has none of this name.
 const STORE_DIR: &str = "shadow";
 const GROUP: GroupId = GroupId(0);
 
-/// Whose copy it is, and how far it was compared.
+/// Identifies the copied stream and records the progress of the comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Manifest {
     /// The stream's name.
     pub(super) stream: String,
-    /// When the stream was made, in nanoseconds since 1970.
+    /// The stream's creation time, in nanoseconds since 1970.
     pub(super) created: i64,
-    /// Up to where each server's replica was compared.
+    /// The last compared sequence of each server.
     pub(super) compared: BTreeMap<String, Sequence>,
 }
 
-/// The copy, open for one process.
+/// An open copy. Only one process can open it at a time.
 pub(super) struct Copy {
     dir: PathBuf,
     disk: Disk,
     events: UnboundedReceiver<Event>,
     mark: StoreMark,
-    /// The last number that something was asked with, and whether all that was asked is on disk.
+    /// The id of the last disk command.
     last_id: u64,
     is_saved: bool,
     block: BytesMut,
     places: Vec<Place>,
     manifest: Option<Manifest>,
-    /// What was read last, behind the sequence that was wanted last.
+    /// Read-ahead buffer: messages from `wanted`, the last sequence looked up, onwards.
     read: VecDeque<StoredMessage>,
     wanted: Sequence,
 }
@@ -58,7 +58,7 @@ fn failed(why: impl std::fmt::Display) -> ShadowError {
 }
 
 impl Copy {
-    /// Opens the folder, and makes it if it is not there.
+    /// Opens the copy in `dir`, and creates it if it does not exist.
     pub(super) fn open(dir: &Path) -> Result<Self, ShadowError> {
         let store_dir = dir.join(STORE_DIR);
         let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
@@ -67,7 +67,7 @@ impl Copy {
         }
         let name = GroupName::new(STORE_DIR).map_err(failed)?;
         let (report, events) = unbounded_channel();
-        // Nobody hears of what happens after the end.
+        // Events after the copy is dropped have no receiver.
         let opened = Disk::open(&store_dir, &[name], move |event| drop(report.send(event)));
         let (disk, mut opened) = opened.map_err(failed)?;
         let opened = opened.pop().unwrap_or_default();
@@ -91,7 +91,7 @@ impl Copy {
         })
     }
 
-    /// Opens a folder that has the copy of a stream.
+    /// Opens an existing copy of `stream`.
     pub(super) fn existing(dir: &Path, stream: &str) -> Result<Self, ShadowError> {
         if !dir.join(STORE_DIR).is_dir() {
             return Err(ShadowError::NoCopy(dir.to_owned()));
@@ -110,10 +110,10 @@ impl Copy {
         }
     }
 
-    /// Takes it for the copy of this stream, and says up to where each server was compared.
+    /// Assigns the copy to this stream, and returns the last compared sequence of each server.
     ///
     /// # Errors
-    /// If it is the copy of another stream, if only of one that had the same name before.
+    /// If the copy belongs to another stream, including an earlier stream of the same name.
     pub(super) fn claim(
         &mut self,
         stream: &str,
@@ -134,12 +134,12 @@ impl Copy {
         }
     }
 
-    /// The last sequence that it has come to.
+    /// The last sequence in the copy.
     pub(super) const fn last(&self) -> Sequence {
         self.mark.last
     }
 
-    /// Adds a message behind the others; it is on disk after [`save`](Self::save).
+    /// Appends a message. It is durable after [`save`](Self::save).
     pub(super) async fn add(
         &mut self,
         sequence: Sequence,
@@ -160,7 +160,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Makes sure that all that was added is on disk, and how far each server was compared.
+    /// Makes all added messages and the progress of each server durable.
     pub(super) async fn save(
         &mut self,
         compared: &BTreeMap<String, Sequence>,
@@ -204,7 +204,7 @@ impl Copy {
         }
     }
 
-    /// The message that it has at a sequence; it is quick if sequences are asked for in order.
+    /// Returns the message at `sequence`, if any. Lookups in ascending order are fast.
     pub(super) async fn at(&mut self, sequence: Sequence) -> Result<Option<Bytes>, ShadowError> {
         if sequence <= self.wanted {
             self.read.clear();
@@ -221,7 +221,7 @@ impl Copy {
         Ok(found.map(|found| found.record.clone()))
     }
 
-    /// The next messages from a sequence on, as many as are read at once.
+    /// Reads one batch of messages, starting at `first`.
     pub(super) async fn read_from(
         &mut self,
         first: Sequence,

@@ -1,7 +1,7 @@
-//! Follows a stream on all of its servers, which come and go.
+//! Compares a stream continuously on all of its servers, as they leave and return.
 //!
-//! A message that is deleted between two readings looks like a difference, so one counts only when it is
-//! found again a moment later.
+//! A message that is deleted between the reads of two replicas looks like a divergence. A
+//! divergence is therefore reported only if a second read, a moment later, confirms it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,48 +17,48 @@ use super::replica::Replicas;
 use super::source::{Members, Source};
 use super::{ShadowError, ShadowEvent, Summary};
 
-/// How long a message that is deleted on one server may be there on another.
+/// The time allowed for a deletion to reach all servers.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long to wait when no server has anything new.
+/// The pause after a fetch in which no server had new messages.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a server may have less than the others while nothing new comes.
+/// How long a server may lag behind the others while no new messages arrive.
 const LAG_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often to look which servers there are, and to save how far they are compared.
+/// The interval for checking the set of servers and saving progress.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
-/// Differences that wait to be looked at again.
+/// The number of unconfirmed divergences that triggers an immediate recheck.
 const MAX_SUSPECTS: usize = 1_000;
-/// How the copy is named beside servers.
+/// The name of the local copy in a list of servers.
 const COPY: &str = "the copy";
 
-/// A comparison that runs.
+/// A running comparison.
 pub(super) struct Comparator<T> {
     source: Source,
     copy: Option<Copy>,
-    /// Takes what there is to tell.
+    /// The callback for events.
     report: T,
     summary: Summary,
-    /// Up to where each server's replica was compared.
+    /// The last compared sequence of each server.
     compared: BTreeMap<String, Sequence>,
-    /// Those that are read now, and what was looked at last of them.
+    /// The servers that are being read, and the last sequence compared among them.
     servers: BTreeSet<String>,
     reached: Sequence,
-    /// How many servers keep the stream.
+    /// The number of servers that have a replica of the stream.
     members: usize,
-    /// Differences that were seen once, and since when there are any.
+    /// Unconfirmed divergences, and the time when the first was found.
     suspects: Ranges,
     suspected: Instant,
-    /// Differences that are sure, and not told yet.
+    /// Confirmed divergences that are not reported yet.
     found: Ranges,
-    /// Servers that lack the end of the stream: nobody waits for them any more.
+    /// Servers that are missing the end of the stream. The comparison no longer waits for them.
     excluded: BTreeSet<String>,
 }
 
-/// Why a comparison of the same servers came to its end.
+/// The reason why the comparison of one set of servers ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ended {
-    /// All is compared that was to be.
+    /// Everything that was requested is compared.
     All,
-    /// Others are to be compared now.
+    /// The set of servers changed.
     OtherServers,
 }
 
@@ -85,7 +85,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Compares until all up to a sequence is compared, or until `stop` comes true.
+    /// Compares through the sequence `until`, if given, or until `stop` completes.
     pub(super) async fn run(
         mut self,
         until: Option<Sequence>,
@@ -103,7 +103,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         Ok(self.summary)
     }
 
-    /// Compares again and again, as servers come and go.
+    /// Compares, and restarts whenever the set of servers changes.
     async fn follow(&mut self, until: Option<Sequence>) -> Result<(), ShadowError> {
         let mut replicas = self.open_replicas().await?;
         loop {
@@ -121,7 +121,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Finds the servers' replicas, to be read from where one of them was not compared.
+    /// Opens the available replicas at the first sequence that is not compared on all of them.
     async fn open_replicas(&mut self) -> Result<Replicas, ShadowError> {
         let Members { available, away } = self.source.members().await?;
         let servers: BTreeSet<_> = available.difference(&self.excluded).cloned().collect();
@@ -140,7 +140,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         Ok(replicas)
     }
 
-    /// The same, once servers answer: they may be about to start.
+    /// Retries [`open_replicas`](Self::open_replicas) until servers respond; they may be starting.
     async fn reopen_replicas(&mut self) -> Result<Replicas, ShadowError> {
         let begun = Instant::now();
         loop {
@@ -178,7 +178,8 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
             } else if let Some(behind) = replicas.behind()
                 && quiet.elapsed() > LAG_TIMEOUT
             {
-                // Or the last messages were deleted before all had handed them out.
+                // Recheck first: the last messages may have been deleted before every server sent
+                // them.
                 self.suspects.add(behind);
                 self.recheck().await?;
                 return Ok(Ended::OtherServers);
@@ -204,7 +205,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Looks at what the servers have at one sequence.
+    /// Compares the servers' versions of one sequence.
     async fn take(
         &mut self,
         sequence: Sequence,
@@ -231,7 +232,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Puts into the copy what most servers have, or holds it against what the copy has.
+    /// Adds the majority's version to the copy, or compares it with the version in the copy.
     async fn keep(
         &mut self,
         sequence: Sequence,
@@ -256,7 +257,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         Ok(())
     }
 
-    /// Reads anew where the servers differed, and keeps what still differs.
+    /// Reads the unconfirmed ranges again, and confirms those that still differ.
     async fn recheck(&mut self) -> Result<(), ShadowError> {
         let suspects = self.suspects.all();
         let (Some(first), Some(last)) = (suspects.first(), suspects.last()) else { return Ok(()) };
@@ -278,7 +279,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
                 continue;
             }
             match replicas.behind() {
-                // What came after that was deleted everywhere.
+                // The remaining messages were deleted on all servers.
                 None => break,
                 Some(behind) if quiet.elapsed() > LAG_TIMEOUT => {
                     self.excluded.extend(behind.missing.iter().cloned());
@@ -293,17 +294,17 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         Ok(())
     }
 
-    /// Looks at what is not sure yet, before the end.
+    /// Rechecks the unconfirmed divergences before stopping.
     async fn recheck_before_stop(&mut self) -> Result<(), ShadowError> {
         if !self.suspects.all().is_empty() {
             sleep(SETTLE.saturating_sub(self.suspected.elapsed())).await;
-            // Who cannot be read now is compared from there on the next time.
+            // If a server cannot be read now, the next run resumes at the unconfirmed range.
             let _ = timeout(LAG_TIMEOUT, self.recheck()).await;
         }
         Ok(())
     }
 
-    /// Notes up to where the servers are compared: not beyond what is not sure yet.
+    /// Advances each server's progress, but not past the first unconfirmed divergence.
     fn advance_progress(&mut self) {
         let suspect = self.suspects.all().first().map(|suspect| suspect.first.previous());
         let confirmed = suspect.map_or(self.reached, |before| before.min(self.reached));
@@ -313,7 +314,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Saves the copy, and how far it is compared.
+    /// Saves the copy and the progress.
     async fn save(&mut self) -> Result<(), ShadowError> {
         match &mut self.copy {
             Some(copy) => copy.save(&self.compared).await,
@@ -321,7 +322,7 @@ impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
         }
     }
 
-    /// Tells the differences that are sure.
+    /// Reports the confirmed divergences.
     fn report_found(&mut self) -> Result<(), ShadowError> {
         for divergence in std::mem::take(&mut self.found).all() {
             self.summary.divergences += 1;

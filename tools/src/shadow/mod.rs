@@ -1,9 +1,8 @@
-//! `jetwake shadow`: holds what the servers of a cluster have of a stream against each other, and keeps
-//! a copy of it elsewhere.
+//! `jetwake shadow`: compares the replicas of a stream in a NATS cluster, and keeps a local copy.
 //!
-//! `source.rs` knows which servers keep the stream, `replica.rs` reads each server's own store,
-//! `compare.rs` says where they differ, `copy.rs` keeps what a majority has, and `follow.rs` goes on with
-//! all that while servers come and go.
+//! `source.rs` finds the servers that have a replica, `replica.rs` reads each server's own store,
+//! `compare.rs` finds divergences, and `copy.rs` stores the majority's version. `follow.rs` runs
+//! the comparison as servers leave and return.
 
 mod compare;
 mod copy;
@@ -37,39 +36,38 @@ use source::Source;
 pub use ShadowEvent as News;
 pub use compare::Divergence;
 
-/// What to compare.
+/// Options for [`run`].
 #[derive(Debug)]
 pub struct ShadowOptions {
-    /// The stream.
+    /// The stream's name.
     pub stream: String,
-    /// Where to keep the copy; without it the servers are compared and nothing is kept.
+    /// The directory of the local copy. If `None`, the servers are compared and nothing is stored.
     pub dir: Option<PathBuf>,
-    /// Whether to end once all that the stream had at the start is compared.
+    /// Whether to stop after comparing the messages that the stream had at the start.
     pub once: bool,
-    /// Whether to compare from the first message on, also where the copy says that it was done.
+    /// Whether to start at the first message, ignoring the progress saved in the copy.
     pub again: bool,
 }
 
-/// What there is to tell while servers are compared; as JSON an object with one field, which says what
-/// it is.
+/// An event during a comparison. In JSON, an object whose single key names the variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ShadowEvent {
-    /// These servers are compared from now on.
+    /// The set of compared servers changed.
     Compares {
-        /// Those that are read.
+        /// The servers that are read.
         servers: Vec<String>,
-        /// Those that keep the stream too and are not read: silent, catching up, or left out since they
-        /// lack the end of the stream.
+        /// The servers with a replica that are not read: unreachable, catching up, or excluded
+        /// because they are missing the end of the stream.
         away: Vec<String>,
         /// The first sequence that is read.
         from: Sequence,
     },
-    /// Replicas differ, and did so again a moment later.
+    /// Replicas differ, and a second read confirmed it.
     Diverges(Divergence),
-    /// The servers cannot be read now, and are tried again.
+    /// The servers cannot be read at the moment. The comparison will retry.
     Waits {
-        /// What they said.
+        /// The cause.
         why: String,
     },
 }
@@ -90,48 +88,48 @@ impl fmt::Display for ShadowEvent {
     }
 }
 
-/// What was found.
+/// The result of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Summary {
     /// Messages that were compared, each counted once.
     pub compared: u64,
     /// The last sequence that was compared.
     pub last: Sequence,
-    /// Ranges of sequences that are not the same everywhere.
+    /// The number of sequence ranges that differ.
     pub divergences: u64,
 }
 
-/// Why a stream cannot be followed.
+/// An error from comparing a stream or reading its copy.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ShadowError {
-    /// There is no server, or it does not let us in.
+    /// The server is unreachable or rejected the connection.
     #[error(transparent)]
     Nats(#[from] NatsError),
-    /// The user may not do what is needed.
+    /// The user does not have a required permission.
     #[error("the server refuses what is needed for it: {}", printable(.0))]
     Permission(String),
-    /// JetStream does not serve this user.
+    /// JetStream is not available to this user.
     #[error("no JetStream answers: this user's account has none, or its servers are not there")]
     NoJetStream,
-    /// There is no such stream, or there is none any more.
+    /// The stream does not exist, or was deleted.
     #[error("there is no stream {0:?} in this user's account")]
     NoStream(String),
-    /// To read it would change it.
+    /// The stream has work queue or interest retention, so reading it would remove messages.
     #[error(
         "stream {0:?} lets messages go once consumers have them: reading it would take them from others"
     )]
     Consumed(String),
-    /// The servers do not hand out what they have.
+    /// The servers did not deliver the stream's messages.
     #[error("the stream cannot be read: {}", printable(.0))]
     Unread(String),
-    /// The folder is not there, or has something else in it.
+    /// The directory does not exist or does not contain a copy.
     #[error("{}: has no copy of a stream", .0.display())]
     NoCopy(PathBuf),
     /// The copy cannot be read or written.
     #[error("the copy: {0}")]
     Copy(String),
-    /// What was found could not be told.
+    /// A callback failed, for example while writing output.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -142,10 +140,10 @@ impl ShadowError {
     }
 }
 
-/// Compares until `stop` comes true, and tells what there is to tell.
+/// Compares the replicas until `stop` completes, and passes each event to `report`.
 ///
 /// # Errors
-/// [`ShadowError`]. Servers that go away later are waited for.
+/// [`ShadowError`]. Servers that become unreachable after the start are retried instead.
 pub async fn run(
     access: &NatsAccess,
     options: ShadowOptions,
@@ -157,7 +155,7 @@ pub async fn run(
         if let Event::ServerError(ServerError::Other(why)) = event
             && why.contains("ermissions")
         {
-            // Nobody hears of what happens after the end.
+            // The receiver is gone once the comparison has ended.
             let _ = sender.send(why.clone());
         }
     };
@@ -182,11 +180,11 @@ pub async fn run(
     }
 }
 
-/// Hands out the messages of a copy from a sequence on, until `take` wants no more.
+/// Passes the messages of a copy to `take`, starting at `first`, until `take` returns false.
 ///
 /// # Errors
-/// [`ShadowError::NoCopy`], [`ShadowError::Copy`] if it is one of another stream or cannot be read, and what
-/// `take` says.
+/// [`ShadowError::NoCopy`], [`ShadowError::Copy`] if the copy belongs to another stream or cannot
+/// be read, and any error from `take`.
 pub async fn read_copy(
     dir: &Path,
     stream: &str,

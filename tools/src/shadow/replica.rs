@@ -1,8 +1,8 @@
-//! Reads what one server has of a stream, and no other server.
+//! Reads each replica of a stream from the server that stores it.
 //!
-//! A consumer of a single replica is kept by one server, reads that server's own store, and names the
-//! server when it is made. Where it comes to be is left to chance by the cluster, so consumers
-//! are made until each server that is wanted has one.
+//! A consumer with one replica runs on one server and reads that server's own store, and the create
+//! response names the server. The cluster places consumers at random, so this module creates
+//! consumers until every selected server has one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,29 +21,29 @@ use super::compare::{self, Divergence, ReplicaQueue, Versions};
 use super::source::Source;
 use crate::transport::nats::header_block;
 
-/// Messages and bytes of one request, and those of one server that may wait for the others.
+/// Maximum messages and bytes per fetch. A server with this much queued is not fetched from.
 const MAX_MESSAGES: usize = 512;
 const MAX_BYTES: usize = 4 << 20;
-/// How long a server may take for what was asked of it.
+/// The timeout for a fetch from one server.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a consumer is kept that nobody asks for messages: ours may be killed.
+/// The consumers' inactivity threshold, which cleans them up if this process is killed.
 const INACTIVE_THRESHOLD: Duration = Duration::from_secs(60);
-/// How many consumers are made for each server at most: with five replicas all are met but once in
-/// many thousand times.
+/// Maximum consumers to create per server. With five replicas, the chance of missing a server is
+/// less than one in many thousands.
 const ATTEMPTS_PER_SERVER: usize = 20;
-/// How long to go on with that: a consumer on a server that has just died is never heard of.
+/// The time limit for placing consumers. A consumer placed on a dead server never responds.
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Replicas of a stream, each read from the server that keeps it.
+/// The replicas of a stream, each read from its own server.
 pub(super) struct Replicas {
-    /// The servers' names, in order.
+    /// The servers' names, sorted.
     servers: Vec<String>,
     consumers: Vec<PullConsumer>,
     queues: Vec<ReplicaQueue>,
 }
 
 impl Replicas {
-    /// Finds the replicas on all of these servers, to be read from a sequence on.
+    /// Places a consumer on each of `servers`, starting at the sequence `from`.
     pub(super) async fn find(
         source: &Source,
         servers: &BTreeSet<String>,
@@ -76,8 +76,7 @@ impl Replicas {
         &self.servers
     }
 
-    /// Takes what each server has next, if the others have not fallen behind it; says how many messages
-    /// that were.
+    /// Fetches from every server whose queue is not full, and returns the number of messages.
     pub(super) async fn fetch(&mut self) -> Result<usize, ShadowError> {
         let requests = self.servers.iter().zip(&self.consumers).zip(&mut self.queues);
         let has_capacity = |queue: &ReplicaQueue| {
@@ -96,17 +95,17 @@ impl Replicas {
         Ok(try_join_all(fetches).await?.into_iter().sum())
     }
 
-    /// The next sequence that all have come to or past, and what they have there.
+    /// Takes the next sequence that every replica has reached, with each replica's version.
     pub(super) fn next(&mut self) -> Option<(Sequence, Versions)> {
         compare::next(&mut self.queues)
     }
 
-    /// What all have come to or past.
+    /// The last sequence that every replica has reached.
     pub(super) fn passed(&self) -> Sequence {
         self.queues.iter().map(ReplicaQueue::reached).min().unwrap_or_default()
     }
 
-    /// What some lack that others have come to.
+    /// The range that some replicas have delivered and the slowest have not.
     pub(super) fn behind(&self) -> Option<Divergence> {
         let passed = self.passed();
         let last =
@@ -119,7 +118,7 @@ impl Replicas {
         Some(Divergence { first: passed.next(), last, versions: vec![available], missing })
     }
 
-    /// Lets the servers forget the consumers.
+    /// Deletes the consumers.
     pub(super) async fn delete_consumers(&self, source: &Source) {
         for consumer in &self.consumers {
             source.delete_consumer(consumer).await;
@@ -144,13 +143,13 @@ async fn fetch(consumer: &PullConsumer, into: &mut ReplicaQueue) -> Result<usize
     if let Some(count) = take(some, into).await? {
         return Ok(count);
     }
-    // The next one is larger than that, and comes alone.
+    // The next message exceeds the byte limit, so fetch it alone.
     let one = consumer.fetch().max_messages(1);
     Ok(take(one, into).await?.unwrap_or_default())
 }
 
-/// Takes what is asked for, and says how many messages that were; none if the first is too large to be in
-/// the answer.
+/// Runs one fetch and returns the number of messages, or `None` if the first message exceeds the
+/// byte limit.
 async fn take(
     requests: pull::FetchBuilder<'_>,
     into: &mut ReplicaQueue,
@@ -164,7 +163,7 @@ async fn take(
                 into.push(sequence, record);
                 count += 1;
             }
-            // The next one is too large to be in this answer.
+            // The next message does not fit in this response.
             Err(why) if why.to_string().contains("MaxBytes") => {
                 return Ok((count > 0).then_some(count));
             }
@@ -177,7 +176,7 @@ async fn take(
     Ok(Some(count))
 }
 
-/// All that a server has of a message, as a catchup of the stream would carry it.
+/// Encodes a message, with its sequence and timestamp, in the format of a stream catchup.
 fn record(message: &Message) -> Result<(Sequence, Bytes), ShadowError> {
     let info = message.info().map_err(ShadowError::unread)?;
     let header = message.headers.as_ref().map(header_block).unwrap_or_default();

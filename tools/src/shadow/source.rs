@@ -1,4 +1,4 @@
-//! The stream as its cluster tells of it: whether it is the one that was meant, and who keeps it.
+//! Access to the stream through the JetStream API: its identity, its servers and its consumers.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -19,25 +19,25 @@ use jetwake::ids::Sequence;
 
 use super::ShadowError;
 
-/// How long an answer of JetStream's API may take.
+/// The timeout for a JetStream API request.
 const API_TIMEOUT: Duration = Duration::from_secs(3);
-/// Silence after which a server counts as away: one that is well is heard every second.
+/// A server that is inactive for this long is unavailable. A healthy one responds every second.
 const MAX_INACTIVE: Duration = Duration::from_secs(5);
-/// Records by which a server may be behind the stream's leader: one with more is catching up.
+/// A server that lags the stream's leader by this many records counts as catching up.
 const MAX_LAG: u64 = 1_000;
 
-/// The stream that is followed.
+/// The stream that is being compared.
 pub(super) struct Source {
     context: Context,
     stream: Stream,
-    /// The name of the server that we are connected to: one without a cluster names nobody.
+    /// The name of the connected server. A standalone server's responses do not name it.
     connected: String,
-    /// Names of the consumers that were made, and not deleted.
+    /// The names of the consumers that were created and are not deleted yet.
     consumers: Mutex<BTreeSet<String>>,
 }
 
 impl Source {
-    /// Finds the stream, and refuses one that reading would change.
+    /// Looks up the stream, and rejects it if reading would remove its messages.
     pub(super) async fn find(client: Client, name: &str) -> Result<Self, ShadowError> {
         let connected = client.server_info().server_name;
         let context = ContextBuilder::new().timeout(API_TIMEOUT).build(client);
@@ -54,27 +54,27 @@ impl Source {
         &self.stream.cached_info().config.name
     }
 
-    /// When the stream was made, in nanoseconds since 1970: another one of its name has another time.
+    /// The creation time in nanoseconds since 1970, which distinguishes streams of the same name.
     pub(super) fn created(&self) -> i64 {
         created(self.stream.cached_info())
     }
 
-    /// The last sequence that it had when it was found.
+    /// The stream's last sequence at the time of the lookup.
     pub(super) fn last(&self) -> Sequence {
         Sequence::new(self.stream.cached_info().state.last_sequence)
     }
 
-    /// Makes a consumer, to read with; says on which server it is.
+    /// Creates a consumer and returns it with the name of its server, or `None` on a timeout.
     ///
     /// # Errors
-    /// None instead of one if nobody answers.
+    /// [`ShadowError::Unread`] if the request fails for another reason.
     pub(super) async fn consumer(
         &self,
         config: pull::Config,
     ) -> Result<Option<(String, PullConsumer)>, ShadowError> {
         let consumer = match self.stream.create_consumer(config).await {
             Ok(consumer) => consumer,
-            // It was to be on a server that has just died.
+            // The consumer was placed on a server that has just died.
             Err(why) if why.kind() == ConsumerErrorKind::TimedOut => return Ok(None),
             Err(why) => return Err(ShadowError::unread(why)),
         };
@@ -83,15 +83,15 @@ impl Source {
         Ok(self.leader(info.cluster.as_ref()).map(|server| (server, consumer)))
     }
 
-    /// Lets the servers forget a consumer.
+    /// Deletes a consumer.
     pub(super) async fn delete_consumer(&self, consumer: &PullConsumer) {
         let name = &consumer.cached_info().name;
         self.names().remove(name);
-        // They forget it by themselves after a while.
+        // If this fails, the inactivity threshold removes the consumer later.
         let _ = self.stream.delete_consumer(name).await;
     }
 
-    /// Lets the servers forget all consumers that were made.
+    /// Deletes all consumers that this process created.
     pub(super) async fn delete_consumers(&self) {
         let names = std::mem::take(&mut *self.names());
         let _ = join_all(names.iter().map(|name| self.stream.delete_consumer(name))).await;
@@ -101,15 +101,15 @@ impl Source {
         self.consumers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The server that leads, by what a stream or a consumer tells of its cluster.
+    /// The leader according to the cluster info of a stream or consumer.
     fn leader(&self, cluster: Option<&ClusterInfo>) -> Option<String> {
         cluster.map_or_else(|| Some(self.connected.clone()), |cluster| cluster.leader.clone())
     }
 
-    /// The servers that keep the stream now.
+    /// The servers that currently have a replica of the stream.
     ///
     /// # Errors
-    /// [`ShadowError::NoStream`] also if another one has its name now.
+    /// [`ShadowError::NoStream`], also if the stream was deleted and created again.
     pub(super) async fn members(&self) -> Result<Members, ShadowError> {
         let found = self.context.get_stream(self.name()).await;
         let found = found.map_err(|why| lookup_error(self.name(), &why))?;
@@ -129,12 +129,12 @@ impl Source {
     }
 }
 
-/// The servers that keep a stream, by their names.
+/// The names of the servers that have a replica of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Members {
-    /// Those that can be read.
+    /// The servers that can be read.
     pub(super) available: BTreeSet<String>,
-    /// Those that are silent, or are catching up.
+    /// The servers that are unreachable or catching up.
     pub(super) away: BTreeSet<String>,
 }
 
@@ -147,7 +147,7 @@ fn created(info: &Info) -> i64 {
     i64::try_from(info.created.unix_timestamp_nanos()).unwrap_or_default()
 }
 
-/// Why there is no answer of a stream, in the words of who asked for it.
+/// Converts the error of a stream lookup.
 fn lookup_error(stream: &str, why: &GetStreamError) -> ShadowError {
     let request = why.source().and_then(|source| source.downcast_ref::<RequestError>());
     match why.kind() {

@@ -1,9 +1,10 @@
-//! `jetwake tap`: what a cluster's groups and catchups say, as it happens.
+//! `jetwake tap`: a live view of a cluster's Raft and catchup traffic.
 //!
-//! It listens to `$NRG.>`, `$JSC.>` and the servers' status messages. It publishes only to look up the
-//! group of a stream (`filter.rs`). Of what the leaders of a busy cluster append, it takes a sample, unless
-//! it records. `watch.rs` knows from that how the cluster stands, `view.rs` shows it, `record.rs` keeps the
-//! messages for `jetwake decode --trace` and `jetwake replay`.
+//! The tap subscribes to `$NRG.>`, `$JSC.>` and the servers' status messages. It publishes only to
+//! look up the group of a stream (`filter.rs`). On a busy cluster it samples the append entries,
+//! unless it is recording. `watch.rs` derives the cluster's state from the messages, `view.rs`
+//! displays it, and `record.rs` saves the messages for `jetwake decode --trace` and `jetwake
+//! replay`.
 
 mod filter;
 mod record;
@@ -31,11 +32,11 @@ use record::Recording;
 use view::View;
 use watch::Watch;
 
-/// What a tap listens to that records: everything.
+/// The subjects of a tap that is recording.
 const ALL: [&str; 3] = ["$NRG.>", "$JSC.>", "$SYS.SERVER.*.STATSZ"];
-/// What leaders append, which others hear a part of.
+/// The subject of append entries, which a tap samples when it is not recording.
 const APPENDS: &str = "$NRG.AE.>";
-/// What they hear all of.
+/// The remaining subjects, which are never sampled.
 const OTHERS: [&str; 8] = [
     "$NRG.V.>",
     "$NRG.R.>",
@@ -46,60 +47,60 @@ const OTHERS: [&str; 8] = [
     "$JSC.>",
     "$SYS.SERVER.*.STATSZ",
 ];
-/// Bytes that leaders may append in one beat before the tap hears no more of them until the next.
+/// Bytes of append entries after which the tap unsubscribes from them until the next tick.
 const SAMPLE_BYTES: usize = 128 * 1024;
-/// How often the view is made anew.
+/// The interval between updates of the view.
 const TICK: Duration = Duration::from_millis(500);
-/// Messages of one subscription that are taken before the next has its turn.
+/// Maximum messages read from one subscription before moving to the next.
 const MAX_BATCH: usize = 1024;
-/// How long nothing may be heard at first: servers tell how they stand every ten seconds.
+/// How long to wait for the first message. Servers publish their status every ten seconds.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How a tap shows what it hears.
+/// The output format of a tap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Show {
-    /// A table that is made anew, with the last lines of the story below it: for terminals.
+    /// For terminals: a table that is redrawn, with the end of the timeline below it.
     Live {
-        /// Whether in colours.
+        /// Whether to use ANSI colours.
         colours: bool,
     },
-    /// The story, a line as it happens, and the table at the end.
+    /// The timeline, one line per event, and the table at the end.
     Story,
-    /// JSON lines: `{"story":…}` as it happens, and `{"state":…}` every second.
+    /// JSON lines: `{"story":…}` for each event, and `{"state":…}` every second.
     Json,
 }
 
-/// What a tap does.
+/// Options for [`run`].
 #[derive(Debug)]
 pub struct TapOptions {
-    /// How to show what is heard.
+    /// The output format.
     pub show: Show,
-    /// Where to keep all messages, for `jetwake decode --trace` and `jetwake replay`.
+    /// A file in which to record all messages, for `jetwake decode --trace` and `jetwake replay`.
     pub record: Option<PathBuf>,
-    /// Only these groups, or the groups of these streams; all if there are none.
+    /// Show only these groups, or the groups of these streams. If empty, show all.
     pub groups: Vec<String>,
 }
 
-/// Why a tap ended.
+/// An error that stops a tap.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TapError {
-    /// There is no server, or it does not let us in.
+    /// The server is unreachable or rejected the connection.
     #[error(transparent)]
     Nats(#[from] NatsError),
-    /// The server does not let this user listen.
+    /// The user does not have a required permission.
     #[error("the server does not let this user listen: {}", printable(.0))]
     Permission(String),
-    /// The connection ended for good.
+    /// The connection closed permanently.
     #[error("the connection to the server ended")]
     Ended,
-    /// Nothing is to be heard.
+    /// No message arrived, so the user is probably not in the system account.
     #[error(
         "nothing was heard in {} s: this user is not one of the system account, or the server has none",
         STARTUP_TIMEOUT.as_secs()
     )]
     NotSystem,
-    /// There are servers, and nothing replicated.
+    /// Servers are running, but none has JetStream enabled.
     #[error("the servers say that JetStream is not enabled: there is nothing to see")]
     NoJetStream,
     /// The recording cannot be written.
@@ -107,7 +108,7 @@ pub enum TapError {
     Record {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         why: io::Error,
     },
     /// The output failed.
@@ -126,7 +127,7 @@ pub enum TapError {
     },
 }
 
-/// Listens until `stop` comes true.
+/// Runs a tap until `stop` completes.
 ///
 /// # Errors
 /// [`TapError`].
@@ -159,18 +160,18 @@ pub async fn run(
     tap.check_groups()
 }
 
-/// What is listened to now.
+/// The tap's current subscriptions.
 ///
-/// The bytes that leaders append are nearly all that is said in a busy cluster, and to pass them on costs
-/// its servers. So after [`ENOUGH`] of them the tap lets them go until the next beat, and hears the rest. One
-/// that records hears all.
+/// Append entries are nearly all of a busy cluster's traffic, and forwarding them loads the
+/// servers. After [`SAMPLE_BYTES`] of them the tap therefore unsubscribes from that subject until
+/// the next tick. A tap that is recording does not sample.
 struct Subscriptions {
     client: Client,
-    /// What leaders append, unless it is let go. It is read first: others answer it.
+    /// Append entries; `None` while paused. Read first, because the other messages respond to them.
     appends: Option<Subscriber>,
-    /// These stay: a subscription that ends takes with it what has come and is not read.
+    /// These are never paused: unsubscribing discards the messages that are not read yet.
     others: Vec<Subscriber>,
-    /// Whether all is to be heard, however much it is.
+    /// Whether sampling is off.
     all: bool,
     appended: usize,
     /// The inbox for the responses to the stream lookup, if there was one.
@@ -191,7 +192,7 @@ impl Subscriptions {
         Ok(subscriptions)
     }
 
-    /// Asks all servers for the groups of their streams.
+    /// Requests the groups of all streams from every server.
     async fn look_up_streams(&mut self) -> Result<(), TapError> {
         let inbox = self.inbox.insert(self.client.new_inbox());
         self.others.extend(subscribe(&self.client, &[inbox]).await?);
@@ -210,12 +211,13 @@ impl Subscriptions {
         self.appends.iter_mut().chain(&mut self.others)
     }
 
-    /// The next message; none if the connection ended for good.
+    /// Returns the next message, or `None` if the connection closed permanently.
     async fn next(&mut self) -> Option<Message> {
         select_all(self.subscribers().map(StreamExt::next)).await.0
     }
 
-    /// Hears no more of what leaders append until [`go_on`](Self::go_on), if that was enough.
+    /// Unsubscribes from append entries until [`resume`](Self::resume) if the sample is complete.
+    /// Returns whether it did.
     fn pause_if_sampled(&mut self) -> bool {
         self.appended > SAMPLE_BYTES && self.appends.take().is_some()
     }
@@ -266,7 +268,7 @@ impl Tap {
         }
     }
 
-    /// Takes what came meanwhile, each subscription in turn.
+    /// Handles the messages that are already buffered, one subscription at a time.
     fn drain_buffered(&mut self, out: &mut impl Write) -> Result<(), TapError> {
         for place in 0..self.subscriptions.subscribers().count() {
             for _ in 0..MAX_BATCH {
@@ -305,7 +307,7 @@ impl Tap {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Something became of the connection.
+    /// Handles a connection event.
     fn handle_event(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
         let text = match event {
             Event::ServerError(ServerError::Other(why))

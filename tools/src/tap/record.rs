@@ -1,4 +1,4 @@
-//! Messages as lines that `jetwake decode --trace` and `jetwake replay` read.
+//! Writes messages as the JSON lines that `jetwake decode --trace` and `jetwake replay` read.
 
 use std::fs::File;
 use std::io::{BufWriter, Write};
@@ -11,7 +11,7 @@ use super::TapError;
 use crate::decode::hex;
 use crate::disk::create_private;
 
-/// A recording that is being made.
+/// A recording that is open for writing.
 pub(super) struct Recording {
     path: PathBuf,
     file: BufWriter<File>,

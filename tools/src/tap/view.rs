@@ -1,4 +1,4 @@
-//! What people and programs see of a cluster.
+//! Renders the cluster's state and timeline as text or JSON.
 
 use std::collections::VecDeque;
 use std::io::{self, Write};
@@ -12,14 +12,14 @@ use super::watch::{Catchup, Group, Watch};
 use crate::decode::{Observation, Paint, header, line, to_json};
 use crate::text::printable;
 
-/// Lines of the story that a live view has.
+/// Timeline lines in the live view.
 const LIVE_LINES: usize = 16;
-/// Beats between two states for programs.
+/// Ticks between two `state` lines in the JSON output.
 const TICKS_PER_STATE: u32 = 2;
-/// Goes to the top of the terminal, and clears what is below.
+/// Moves the cursor to the top left and clears the terminal.
 const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
-/// The view.
+/// The output state of a tap.
 pub(super) struct View {
     show: Show,
     pub(super) filter: GroupFilter,
@@ -35,7 +35,7 @@ impl View {
         Self { show, filter, paint, lines: VecDeque::new(), ticks: 0, begun: false }
     }
 
-    /// A message of the story.
+    /// Adds a message to the timeline, unless its group is filtered out.
     pub(super) fn story(
         &mut self,
         out: &mut impl Write,
@@ -54,7 +54,7 @@ impl View {
         }
     }
 
-    /// Something that no peer said.
+    /// Adds an event of the tap itself to the timeline, such as a reconnection.
     pub(super) fn note(&mut self, out: &mut impl Write, us: u64, text: &str) -> io::Result<()> {
         match self.show {
             Show::Json => writeln!(out, "{}", json!({"story": {"us": us, "what": text}})),
@@ -82,7 +82,7 @@ impl View {
         Ok(())
     }
 
-    /// Time passed.
+    /// Writes the periodic output.
     pub(super) fn tick(
         &mut self,
         out: &mut impl Write,
@@ -107,7 +107,7 @@ impl View {
         }
     }
 
-    /// The last words.
+    /// Writes the final output.
     pub(super) fn end(
         &mut self,
         out: &mut impl Write,

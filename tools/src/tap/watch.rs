@@ -1,6 +1,6 @@
-//! How a cluster stands, from what its members say: groups, leaders, who is behind, catchups.
+//! Derives a cluster's state from its traffic: groups, leaders, follower lag and catchups.
 //!
-//! Everything is bounded: of groups and catchups that came first the tap forgets once others come.
+//! Memory is limited: at the limit, the oldest groups and catchups are evicted.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::decode::{BoundedMap, Envelope, Exchange, Observation, UNKNOWN};
 
-/// Microseconds that a catchup which has ended is still shown.
+/// Microseconds for which a finished catchup is still shown.
 const FINISHED_SHOWN_US: u64 = 10_000_000;
-/// Microseconds of silence after which a catchup counts as given up.
+/// Microseconds without a message after which a catchup counts as abandoned.
 const ABANDONED_AFTER_US: u64 = 30_000_000;
-/// Members of one group that are remembered.
+/// Maximum members tracked per group.
 const MAX_MEMBERS: usize = 64;
-/// Servers whose names are remembered.
+/// Maximum server names tracked.
 const MAX_SERVERS: usize = 1024;
 
-/// What was heard so far.
+/// The cluster state observed so far.
 pub(super) struct Watch {
     exchange: Exchange,
     pub(super) groups: BoundedMap<String, Group>,
-    /// By the inbox that they come to.
+    /// Keyed by the inbox that receives the catchup.
     pub(super) catchups: BoundedMap<String, Catchup>,
     servers: BTreeMap<String, Server>,
     pub(super) counts: Counts,
@@ -41,22 +41,22 @@ impl Default for Watch {
     }
 }
 
-/// How much was heard.
+/// Traffic counters.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Counts {
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// Messages that are not of the format of their subject.
+    /// Messages that failed to decode.
     pub(super) malformed: u64,
     /// Messages on subjects that peers do not use.
     pub(super) unknown: u64,
-    /// Times that messages were dropped here, since they came faster than they were read.
+    /// Times that the client dropped messages because the tap read too slowly.
     pub(super) missed: u64,
-    /// Half seconds in which leaders appended so much that only a part of it was heard.
+    /// Ticks (half seconds) in which append entries were sampled.
     pub(super) sampled: u64,
 }
 
-/// A group, as its members tell.
+/// The observed state of a group.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Group {
     pub(super) leader: Option<String>,
@@ -64,34 +64,34 @@ pub(super) struct Group {
     pub(super) last: u64,
     pub(super) commit: u64,
     pub(super) elections: u64,
-    /// Why there was the last one.
+    /// The inferred cause of the last election.
     pub(super) why: Option<String>,
     /// The last record that each other member is known to have.
     pub(super) members: BTreeMap<String, u64>,
-    /// Entries a second.
+    /// Entries per second.
     pub(super) rate: f64,
-    /// The last record when the time was looked at before.
+    /// The value of `last` at the previous tick.
     #[serde(skip)]
     last_before: Option<u64>,
-    /// When the leader was heard.
+    /// The time of the last append entry or acknowledgement, in microseconds.
     #[serde(skip)]
     last_contact_us: u64,
-    /// Whether the leader said that it hands over.
+    /// Whether the leader announced a leadership transfer.
     #[serde(skip)]
     transferring: bool,
 }
 
-/// A catchup of a log or of a stream.
+/// A log catchup or a stream catchup.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Catchup {
     pub(super) of: &'static str,
     pub(super) group: Option<String>,
     pub(super) from: Option<String>,
     pub(super) to: Option<String>,
-    /// Where it began and is: indexes of the log, or sequences.
+    /// The start and the current position, as log indexes or stream sequences.
     pub(super) first: u64,
     pub(super) at: u64,
-    /// Where it will end. Only the request tells it, which may never be heard.
+    /// The end position. It is known only from the request, which the tap may miss.
     pub(super) last: Option<u64>,
     pub(super) messages: u64,
     pub(super) bytes: u64,
@@ -101,14 +101,14 @@ pub(super) struct Catchup {
 }
 
 impl Catchup {
-    /// One whose first message is heard and whose request is not: the tap came later than that, or the
-    /// request takes a longer way here.
+    /// A catchup whose first message arrives without a request: the tap started after the request,
+    /// or the request takes a slower route.
     fn without_request(of: &'static str, us: u64, observed: &Observation) -> Self {
         let at = observed.index.unwrap_or_default();
         Self { of, first: at, at, began_us: us, heard_us: us, ..Self::default() }
     }
 
-    /// Bytes a second, from its first message to its last.
+    /// Bytes per second between the start and the latest message.
     pub(super) fn rate(&self) -> f64 {
         let time = self.heard_us.saturating_sub(self.began_us).max(1) as f64 / 1e6;
         self.bytes as f64 / time
@@ -121,7 +121,7 @@ struct Server {
     jetstream: bool,
 }
 
-/// What of a server's status message is looked at.
+/// The fields of a server's status message that the tap uses.
 #[derive(Deserialize)]
 struct Status<'a> {
     #[serde(borrow)]
@@ -140,7 +140,7 @@ struct Statsz {
 }
 
 impl Watch {
-    /// A server told how it stands.
+    /// Handles a server's status message.
     pub(super) fn observe_status(&mut self, payload: &[u8]) {
         let Ok(status) = serde_json::from_slice::<Status<'_>>(payload) else { return };
         let name = status.server.name.into_owned();
@@ -151,22 +151,22 @@ impl Watch {
         }
     }
 
-    /// How many servers told how they stand.
+    /// The number of servers that have reported their status.
     pub(super) fn servers(&self) -> usize {
         self.servers.len()
     }
 
-    /// Whether one of them has JetStream.
+    /// Whether any of those servers has JetStream enabled.
     pub(super) fn has_jetstream(&self) -> bool {
         self.servers.values().any(|server| server.jetstream)
     }
 
-    /// A peer's name, if its server told it.
+    /// The server name of a peer, or its id if the name is not known yet.
     pub(super) fn name<'a>(&'a self, peer: &'a str) -> &'a str {
         self.servers.get(peer).map_or(peer, |server| &server.name)
     }
 
-    /// A message was heard; given back if it is one for the story.
+    /// Handles a message, and returns its interpretation if it belongs in the timeline.
     pub(super) fn observe(&mut self, us: u64, message: &Message) -> Option<Observation> {
         let reply = message.reply.as_deref().unwrap_or_default();
         let envelope = Envelope { subject: &message.subject, reply };
@@ -186,7 +186,7 @@ impl Watch {
             "append_entry" if observed.to.as_deref() == Some("all") => {
                 self.append_entry(us, &mut observed)
             }
-            // A snapshot that somebody wanted who follows all the same.
+            // A snapshot requested by a follower that is not in a catchup.
             "append_entry" if envelope.subject.starts_with("$NRG.R.") => true,
             "append_entry" => self.catchup_of_log(us, envelope, bytes, &observed),
             "snapshot_transfer" if envelope.subject.starts_with("$NRG.CR.") => {
@@ -212,7 +212,7 @@ impl Watch {
         let group = self.groups.get_or_insert_with(name, Group::default);
         let term = observed.term.unwrap_or_default();
         if term < group.term && group.leader.is_some() {
-            // Of what a known leader appends nothing is put into words.
+            // Routine appends from a known leader have no description.
             let what = if observed.what.is_empty() { "appends" } else { &observed.what };
             observed.what = format!("{what}; the term is over");
             return true;
@@ -241,7 +241,7 @@ impl Watch {
         {
             group.members.insert(peer.clone(), index);
             if observed.routine {
-                // What its leader appends may not have been heard.
+                // The tap may have missed the leader's append entry.
                 group.last = group.last.max(index);
                 group.last_contact_us = us;
             }
@@ -324,7 +324,7 @@ impl Watch {
         true
     }
 
-    /// A catchup was asked for. What was heard of it before counts.
+    /// Registers a catchup request, and keeps the progress observed before it.
     fn catchup_requested(&mut self, inbox: &str, mut catchup: Catchup) {
         if let Some(earlier) = self.catchups.get(inbox).filter(|earlier| earlier.last.is_none()) {
             catchup.at = catchup.at.max(earlier.at);
@@ -342,7 +342,7 @@ impl Watch {
         bytes: u64,
         observed: &Observation,
     ) -> bool {
-        // Answers to other questions come to such inboxes as well.
+        // Responses to other requests arrive on inboxes of the same form.
         if !observed.ends
             && observed.index.is_none()
             && self.catchups.get(envelope.subject).is_none()
@@ -362,7 +362,7 @@ impl Watch {
         observed.alarming
     }
 
-    /// Time passes.
+    /// Updates the rates and removes expired catchups.
     pub(super) fn tick(&mut self, us: u64) {
         let tick = super::TICK.as_secs_f64();
         self.groups.retain(|_, group| {
