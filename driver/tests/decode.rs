@@ -283,7 +283,7 @@ fn what_is_not_a_question_is_answered_too() {
         "a digit is missing",
         "found \"0g\" at 0, expected two hex digits",
         "none: no such kind",
-        "expected its group",
+        "the group name is required",
     ];
     let lines: Vec<&str> = stdout(&output).lines().collect();
     assert_eq!(lines.len(), errors.len());
@@ -360,7 +360,7 @@ fn people_are_told_what_entries_say() {
         "acknowledgement of message 3",
         "3 members",
         "snapshot of 7 bytes",
-        "leadership to abcdefgh",
+        "leadership transfer to abcdefgh",
     ];
     assert_eq!(told, expected, "{}", stdout(&output));
     let output = decode(&["--subject", "$NRG.AE.S-R3F-x", "--hex", &hex, "--json"], "");
@@ -382,10 +382,15 @@ fn a_snapshot_in_parts_is_no_append_entry() {
     let part = TransferSays::Part { offset: 4096, bytes: b"bytes"[..].into() };
     let part = message("n1", part);
     let told = [
-        ("$NRG.CR.abcdefgh.P", "$NRG.CP.abcdefgh", &offer, "offers its snapshot at 70, 9000 bytes"),
-        ("$NRG.CP.abcdefgh", "", &ask, "asks for 5 bytes of the snapshot from 4096"),
-        ("$NRG.CR.abcdefgh.P", "", &part, "sends 5 of 9000 bytes of its snapshot, from 4096"),
-        ("$NRG.R.abcdefgh", "", &offer, "offers its snapshot at 70, 9000 bytes"),
+        (
+            "$NRG.CR.abcdefgh.P",
+            "$NRG.CP.abcdefgh",
+            &offer,
+            "offers snapshot at index 70, 9000 bytes",
+        ),
+        ("$NRG.CP.abcdefgh", "", &ask, "requests 5 snapshot bytes at offset 4096"),
+        ("$NRG.CR.abcdefgh.P", "", &part, "sends 5 of 9000 snapshot bytes at offset 4096"),
+        ("$NRG.R.abcdefgh", "", &offer, "offers snapshot at index 70, 9000 bytes"),
     ];
     let dir = tempfile::tempdir().expect("a folder");
     let path = dir.path().join("exchange.jsonl");
@@ -497,19 +502,19 @@ fn the_trace_is_told_as_a_story() {
     for line in [
         "z3WIzPtj -> all       ",
         "esFhDys3 -> z3WIzPtj",
-        "asks for votes; its log ends in term 0",
-        "votes for it",
-        "heartbeat, committed to",
+        "requests votes; last log term 0",
+        "grants vote",
+        "heartbeat, commit index",
         "assignment of stream T to S-R3F-BxW1M5cy",
-        "lacks entries, and asks for them",
-        "asks for messages 51 to 100, once 111 is applied",
+        "rejects and requests catchup",
+        "requests messages 51 to 100 once 111 is applied",
         "6 deleted messages from 60",
-        "the catchup ends",
+        "catchup ends",
     ] {
         assert!(text.contains(line), "{line}");
     }
-    let asks = lines.iter().find(|line| line.contains("asks for messages 51")).expect("told");
-    assert_eq!(asks.find("asks for"), Some(column), "{asks}");
+    let asks = lines.iter().find(|line| line.contains("requests messages 51")).expect("told");
+    assert_eq!(asks.find("requests"), Some(column), "{asks}");
     assert!(asks.contains("S-R3F-BxW1M5cy      Z2sYEJH3 -> z3WIzPtj"), "{asks}");
 }
 
@@ -518,14 +523,14 @@ fn a_story_is_filtered_by_group_and_kind() {
     let output =
         trace(&["--group", "S-R3F-BxW1M5cy", "--kind", "vote_request", "--kind", "vote_response"]);
     let text = stdout(&output);
-    assert!(text.contains("asks for votes"), "{text}");
-    assert!(text.contains("votes for it"), "{text}");
+    assert!(text.contains("requests votes"), "{text}");
+    assert!(text.contains("grants vote"), "{text}");
     assert!(!text.contains("_meta_") && !text.contains("heartbeat"), "{text}");
     let path = golden("trace.jsonl");
     let path = path.to_str().expect("UTF-8");
     let output = decode(&["--trace", path, "--group", "none", "--json"], "");
     assert_eq!((stdout(&output), output.status.code()), ("", Some(1)));
-    assert_eq!(stderr(&output), "error: group none: the recording has nothing of it\n");
+    assert_eq!(stderr(&output), "error: group none: not found in the recording\n");
 }
 
 #[test]

@@ -208,7 +208,7 @@ fn what_no_group_may_do_is_told() {
         assert_eq!(made.judged().0, [rule], "{}", made.text);
     }
     let output = begun().append(("n2", 1), (1, 2), 1, "c").play(&[]);
-    assert!(stdout(&output).contains("breaks a rule, in line 5: "), "{}", stdout(&output));
+    assert!(stdout(&output).contains("rule violation at line 5: "), "{}", stdout(&output));
     assert_eq!(stderr(&output), "error: a rule was broken\n");
 }
 
@@ -248,7 +248,11 @@ fn what_is_not_in_a_recording_is_told() {
         "{state}"
     );
     let output = made.play(&[]);
-    assert!(stdout(&output).contains("records 3 to 5 are not recorded"), "{}", stdout(&output));
+    assert!(
+        stdout(&output).contains("records 3 to 5 are missing from the recording"),
+        "{}",
+        stdout(&output)
+    );
     // In the gap another leader may have come, and other records.
     let unheard = begun().append(("n2", 2), (2, 5), 5, "").feed(("n2", 2, 2), (1, 1), "B");
     assert_eq!(unheard.judged().0, [""; 0]);
@@ -266,7 +270,7 @@ fn groups_are_told_apart() {
 fn a_group_that_is_not_in_the_recording_is_named() {
     let output = replay(&golden(), &["--group", "_mta_"]);
     assert_eq!((output.status.code(), stdout(&output)), (Some(1), ""));
-    assert_eq!(stderr(&output), "error: group _mta_: the recording has nothing of it\n");
+    assert_eq!(stderr(&output), "error: group _mta_: not found in the recording\n");
     let both = replay(&golden(), &["--group", "_mta_", "--group", "_meta_"]);
     assert_eq!(both.status.code(), Some(1));
     assert!(stdout(&both).contains("\n_meta_ "), "{}", stdout(&both));
@@ -279,7 +283,10 @@ fn bad_input_is_named_with_its_line() {
     let cases = [
         ("broken\n".to_owned(), "made.jsonl:1: not a recorded message"),
         (begun().text + "{}\n", "made.jsonl:5: not a recorded message: missing field `us`"),
-        (late.append(("n1", 1), (1, 2), 1, "").text, "made.jsonl:5: the time goes back, from 4000"),
+        (
+            late.append(("n1", 1), (1, 2), 1, "").text,
+            "made.jsonl:5: the timestamp decreases from 4000",
+        ),
     ];
     for (text, expected) in cases {
         let output = Made { text, us: 0 }.play(&[]);

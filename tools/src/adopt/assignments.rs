@@ -32,7 +32,7 @@ pub(super) async fn read(
 ) -> Result<Vec<StreamAssignment>, AdoptError> {
     let mut appends = client.subscribe(APPENDS).await.map_err(failed)?;
     let (latest, replies) = loop {
-        let message = next(&mut appends, "has no leader that is heard").await?;
+        let message = next(&mut appends, "no heartbeat from a leader").await?;
         let Some(replies) = message.reply else { continue };
         let latest = AppendEntry::decode(&message.payload)?;
         if latest.commit > Index::ZERO {
@@ -48,7 +48,7 @@ pub(super) async fn read(
     sent.await.map_err(failed)?;
     let mut read = Assignments::default();
     while read.through < latest.commit {
-        let message = next(&mut log, "does not hand out its log").await?;
+        let message = next(&mut log, "the leader did not send its log").await?;
         read.take(&AppendEntry::decode(&message.payload)?, latest.commit)?;
     }
     Ok(read.streams.into_values().collect())

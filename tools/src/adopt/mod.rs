@@ -60,13 +60,13 @@ pub enum AdoptError {
     #[error("the NATS server: {0}")]
     Connection(String),
     /// No server responded to the ping, not even the connected one.
-    #[error("no server answers on {0}: this needs a user of the system account")]
+    #[error("no response on {0}: the user must be in the system account")]
     NoSystemAccount(&'static str),
     /// The server is running. Two replicas with one name would vote and acknowledge for each other.
-    #[error("server {0:?} is alive: two members of one name would break each other's promises")]
+    #[error("server {0:?} is alive: two members with the same name could cast conflicting votes")]
     Alive(String),
     /// The name is wrong, or the server was removed.
-    #[error("server {0:?} is no member of the cluster's meta group")]
+    #[error("server {0:?} is not a member of the cluster's meta group")]
     NotAMember(String),
     /// The meta leader did not respond, or its assignment is invalid.
     #[error("the meta group: {0}")]
@@ -78,7 +78,7 @@ pub enum AdoptError {
     #[error("no stream {0:?} is assigned in this cluster")]
     NoStream(String),
     /// Several accounts have such a stream.
-    #[error("stream {stream:?} is in several accounts, name one of them: {accounts}")]
+    #[error("stream {stream:?} exists in several accounts; specify one of: {accounts}")]
     SeveralAccounts {
         /// The stream.
         stream: String,
@@ -86,7 +86,7 @@ pub enum AdoptError {
         accounts: String,
     },
     /// The stream uses a feature that jetwake does not support.
-    #[error("stream {stream:?} cannot be kept here: {why}")]
+    #[error("stream {stream:?} is not supported: {why}")]
     Unsupported {
         /// The stream.
         stream: String,
@@ -94,7 +94,7 @@ pub enum AdoptError {
         why: String,
     },
     /// The server has no replica of the stream.
-    #[error("server {server:?} keeps no replica of {stream:?}; those that do: {members}")]
+    #[error("server {server:?} has no replica of {stream:?}; the replicas are on {members}")]
     NoReplica {
         /// The server.
         server: String,
@@ -105,15 +105,15 @@ pub enum AdoptError {
     },
     /// An empty replica cannot recover safely, because other replicas are down.
     #[error(
-        "of the other replicas, {down} cannot be reached: what the dead one promised is only known \
-         when all others tell what they have"
+        "cannot reach {down}: recovering the dead replica's votes and acknowledgements requires \
+         all other replicas"
     )]
     Missing {
         /// The servers that are down.
         down: String,
     },
     /// The stream has no other replica.
-    #[error("stream {0:?} has no other replica: there is nobody who could bring its messages")]
+    #[error("stream {0:?} has no other replica: its messages cannot be recovered")]
     OnlyReplica(String),
 }
 

@@ -137,10 +137,7 @@ pub async fn returned(
             (PeerId::from_name(&received.name), received.flags & BINARY_SNAPSHOTS != 0);
         if known.insert(peer, binary) != Some(binary) {
             if !binary {
-                tracing::warn!(
-                    "{} reads snapshots of streams in their older form only",
-                    received.name
-                );
+                tracing::warn!("{} supports only the legacy stream snapshot format", received.name);
             }
             reads_binary(peer, binary);
         }

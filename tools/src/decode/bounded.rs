@@ -56,7 +56,7 @@ impl<K: Ord + Clone, V> BoundedMap<K, V> {
         if !self.entries.contains_key(key) {
             self.insert(key.to_owned(), make());
         }
-        self.entries.get_mut(key).expect("it was there, or was added and another went for it")
+        self.entries.get_mut(key).expect("an insert never evicts its own key")
     }
 
     /// Iterates in key order.

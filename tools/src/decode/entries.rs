@@ -38,7 +38,9 @@ impl EntryDescriber {
             },
             EntryKind::AddPeer => format!("add {}", entry.data.escape_ascii()),
             EntryKind::RemovePeer => format!("remove {}", entry.data.escape_ascii()),
-            EntryKind::LeaderTransfer => format!("leadership to {}", entry.data.escape_ascii()),
+            EntryKind::LeaderTransfer => {
+                format!("leadership transfer to {}", entry.data.escape_ascii())
+            }
             EntryKind::Snapshot | EntryKind::OldSnapshot => {
                 format!("snapshot of {} bytes", entry.data.len())
             }
@@ -83,7 +85,7 @@ impl EntryDescriber {
                 Ok(op) => operation(&op),
                 Err(_) => format!("{} bytes", data.len()),
             },
-            Err(_) => "nothing".to_owned(),
+            Err(_) => "empty entry".to_owned(),
         }
     }
 
@@ -92,7 +94,7 @@ impl EntryDescriber {
         let what = match op {
             Op::UpdateStream => "update",
             Op::RemoveStream => "removal",
-            Op::StreamResized => "finished resizing",
+            Op::StreamResized => "resize completion",
             _ => "assignment",
         };
         let descriptions =

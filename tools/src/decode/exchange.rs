@@ -92,7 +92,7 @@ struct Group {
 
 impl Exchange {
     /// An exchange for busy clusters: it does not describe routine appends, which are never shown.
-    #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the tap is in a hurry"))]
+    #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "used only by the tap"))]
     pub(crate) fn terse() -> Self {
         Self { terse: true, ..Self::default() }
     }
@@ -139,12 +139,12 @@ impl Exchange {
             }
             Kind::Proposal(group) => {
                 self.to_leader(&mut observed, group.as_str());
-                observed.what = format!("forwards: {}", self.entries.data(bytes));
+                observed.what = format!("forwards proposal: {}", self.entries.data(bytes));
                 Ok(())
             }
             Kind::RemovePeer(group) => {
                 self.to_leader(&mut observed, group.as_str());
-                observed.what = format!("wants {} removed", bytes.escape_ascii());
+                observed.what = format!("requests removal of peer {}", bytes.escape_ascii());
                 Ok(())
             }
             Kind::Sync(_) => self.sync_request(&mut observed, envelope, bytes),
@@ -159,7 +159,7 @@ impl Exchange {
             Kind::StreamInfo { stream, .. } => {
                 broadcast_request(
                     &mut observed,
-                    format!("asks how stream {} is", printable(&stream)),
+                    format!("requests info for stream {}", printable(&stream)),
                 );
                 Ok(())
             }
@@ -167,7 +167,7 @@ impl Exchange {
                 let (stream, consumer) = (printable(&stream), printable(&consumer));
                 broadcast_request(
                     &mut observed,
-                    format!("asks how consumer {consumer} of {stream} is"),
+                    format!("requests info for consumer {consumer} of {stream}"),
                 );
                 Ok(())
             }
@@ -234,11 +234,11 @@ impl Exchange {
         {
             String::new()
         } else if heartbeat {
-            format!("heartbeat, committed to {}", entry.commit)
+            format!("heartbeat, commit index {}", entry.commit)
         } else {
             let entries: Vec<Entry> = entry.entries.iter().collect();
-            let verb = if to_all { "appends" } else { "catches up with" };
-            format!("{verb} {}; committed to {}", self.entries.describe_all(&entries), entry.commit)
+            let verb = if to_all { "appends" } else { "sends catchup with" };
+            format!("{verb} {}; commit index {}", self.entries.describe_all(&entries), entry.commit)
         };
         if to_all && let Some(group) = &observed.group {
             let group = self.groups.get_or_insert_with(group, Group::default);
@@ -277,9 +277,9 @@ impl Exchange {
         observed.routine = response.success;
         observed.alarming = !response.success;
         observed.what = match (response.success, envelope.reply.is_empty()) {
-            (true, _) => "has it".into(),
-            (false, true) => "refuses".into(),
-            (false, false) => "lacks entries, and asks for them".into(),
+            (true, _) => "acknowledges".into(),
+            (false, true) => "rejects".into(),
+            (false, false) => "rejects and requests catchup".into(),
         };
         self.note_reply(envelope, observed, None);
         Ok(())
@@ -296,7 +296,7 @@ impl Exchange {
         observed.term = Some(request.term.get());
         observed.index = Some(request.index.get());
         observed.alarming = true;
-        observed.what = "wants a newer snapshot, as its log grows".into();
+        observed.what = "requests a newer snapshot to compact its log".into();
         self.note_reply(envelope, observed, None);
         Ok(())
     }
@@ -315,15 +315,15 @@ impl Exchange {
         observed.routine = !observed.significant;
         observed.what = match says {
             TransferMessage::Offer { .. } => {
-                format!("offers its snapshot at {}, {} bytes", snapshot.index, snapshot.length)
+                format!("offers snapshot at index {}, {} bytes", snapshot.index, snapshot.length)
             }
-            TransferMessage::Ask { bytes: 0, .. } => "goes on with the snapshot".into(),
+            TransferMessage::Ask { bytes: 0, .. } => "continues the snapshot transfer".into(),
             TransferMessage::Ask { offset, bytes } => {
-                format!("asks for {bytes} bytes of the snapshot from {offset}")
+                format!("requests {bytes} snapshot bytes at offset {offset}")
             }
             TransferMessage::Part { offset, bytes } => {
                 let (sent, length) = (bytes.len(), snapshot.length);
-                format!("sends {sent} of {length} bytes of its snapshot, from {offset}")
+                format!("sends {sent} of {length} snapshot bytes at offset {offset}")
             }
         };
         self.note_reply(envelope, observed, None);
@@ -341,7 +341,7 @@ impl Exchange {
         observed.to = Some("all".into());
         observed.term = Some(request.term.get());
         observed.index = Some(request.last_index.get());
-        observed.what = format!("asks for votes; its log ends in term {}", request.last_term);
+        observed.what = format!("requests votes; last log term {}", request.last_term);
         self.note_reply(envelope, observed, None);
         Ok(())
     }
@@ -361,7 +361,7 @@ impl Exchange {
         observed.index = Some(first);
         observed.gap = Some(last.saturating_sub(first).saturating_add(1));
         observed.what =
-            format!("asks for messages {first} to {last}, once {} is applied", request.min_applied);
+            format!("requests messages {first} to {last} once {} is applied", request.min_applied);
         self.note_reply(envelope, observed, Some(last));
         Ok(())
     }
@@ -386,21 +386,21 @@ impl Exchange {
         }
         if bytes.is_empty() {
             observed.ends = true;
-            observed.what = "the catchup ends".into();
+            observed.what = "catchup ends".into();
             return Ok(());
         }
         if CatchupState::is_one(bytes) {
             let state = CatchupState::decode(bytes, &limits())?;
             observed.ends = true;
             observed.what =
-                format!("the catchup ends with its server's state at {}", state.applied);
+                format!("catchup ends with the sender's state at index {}", state.applied);
             return Ok(());
         }
         if Comparison::is_one(bytes) {
             return comparison(observed, bytes);
         }
         if bytes.starts_with(b"{") {
-            observed.what = format!("answers in {} bytes", bytes.len());
+            observed.what = format!("responds with {} bytes", bytes.len());
             return Ok(());
         }
         let op = StreamOp::decode(bytes, &limits())?;
@@ -424,8 +424,8 @@ impl Exchange {
         observed.routine = bytes.is_empty();
         observed.alarming = !bytes.is_empty();
         observed.what = match bytes.len() {
-            0 => "got it".into(),
-            _ => format!("stops the catchup: {}", bytes.escape_ascii()),
+            0 => "acknowledges".into(),
+            _ => format!("cancels catchup: {}", bytes.escape_ascii()),
         };
     }
 }
@@ -435,8 +435,8 @@ fn vote_response(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireEr
     observed.from = Some(response.peer.to_string());
     observed.term = Some(response.term.get());
     observed.alarming = !response.granted;
-    let vote = if response.granted { "votes for it" } else { "refuses its vote" };
-    let log = if response.empty { ", its own log is empty" } else { "" };
+    let vote = if response.granted { "grants vote" } else { "denies vote" };
+    let log = if response.empty { "; its log is empty" } else { "" };
     observed.what = format!("{vote}{log}");
     Ok(())
 }
@@ -449,13 +449,13 @@ fn comparison(observed: &mut Observation, bytes: &Bytes) -> Result<(), WireError
     observed.alarming = !observed.routine;
     observed.what = match says {
         ComparisonMessage::Asks { applied } => {
-            format!("asks what messages {first} to {last} come to, once {applied} is applied")
+            format!("requests a digest of messages {first} to {last} once {applied} is applied")
         }
         ComparisonMessage::Has { digest, .. } => {
             format!("has {} messages from {first} to {last}", digest.messages)
         }
         ComparisonMessage::Differs { of, .. } => {
-            format!("says that messages {first} to {last} are others at {of} than at most")
+            format!("reports that messages {first} to {last} on {of} differ from the majority")
         }
     };
     Ok(())
@@ -477,7 +477,7 @@ fn account_usage(
     let (memory, storage) = (sum(|tier| tier.memory), sum(|tier| tier.storage));
     let account = printable(account);
     observed.to = Some("all".into());
-    observed.what = format!("{account} uses {memory} bytes of its memory, {storage} of its disk");
+    observed.what = format!("{account} uses {memory} bytes of memory, {storage} of storage");
     observed.routine = true;
     Ok(())
 }
@@ -495,13 +495,15 @@ fn assignment_report(
     };
     observed.to = Some("the meta leader".into());
     observed.what = match (report, decoded.error()) {
-        (_, Some(error)) => format!("cannot have {of}: {}", printable(&error.to_string())),
-        (Report::StreamResult | Report::ConsumerResult, None) => format!("has {of}"),
-        (Report::StreamReconcile | Report::ConsumerReconcile, None) => {
-            format!("tells which members {of} has")
+        (_, Some(error)) => {
+            format!("cannot create or update {of}: {}", printable(&error.to_string()))
         }
-        (Report::ConsumerCreate, None) => format!("wants {of} assigned, which is there"),
-        (Report::ConsumerDelete, None) => format!("wants {of} removed"),
+        (Report::StreamResult | Report::ConsumerResult, None) => format!("created or updated {of}"),
+        (Report::StreamReconcile | Report::ConsumerReconcile, None) => {
+            format!("reports the members of {of}")
+        }
+        (Report::ConsumerCreate, None) => format!("requests assignment of existing {of}"),
+        (Report::ConsumerDelete, None) => format!("requests removal of {of}"),
     };
     observed.alarming = decoded.error().is_some();
     Ok(())
@@ -534,7 +536,7 @@ mod tests {
         assert_eq!((&known.what[..], known.index, known.commit), ("", Some(8), Some(7)));
         assert!(observe(&mut exchange, 2, MESSAGE).what.starts_with("appends "), "a new term");
         let transfer = observe(&mut exchange, 2, (EntryKind::LeaderTransfer, b"abcdefgh"));
-        assert!(transfer.what.contains("leadership to abcdefgh"), "{}", transfer.what);
+        assert!(transfer.what.contains("leadership transfer to abcdefgh"), "{}", transfer.what);
         let config = StreamConfig::new("S".to_owned(), vec!["s".to_owned()]);
         let mut assigned = StreamAssignment { config, ..StreamAssignment::default() };
         (assigned.sync, assigned.group.name) = ("$JSC.SYNC.abcdefgh".into(), "S-R3F-x".into());
@@ -558,16 +560,16 @@ mod tests {
         for (data, decoded) in [
             (Bytes::from_static(b"\x08\x02\x03"), "acknowledgement of message 3"),
             (Bytes::from_static(b"\x07\x02\x03\x02\x00"), "delivery of message 3, attempt 2"),
-            (Bytes::from_static(b"\x0a\x05\0\0\0\0\0\0\0"), "going on at message 5"),
-            (Bytes::from_static(b"\x0c_INBOX.a"), "the request of _INBOX.a waits"),
-            (Bytes::from_static(b"\x0d_INBOX.a"), "the request of _INBOX.a waits no more"),
-            (Bytes::from_static(b"\x12\x05\0\0\0\0\0\0\0"), "starting anew at message 5"),
+            (Bytes::from_static(b"\x0a\x05\0\0\0\0\0\0\0"), "skip to message 5"),
+            (Bytes::from_static(b"\x0c_INBOX.a"), "pull request _INBOX.a"),
+            (Bytes::from_static(b"\x0d_INBOX.a"), "end of pull request _INBOX.a"),
+            (Bytes::from_static(b"\x12\x05\0\0\0\0\0\0\0"), "reset to message 5"),
             (assigned.encode_assign(), "assignment of consumer C of S"),
             (assigned.encode_assign_compressed(), "assignment of consumer C of S"),
             (assigned.encode_remove(), "removal of consumer C of S"),
         ] {
             let observed = observe(&mut exchange, 1, (EntryKind::Normal, &data));
-            assert_eq!(observed.what, format!("appends {decoded}; committed to 7"));
+            assert_eq!(observed.what, format!("appends {decoded}; commit index 7"));
         }
     }
 
@@ -602,10 +604,10 @@ mod tests {
             let observed = exchange.observe(envelope, &Bytes::from_static(bytes));
             (observed.ends, observed.what)
         };
-        assert_eq!(ends(b""), (true, "the catchup ends".into()));
+        assert_eq!(ends(b""), (true, "catchup ends".into()));
         let state = b"\xff\x07\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\
             \x2a\x01\x02\x64\x03\x05\x01\x01\x21\x04\x01";
-        assert_eq!(ends(state), (true, "the catchup ends with its server's state at 7".into()));
+        assert_eq!(ends(state), (true, "catchup ends with the sender's state at index 7".into()));
         // Who gets this asks again.
         assert!(!ends(b"\xff\x07\0\0\0\0\0\0\0and no state").0);
         assert!(!ends(b"\x0f{\"First\":1,\"Num\":2}").0);

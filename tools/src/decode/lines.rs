@@ -207,7 +207,9 @@ impl<R: BufRead> RecordingReader<R> {
             }
             Err(why) if why.is_eof() && self.number > 1 && read == Line::Unterminated => {
                 let at = format!("{}:{}", self.path, self.number);
-                tracing::warn!("{at}: ends in the middle of a line, as if the tap was killed");
+                tracing::warn!(
+                    "{at}: ends in the middle of a line, probably because the tap was killed"
+                );
                 Ok(None)
             }
             Err(why) => Err(self.line_error(&format!("not a recorded message: {why}"))),

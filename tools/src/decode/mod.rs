@@ -6,10 +6,10 @@
 
 mod account_kinds;
 mod assignment_kinds;
-#[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the tap looks at all of it"))]
+#[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "partly used only by the tap"))]
 mod bounded;
 mod entries;
-#[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "only the tap looks at all of it"))]
+#[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "partly used only by the tap"))]
 mod exchange;
 mod fields;
 mod input;
@@ -143,9 +143,7 @@ pub fn run(
     let DecodeArguments { kinds, subject, kind, hex, trace, group, json } = arguments;
     for name in kind {
         if kinds::find(name).is_none() && name != exchange::UNKNOWN {
-            return Err(DecodeError::Usage(format!(
-                "--kind {name}: expected one of those that --kinds lists"
-            )));
+            return Err(DecodeError::Usage(format!("--kind {name}: unknown kind; see --kinds")));
         }
     }
     let paint = Paint::new(colours && !json);
@@ -161,7 +159,7 @@ pub fn run(
     }
     let Some(hex) = hex else {
         if !kind.is_empty() {
-            return Err(DecodeError::Usage("--kind: expected --hex or --trace with it".into()));
+            return Err(DecodeError::Usage("--kind requires --hex or --trace".into()));
         }
         return lines::decode_lines(input, out);
     };

@@ -166,7 +166,7 @@ pub(super) fn peer_state(message: &Message) -> Outcome {
 
 pub(super) fn snapshot(message: &Message) -> Outcome {
     let Some(name) = &message.group else {
-        return Err(DecodeError::Input("raft_snapshot: expected its group".into()));
+        return Err(DecodeError::Input("raft_snapshot: the group name is required".into()));
     };
     let group = GroupName::new(name.as_str())
         .map_err(|error| DecodeError::Input(format!("raft_snapshot: {error}")))?;
@@ -208,7 +208,9 @@ pub(super) fn subject(message: &Message) -> Outcome {
     let text_of = |token: subject::Token| text(&token);
     let subject = Subject::from_bytes(message.bytes.clone());
     let Some(kind) = subject::Kind::parse(&subject) else {
-        return Err(DecodeError::Input(format!("subject: {subject} is not one between peers")));
+        return Err(DecodeError::Input(format!(
+            "subject: {subject} is not a subject that peers use"
+        )));
     };
     use subject::Kind;
     let (role, part, value) = match kind {

@@ -278,7 +278,7 @@ fn state_fields(state: &StreamState, reencoded: Bytes) -> Decoded {
 
 /// A list, or a placeholder if it has too many elements.
 fn list_if_short(count: u64, elements: impl Iterator<Item = Value>) -> Value {
-    if count > MAX_LISTED { "more than are listed one by one".into() } else { list(elements) }
+    if count > MAX_LISTED { "too many to list".into() } else { list(elements) }
 }
 
 fn block_fields(block: &DeleteBlock) -> Value {

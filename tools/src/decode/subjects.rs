@@ -9,9 +9,9 @@ use super::DecodeError;
 /// The kind of a message on `subject`, which must be one that peers use.
 pub(super) fn kind_of(subject: &str, bytes: &Bytes) -> Result<&'static str, DecodeError> {
     let parsed = Subject::from(subject.to_owned());
-    Kind::borrowed(&parsed).map(|kind| kind_on(&kind, bytes)).ok_or_else(|| {
-        DecodeError::Input(format!("{subject}: not a subject that peers use among themselves"))
-    })
+    Kind::borrowed(&parsed)
+        .map(|kind| kind_on(&kind, bytes))
+        .ok_or_else(|| DecodeError::Input(format!("{subject}: not a subject that peers use")))
 }
 
 /// The kind of a message on an already parsed subject.

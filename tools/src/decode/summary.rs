@@ -6,7 +6,7 @@ use jetwake::wire::{ConsumerAssignment, ConsumerOp, Op, StreamOp};
 /// Describes an operation in a stream's log or catchup.
 pub(super) fn operation(op: &StreamOp) -> String {
     match op {
-        StreamOp::Message(message) if message.is_skip() => "a message that is no more".into(),
+        StreamOp::Message(message) if message.is_skip() => "skipped message".into(),
         StreamOp::Message(message) => {
             let size = message.payload().len();
             format!("message {}, {size} bytes", message.subject().escape_ascii())
@@ -26,16 +26,16 @@ pub(super) fn operation(op: &StreamOp) -> String {
             format!("{} deleted messages from {}", range.count, range.first)
         }
         StreamOp::Configure(entry) => {
-            format!("another configuration of {}", printable(&entry.config.name))
+            format!("configuration update of {}", printable(&entry.config.name))
         }
         StreamOp::Unknown { op, bytes } => format!("op {}, {} bytes", op.as_u8(), bytes.len()),
-        _ => "an operation".into(),
+        _ => "unknown operation".into(),
     }
 }
 
 /// Describes an operation in a consumer's log.
 pub(super) fn consumer_step(step: &ConsumerOp) -> String {
-    let pending = |reply: &Bytes| format!("the request of {} waits", reply.escape_ascii());
+    let pending = |reply: &Bytes| format!("pull request {}", reply.escape_ascii());
     match step {
         ConsumerOp::Delivered { stream, count: 0 | 1, .. } => {
             format!("delivery of message {stream}")
@@ -44,11 +44,11 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
             format!("delivery of message {stream}, attempt {count}")
         }
         ConsumerOp::Acks { stream, .. } => format!("acknowledgement of message {stream}"),
-        ConsumerOp::Skip { stream } => format!("going on at message {stream}"),
+        ConsumerOp::Skip { stream } => format!("skip to message {stream}"),
         ConsumerOp::AddPendingRequest { reply } => pending(reply),
-        ConsumerOp::RemovePendingRequest { reply } => format!("{} no more", pending(reply)),
-        ConsumerOp::ResetSequence { stream, .. } => format!("starting anew at message {stream}"),
-        _ => "a step".into(),
+        ConsumerOp::RemovePendingRequest { reply } => format!("end of {}", pending(reply)),
+        ConsumerOp::ResetSequence { stream, .. } => format!("reset to message {stream}"),
+        _ => "unknown consumer operation".into(),
     }
 }
 
@@ -56,7 +56,7 @@ pub(super) fn consumer_step(step: &ConsumerOp) -> String {
 pub(super) fn consumer_assignment(data: &[u8], assignment: &ConsumerAssignment) -> String {
     let what = match Op::of(data) {
         Ok(Op::RemoveConsumer) => "removal",
-        Ok(Op::ConsumerResized) => "finished resizing",
+        Ok(Op::ConsumerResized) => "resize completion",
         _ => "assignment",
     };
     let (name, stream) = (printable(&assignment.name), printable(&assignment.stream));

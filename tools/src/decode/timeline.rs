@@ -89,7 +89,7 @@ pub(super) fn print(
         }
     }
     if let Some(group) = unseen.first() {
-        let why = format!("group {group}: the recording has nothing of it");
+        let why = format!("group {group}: not found in the recording");
         return Err(DecodeError::Input(why));
     }
     if !json {
@@ -220,7 +220,7 @@ impl Counts {
             self.kinds.iter().map(|(kind, count)| format!("{count} {kind}")).collect();
         let seconds = format!("{}.{:03}", time / 1_000_000, time / 1_000 % 1_000);
         let text = format!(
-            "\n{total} messages in {seconds} s, {} of which lack or refuse something: {}",
+            "\n{total} messages in {seconds} s, {} of which report a problem: {}",
             self.alarming,
             kinds.join(", ")
         );

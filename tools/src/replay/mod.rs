@@ -56,7 +56,7 @@ pub fn run(
         replay.write_summary(&mut out)?;
     }
     if let Some(name) = unseen {
-        return Err(DecodeError::Input(format!("group {name}: the recording has nothing of it")));
+        return Err(DecodeError::Input(format!("group {name}: not found in the recording")));
     }
     Ok(replay.groups.values().map(Group::broken).sum())
 }
@@ -96,7 +96,7 @@ impl<'a> Replay<'a> {
         while let Some((recorded, bytes)) = recording.next_message()? {
             let before = std::mem::replace(&mut self.us, recorded.us);
             if recorded.us < before {
-                let why = format!("the time goes back, from {before} us to {}", recorded.us);
+                let why = format!("the timestamp decreases from {before} to {} us", recorded.us);
                 return Err(recording.line_error(&why));
             }
             let envelope = Envelope { subject: &recorded.subject, reply: &recorded.reply };
@@ -125,7 +125,7 @@ impl<'a> Replay<'a> {
         findings: Vec<Finding>,
     ) -> io::Result<()> {
         if findings.contains(&Finding::NewLeader) {
-            observed.what = format!("leads; {}", observed.what);
+            observed.what = format!("new leader; {}", observed.what);
         }
         let vote = matches!(observed.kind, "vote_request" | "vote_response");
         let is_notable = |finding: &Finding| !matches!(finding, Finding::Gap(..));
@@ -139,14 +139,14 @@ impl<'a> Replay<'a> {
                 Finding::NewLeader => {}
                 Finding::Gap(first, last) => {
                     observed.what =
-                        format!("before it, records {first} to {last} are not recorded");
+                        format!("records {first} to {last} are missing from the recording");
                     let (first, last) = (first.get(), last.get());
                     let gap =
                         json!({"us": us, "line": at, "group": group, "first": first, "last": last});
                     self.write(out, &observed, "gap", gap)?;
                 }
                 Finding::Violation(Violation { rule, what }) => {
-                    observed.what = format!("breaks a rule, in line {at}: {what}");
+                    observed.what = format!("rule violation at line {at}: {what}");
                     let broken =
                         json!({"us": us, "line": at, "group": group, "rule": rule, "what": what});
                     self.write(out, &observed, "broken", broken)?;

@@ -65,7 +65,7 @@ impl Observer {
             timers,
             groups: vec![GroupConfig { name: group.clone(), members: Vec::new(), kind }],
         };
-        let node = Node::new(config).expect("a plain group of a sound name");
+        let node = Node::new(config).expect("a plain group with a valid name");
         let mut observer = Self { node, log: BTreeMap::new(), refused: None };
         let disk = disk_before(group, entry);
         observer.handle(now, Event::Opened { group: GROUP, disk });

@@ -49,7 +49,7 @@ impl Rules {
     pub(super) fn vote(&mut self, term: Term, voter: &str, candidate: &str) -> Option<Violation> {
         let vote = (term, voter.to_owned());
         let before = self.votes.get_or_insert_with(&vote, || candidate.to_owned());
-        let what = || format!("{voter} votes for {candidate}, and in the same term for {before}");
+        let what = || format!("{voter} votes for both {before} and {candidate} in one term");
         (before != candidate).then(|| Violation { rule: "one_vote", what: what() })
     }
 
@@ -60,7 +60,7 @@ impl Rules {
         // A deposed leader may not know of the newer term yet, so its log is not checked.
         if entry.term >= term {
             if entry.term == term && entry.commit < commit {
-                let what = format!("the commit index goes back from {commit} to {}", entry.commit);
+                let what = format!("the commit index decreases from {commit} to {}", entry.commit);
                 broken.push(Violation { rule: "commit_goes_on", what });
             }
             self.latest = (entry.term, entry.commit);
@@ -84,7 +84,7 @@ impl Rules {
     fn one_leader(&mut self, entry: &AppendEntry) -> Option<Violation> {
         let (term, leader) = (entry.term, entry.leader?.to_string());
         let known = self.leaders.get_or_insert_with(&term, || leader.clone());
-        let what = || format!("{leader} leads in term {term}, and so does {known}");
+        let what = || format!("{known} and {leader} are both leaders in term {term}");
         (*known != leader).then(|| Violation { rule: "one_leader", what: what() })
     }
 
@@ -109,13 +109,13 @@ impl Rules {
         let (was, is) = (known.term, record.term);
         if was != is {
             *known = record;
-            let what = || format!("record {index} was committed in term {was}, and is one of {is}");
+            let what = || format!("committed record {index} changed from term {was} to {is}");
             return (index <= self.commit)
                 .then(|| Violation { rule: "committed_stays", what: what() });
         }
         let differs = known.digest.zip(record.digest).is_some_and(|(was, is)| was != is);
         known.digest = record.digest.or(known.digest);
-        let what = || format!("record {index} of term {is} has other entries than before");
+        let what = || format!("record {index} of term {is} changed its entries");
         differs.then(|| Violation { rule: "same_entries", what: what() })
     }
 

@@ -117,8 +117,8 @@ impl std::fmt::Display for Divergence {
         }
         let sets: Vec<_> = versions.iter().map(|set| set.join(", ")).collect();
         match &sets[..] {
-            [only] => write!(f, "there on {only}")?,
-            sets => write!(f, "not the same on {}", sets.join(" | "))?,
+            [only] => write!(f, "present on {only}")?,
+            sets => write!(f, "differs between {}", sets.join(" | "))?,
         }
         if !missing.is_empty() {
             write!(f, "; missing on {}", missing.join(", "))?;
@@ -205,9 +205,9 @@ mod tests {
         found.end();
         found.add(at(8, [record("c"), None, record("c")]).expect("the same way, but apart"));
         let reported: Vec<_> = found.all().iter().map(ToString::to_string).collect();
-        let missing = "there on S1, S3; missing on S2";
+        let missing = "present on S1, S3; missing on S2";
         let expected = [
-            "4 to 5: not the same on S1, S3 | S2",
+            "4 to 5: differs between S1, S3 | S2",
             &format!("6: {missing}"),
             &format!("8: {missing}"),
         ];

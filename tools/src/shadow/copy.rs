@@ -63,7 +63,7 @@ impl Copy {
         let store_dir = dir.join(STORE_DIR);
         let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
         if is_used && !store_dir.is_dir() {
-            return Err(failed(format_args!("{}: has files of something else", dir.display())));
+            return Err(failed(format_args!("{}: not empty and not a shadow copy", dir.display())));
         }
         let name = GroupName::new(STORE_DIR).map_err(failed)?;
         let (report, events) = unbounded_channel();
@@ -104,7 +104,7 @@ impl Copy {
     fn check(&self, stream: &str) -> Result<(), ShadowError> {
         match self.manifest.as_ref().filter(|manifest| manifest.stream != stream) {
             Some(Manifest { stream: other, .. }) => {
-                Err(failed(format_args!("{}: is one of stream {other:?}", self.dir.display())))
+                Err(failed(format_args!("{}: belongs to stream {other:?}", self.dir.display())))
             }
             None => Ok(()),
         }
@@ -122,7 +122,7 @@ impl Copy {
         self.check(stream)?;
         match &self.manifest {
             Some(manifest) if manifest.created != created => Err(failed(format_args!(
-                "{}: is one of an earlier stream {stream:?}, which was deleted since",
+                "{}: belongs to an earlier stream {stream:?} that was deleted",
                 self.dir.display()
             ))),
             Some(manifest) => Ok(manifest.compared.clone()),
@@ -252,6 +252,6 @@ impl Copy {
     }
 
     async fn next(&mut self) -> Result<Event, ShadowError> {
-        self.events.recv().await.ok_or_else(|| failed("the disk's threads ended"))
+        self.events.recv().await.ok_or_else(|| failed("the disk threads stopped"))
     }
 }

@@ -76,14 +76,14 @@ impl fmt::Display for ShadowEvent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Compares { servers, away, from } => {
-                write!(f, "compares {} from sequence {from} on", servers.join(", "))?;
+                write!(f, "comparing {} from sequence {from}", servers.join(", "))?;
                 match away.is_empty() {
                     true => Ok(()),
                     false => write!(f, ", without {}", away.join(", ")),
                 }
             }
-            Self::Diverges(divergence) => write!(f, "diverges at {divergence}"),
-            Self::Waits { why } => write!(f, "tries again: {why}"),
+            Self::Diverges(divergence) => write!(f, "divergence at {divergence}"),
+            Self::Waits { why } => write!(f, "retrying: {why}"),
         }
     }
 }
@@ -107,27 +107,25 @@ pub enum ShadowError {
     #[error(transparent)]
     Nats(#[from] NatsError),
     /// The user does not have a required permission.
-    #[error("the server refuses what is needed for it: {}", printable(.0))]
+    #[error("permission denied: {}", printable(.0))]
     Permission(String),
     /// JetStream is not available to this user.
-    #[error("no JetStream answers: this user's account has none, or its servers are not there")]
+    #[error("no response from JetStream: it is disabled for this account, or its servers are down")]
     NoJetStream,
     /// The stream does not exist, or was deleted.
     #[error("there is no stream {0:?} in this user's account")]
     NoStream(String),
     /// The stream has work queue or interest retention, so reading it would remove messages.
-    #[error(
-        "stream {0:?} lets messages go once consumers have them: reading it would take them from others"
-    )]
+    #[error("stream {0:?} has work queue or interest retention: reading it would remove messages")]
     Consumed(String),
     /// The servers did not deliver the stream's messages.
     #[error("the stream cannot be read: {}", printable(.0))]
     Unread(String),
     /// The directory does not exist or does not contain a copy.
-    #[error("{}: has no copy of a stream", .0.display())]
+    #[error("{}: not a shadow copy", .0.display())]
     NoCopy(PathBuf),
     /// The copy cannot be read or written.
-    #[error("the copy: {0}")]
+    #[error("shadow copy: {0}")]
     Copy(String),
     /// A callback failed, for example while writing output.
     #[error(transparent)]

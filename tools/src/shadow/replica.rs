@@ -65,7 +65,7 @@ impl Replicas {
             }
         }
         if let Some(server) = servers.iter().find(|name| !found.contains_key(*name)) {
-            return Err(ShadowError::Unread(format!("no consumer comes to be on {server}")));
+            return Err(ShadowError::Unread(format!("cannot place a consumer on {server}")));
         }
         let queues = found.iter().map(|_| ReplicaQueue::after(from.previous())).collect();
         let (servers, consumers) = found.into_iter().unzip();
@@ -86,7 +86,7 @@ impl Replicas {
         let requests = requests.filter(|(_, queue)| has_capacity(queue));
         let fetches = requests.map(|((server, consumer), queue)| async move {
             let fetched = timeout(FETCH_TIMEOUT, fetch(consumer, queue)).await;
-            let fetched = fetched.unwrap_or_else(|_| Err(ShadowError::Unread("no answer".into())));
+            let fetched = fetched.unwrap_or_else(|_| Err(ShadowError::Unread("timed out".into())));
             fetched.map_err(|why| match why {
                 ShadowError::Unread(why) => ShadowError::Unread(format!("{server}: {why}")),
                 other => other,
@@ -168,7 +168,7 @@ async fn take(
                 return Ok((count > 0).then_some(count));
             }
             Err(why) if why.to_string().contains("503") => {
-                return Err(ShadowError::Unread("nobody is there".into()));
+                return Err(ShadowError::Unread("no responders".into()));
             }
             Err(why) => return Err(ShadowError::unread(why)),
         }

@@ -89,19 +89,19 @@ pub enum TapError {
     #[error(transparent)]
     Nats(#[from] NatsError),
     /// The user does not have a required permission.
-    #[error("the server does not let this user listen: {}", printable(.0))]
+    #[error("permission denied: {}", printable(.0))]
     Permission(String),
     /// The connection closed permanently.
     #[error("the connection to the server ended")]
     Ended,
     /// No message arrived, so the user is probably not in the system account.
     #[error(
-        "nothing was heard in {} s: this user is not one of the system account, or the server has none",
+        "no messages within {} s: the user is not in the system account, or the server has none",
         STARTUP_TIMEOUT.as_secs()
     )]
     NotSystem,
     /// Servers are running, but none has JetStream enabled.
-    #[error("the servers say that JetStream is not enabled: there is nothing to see")]
+    #[error("JetStream is not enabled on any server, so there is no traffic to watch")]
     NoJetStream,
     /// The recording cannot be written.
     #[error("{}: {why}", .path.display())]
@@ -319,14 +319,14 @@ impl Tap {
                 return Err(TapError::Permission(why));
             }
             Event::ServerError(ServerError::AuthorizationViolation) => {
-                return Err(TapError::Permission("it no longer knows the user".into()));
+                return Err(TapError::Permission("the server no longer accepts the user".into()));
             }
             Event::SlowConsumer(_) => {
                 self.watch.counts.missed += 1;
                 return Ok(());
             }
             Event::Connected => "connected to a server of the cluster".to_owned(),
-            Event::Disconnected => "lost the server, and tries again".to_owned(),
+            Event::Disconnected => "disconnected; reconnecting".to_owned(),
             Event::Closed => return Err(TapError::Ended),
             other => other.to_string(),
         };

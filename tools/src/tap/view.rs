@@ -150,8 +150,7 @@ impl View {
             counts.missed
         );
         if counts.sampled > 0 {
-            text +=
-                &format!("; in {} half seconds a sample of what leaders append", counts.sampled);
+            text += &format!("; appends sampled in {} half-second intervals", counts.sampled);
         }
         writeln!(out, "{}", self.paint.quiet(&text))?;
         let header = format!(
@@ -207,7 +206,7 @@ fn catchup_line(catchup: &Catchup, watch: &Watch) -> String {
         }
     };
     format!(
-        "catchup of the {} {}: {} -> {}, {share} %, at {} of {of}, {} messages, {:.2} MiB/s{}",
+        "{} catchup of {}: {} -> {}, {share} %, at {} of {of}, {} messages, {:.2} MiB/s{}",
         catchup.of,
         catchup.group.as_deref().unwrap_or("?"),
         name(&catchup.from),

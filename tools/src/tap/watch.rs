@@ -214,20 +214,21 @@ impl Watch {
         if term < group.term && group.leader.is_some() {
             // Routine appends from a known leader have no description.
             let what = if observed.what.is_empty() { "appends" } else { &observed.what };
-            observed.what = format!("{what}; the term is over");
+            observed.what = format!("{what}; stale term");
             return true;
         }
         let new = group.leader != observed.from || group.term != term;
         if new {
             group.leader.clone_from(&observed.from);
             group.members.clear();
-            observed.what = format!("leads; {}", observed.what);
+            observed.what = format!("new leader; {}", observed.what);
         }
         group.term = term;
         group.last = group.last.max(observed.index.unwrap_or_default());
         group.commit = group.commit.max(observed.commit.unwrap_or_default());
         group.last_contact_us = us;
-        group.transferring = observed.significant && observed.what.contains("leadership to");
+        group.transferring =
+            observed.significant && observed.what.contains("leadership transfer to");
         new || observed.significant
     }
 
@@ -273,12 +274,12 @@ impl Watch {
         let silent = us.saturating_sub(group.last_contact_us) as f64 / 1e6;
         let why = match leader.as_deref() {
             Some(leader) if group.transferring => {
-                format!("{} hands over", name_in(&self.servers, leader))
+                format!("{} is transferring leadership", name_in(&self.servers, leader))
             }
             Some(leader) => {
-                format!("{} is silent since {silent:.3} s", name_in(&self.servers, leader))
+                format!("no contact with {} for {silent:.3} s", name_in(&self.servers, leader))
             }
-            None => "nobody is known to lead".to_owned(),
+            None => "no known leader".to_owned(),
         };
         observed.what = format!("{}; {why}", observed.what);
         group.why = Some(why);
@@ -457,7 +458,7 @@ mod tests {
                 .map(|observed| observed.what)
         };
         let offered = observe(TransferMessage::Offer { part: 5 });
-        assert_eq!(offered.as_deref(), Some("offers its snapshot at 70, 10 bytes"));
+        assert_eq!(offered.as_deref(), Some("offers snapshot at index 70, 10 bytes"));
         for offset in [0, 5] {
             let bytes = Bytes::from_static(b"bytes");
             assert_eq!(observe(TransferMessage::Part { offset, bytes }), None, "one of many");
