@@ -180,9 +180,9 @@ pub(crate) fn line(us: u64, observed: &Observation, paint: &Paint) -> String {
 /// A message in the JSON output of `tap` and `replay`.
 pub(crate) fn to_json(us: u64, observed: &Observation) -> Value {
     json!({
-        "us": us, "kind": observed.kind, "group": observed.group, "from": observed.from, "to": observed.to,
-        "term": observed.term, "index": observed.index, "gap": observed.gap, "what": observed.what,
-        "alarming": observed.alarming,
+        "us": us, "kind": observed.kind, "group": observed.group, "from": observed.from,
+        "to": observed.to, "term": observed.term, "index": observed.index, "gap": observed.gap,
+        "what": observed.what, "alarming": observed.alarming,
     })
 }
 

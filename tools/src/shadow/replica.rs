@@ -110,12 +110,11 @@ impl Replicas {
         let passed = self.passed();
         let last =
             self.queues.iter().map(ReplicaQueue::reached).max().filter(|last| *last > passed)?;
-        let (mut available, mut missing) = (Vec::new(), Vec::new());
+        let (mut ahead, mut missing) = (Vec::new(), Vec::new());
         for (server, queue) in self.servers.iter().zip(&self.queues) {
-            if queue.reached() == passed { &mut missing } else { &mut available }
-                .push(server.clone());
+            if queue.reached() == passed { &mut missing } else { &mut ahead }.push(server.clone());
         }
-        Some(Divergence { first: passed.next(), last, versions: vec![available], missing })
+        Some(Divergence { first: passed.next(), last, versions: vec![ahead], missing })
     }
 
     /// Deletes the consumers.
@@ -151,10 +150,10 @@ async fn fetch(consumer: &PullConsumer, into: &mut ReplicaQueue) -> Result<usize
 /// Runs one fetch and returns the number of messages, or `None` if the first message exceeds the
 /// byte limit.
 async fn take(
-    requests: pull::FetchBuilder<'_>,
+    request: pull::FetchBuilder<'_>,
     into: &mut ReplicaQueue,
 ) -> Result<Option<usize>, ShadowError> {
-    let mut messages = requests.messages().await.map_err(ShadowError::unread)?;
+    let mut messages = request.messages().await.map_err(ShadowError::unread)?;
     let mut count = 0;
     while let Some(message) = messages.next().await {
         match message {
