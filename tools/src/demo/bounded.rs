@@ -23,7 +23,7 @@ use super::faults::{client_error, hung, passes};
 use super::nodes::{Nodes, SERVERS};
 use super::progress::Course;
 use super::replica::View;
-use super::story::Story;
+use super::reporter::Story;
 use crate::client::{Client, refusal};
 
 /// The stream.

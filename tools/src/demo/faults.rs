@@ -13,11 +13,11 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
+use super::ledger::{DELETED_EVERY, Record};
 use super::nodes::{Nodes, SERVERS};
 use super::progress::{Course, FOLLOWER_KILLED, FOLLOWER_RESTARTED, LEADER_KILLED};
-use super::record::{DELETED_EVERY, Record};
 use super::replica::{Catchup, View};
-use super::story::{Story, spoken};
+use super::reporter::{Story, spoken};
 use super::workload::{STREAM, subject};
 use crate::client::{Client, ClientError, refusal};
 use crate::clock::Clock;

@@ -9,14 +9,14 @@
 
 mod bounded;
 mod faults;
-mod folder;
+mod ledger;
 mod nodes;
 mod progress;
 mod publishing;
 mod readback;
-mod record;
 mod replica;
-mod story;
+mod reporter;
+mod run_dir;
 mod summary;
 mod verify;
 mod workload;
@@ -39,12 +39,12 @@ use crate::transport::tls::TlsError;
 
 use bounded::{Bounded, Held};
 use faults::{Measured, Trouble, ready};
-use folder::Folder;
+use ledger::Record;
 use nodes::{ELECTION_MAX, Nodes, SERVERS};
 use progress::Course;
 use publishing::{Publishing, Undisturbed, WINDOW};
-use record::Record;
-use story::{Story, spoken};
+use reporter::{Story, spoken};
+use run_dir::Folder;
 use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};

@@ -9,9 +9,9 @@ use jetwake::time::Time;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
+use super::ledger::Record;
 use super::progress::{Course, FOLLOWER_KILLED};
-use super::record::Record;
-use super::story::{Bar, Story};
+use super::reporter::{Bar, Story};
 use super::workload::{Messages, Outgoing};
 use crate::client::publisher::{Published, Publisher};
 use crate::clock::Clock;

@@ -9,10 +9,10 @@ use tokio::time::{sleep, timeout};
 
 use super::DemoError;
 use super::faults::{ready, view};
+use super::ledger::Record;
 use super::nodes::{Nodes, SERVERS};
-use super::record::Record;
 use super::replica::View;
-use super::story::Story;
+use super::reporter::Story;
 use super::verify::{ReplicaCheck, ReplicaFindings};
 use super::workload::STREAM;
 use crate::client::Client;

@@ -6,7 +6,7 @@
 use highway::{HighwayHash, HighwayHasher, Key};
 use jetwake::command::Message;
 
-use super::record::Record;
+use super::ledger::Record;
 use super::replica::View;
 use super::workload::{hash, number_of};
 
