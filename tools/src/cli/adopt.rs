@@ -16,7 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::access::TlsArguments;
 use super::nats_access::NatsArguments;
 use super::node::{announce, flag_path, reload_on, stop_signal, timer};
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// Take over the role of a dead replica of a stream of nats-servers, until its server is back.
 ///
@@ -116,7 +116,7 @@ each other.";
 pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     arguments.dir = flag_path("dir", &arguments.dir)?;
     let (may_lead, until_stdin_closes) = (arguments.may_lead, arguments.until_stdin_closes);
-    let mut wish = Wish {
+    let mut target = Wish {
         stream: arguments.stream,
         account: arguments.account,
         server: arguments.server,
@@ -124,12 +124,12 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         resumes: arguments.resume,
     };
     let used = is_used(&arguments.dir)?;
-    if used && !wish.resumes {
+    if used && !target.resumes {
         let why = "expected an empty folder: what is in it may be older than what the server has \
                    promised since; --resume if the server has not run since then";
         return Err(anyhow!("{}: {why}", arguments.dir.display()).into());
     }
-    wish.resumes &= used;
+    target.resumes &= used;
     let access = arguments.nats.access();
     let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
@@ -146,8 +146,8 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
                 ..access.clone()
             }
         });
-    let given = Given {
-        name: Some(wish.server.clone()),
+    let raw = Given {
+        name: Some(target.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
         tls: arguments.tls.files()?,
@@ -158,14 +158,14 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
         let client = access.connect("jetwake adopt", |_| {}).await?;
-        let role = adopt::role(&client, &wish).await?;
+        let role = adopt::role(&client, &target).await?;
         let members = role.group.members.join(", ");
-        tell(&format!(
+        print_stderr(&format!(
             "{}: {} of {members}, in place of {}",
-            wish.stream, role.group.name, wish.server
+            target.stream, role.group.name, target.server
         ));
         let service = clients.map(|access| service(access, &role));
-        let mut settings = settings(given, role, access)?;
+        let mut settings = settings(raw, role, access)?;
         settings.nats_clients = service;
         settings.observes = !may_lead;
         let stop = stop_signal(until_stdin_closes)?;
@@ -178,9 +178,9 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         let ended = async {
             tokio::select! {
                 () = stop => {}
-                heard = adopt::returned(&client, &wish.server, reads_binary) => {
-                    returned = heard;
-                    tell(&format!("{} is back: stopping", wish.server));
+                result = adopt::returned(&client, &target.server, reads_binary) => {
+                    returned = result;
+                    print_stderr(&format!("{} is back: stopping", target.server));
                 }
             }
         };
@@ -209,8 +209,8 @@ fn service(access: NatsAccess, role: &Role) -> Service {
     Service { access, streams, api: false }
 }
 
-fn settings(given: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
-    let mut settings = given.without_streams()?;
+fn settings(raw: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
+    let mut settings = raw.without_streams()?;
     let members = role.group.members.iter().filter(|member| **member != settings.name);
     settings.peers = members.map(|member| (member.clone(), String::new())).collect();
     settings.way = Way::Nats(Box::new(access));

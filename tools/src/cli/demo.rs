@@ -9,10 +9,10 @@ use crate::settings::GivenTransport;
 use anyhow::{Context, anyhow};
 use clap::Args;
 
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// Messages, unless told otherwise.
-const MESSAGES: u64 = 200_000;
+const DEFAULT_MESSAGES: u64 = 200_000;
 
 /// See it all at work: three nodes of their own on this machine, and what may happen to them.
 ///
@@ -77,12 +77,12 @@ What the figures of --json mean:
   memory    the most memory that each node's process had at any time";
 
 pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
-    let between = between(&arguments)?;
+    let between = nats_url(&arguments)?;
     let DemoArguments { messages, size, input, dir, keep, json, .. } = arguments;
     let source = match input {
         Some(file) => Source::Lines { file, most: messages },
         None => Source::Made {
-            messages: messages.unwrap_or(MESSAGES),
+            messages: messages.unwrap_or(DEFAULT_MESSAGES),
             size: usize::try_from(size).context("--size")?,
         },
     };
@@ -95,7 +95,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     match (error, kept) {
         (None, kept) if summary.verified => {
             if let Some(kept) = kept {
-                tell(&kept);
+                print_stderr(&kept);
             }
             Ok(())
         }
@@ -110,7 +110,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
 
 /// The NATS server between the nodes, if they are not to dial each other.
 #[cfg(feature = "nats")]
-fn between(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
+fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
     match (arguments.transport, &arguments.server) {
         (GivenTransport::Tcp, Some(_)) => {
             Err(Failure::Usage("--server is for --transport nats".into()))
@@ -121,7 +121,7 @@ fn between(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
 
 #[cfg(not(feature = "nats"))]
 #[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
-fn between(_: &DemoArguments) -> Result<Option<String>, Failure> {
+fn nats_url(_: &DemoArguments) -> Result<Option<String>, Failure> {
     Ok(None)
 }
 

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::access::AccessArguments;
 use super::print::{Format, Printer};
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// Messages of one read.
 const BATCH: usize = 1024;
@@ -188,7 +188,7 @@ impl Reader {
             }
             self.warn();
             if !std::mem::replace(&mut self.outage_reported, true) {
-                tell("warning: no node serves the stream now; retrying");
+                print_stderr("warning: no node serves the stream now; retrying");
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -209,7 +209,7 @@ impl Reader {
     fn warn(&mut self) {
         for NodeFailure { kind, reason } in self.warnings.drain(..) {
             if !self.outage_reported && kind != FailureKind::NoStream {
-                tell(&format!("warning: {reason}"));
+                print_stderr(&format!("warning: {reason}"));
             }
         }
     }

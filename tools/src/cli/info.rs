@@ -14,10 +14,10 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of further requests, `APPLY_WAIT` apart, within which a replica must apply its backlog.
 const APPLY_PROBES: u32 = 10;
 const APPLY_WAIT: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
     if named == Some("") {
         return Err(Failure::Usage("the stream's name is empty".into()));
     }
-    let (replicas, failed) = block_on(survey(&addresses, &access, named, check))?;
+    let (replicas, failed) = block_on(query_nodes(&addresses, &access, named, check))?;
     let out = &mut std::io::stdout();
     let printed = match json {
         true => print_json(out, &replicas),
@@ -76,7 +76,10 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
     for replica in replicas.iter().filter(|_| check) {
         if let Some(problem) = replica.problem(&replicas) {
             unhealthy += 1;
-            tell(&printable(&format!("{} on {}: {problem}", replica.stream, replica.server)));
+            print_stderr(&printable(&format!(
+                "{} on {}: {problem}",
+                replica.stream, replica.server
+            )));
         }
     }
     // The verdict comes first: a closed pipe counts as success.
@@ -94,7 +97,7 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
 
 /// Asks each node about the named stream, or about all streams that any of the nodes keeps. Returns
 /// the answers, sorted by stream, and the number of nodes that failed.
-async fn survey(
+async fn query_nodes(
     addresses: &[NodeAddress],
     access: &Access,
     named: Option<&str>,
@@ -103,13 +106,13 @@ async fn survey(
     let mut failed = 0;
     let mut fail = |error: anyhow::Error| {
         failed += 1;
-        tell(&format!("error: {}", printable(&error.to_string())));
+        print_stderr(&format!("error: {}", printable(&error.to_string())));
     };
     let mut nodes = Vec::new();
     let mut streams: Option<BTreeSet<String>> = named.map(|name| [name.to_owned()].into());
     for address in addresses {
         let connected = async {
-            let client = patiently(address, Client::connect(address, access)).await?;
+            let client = with_timeout(address, Client::connect(address, access)).await?;
             let mut node = Node { address, client };
             if named.is_none()
                 && let Some(listed) = node.streams().await?
@@ -129,9 +132,9 @@ async fn survey(
     let mut replicas = Vec::new();
     for mut node in nodes {
         for stream in streams.iter().flatten() {
-            let asked =
+            let request =
                 if check { node.settled_info(stream).await } else { node.info(stream).await };
-            match asked {
+            match request {
                 Ok(None) if named.is_some() => {
                     fail(anyhow!("node {}: {}", node.address, ApiError::STREAM_NOT_FOUND));
                 }
@@ -151,13 +154,13 @@ async fn survey(
 }
 
 /// Waits for a node's answer, and names the node in an error.
-async fn patiently<T>(
+async fn with_timeout<T>(
     node: &NodeAddress,
-    asked: impl Future<Output = Result<T, ClientError>>,
+    request: impl Future<Output = Result<T, ClientError>>,
 ) -> anyhow::Result<T> {
-    timeout(PATIENCE, asked)
+    timeout(REQUEST_TIMEOUT, request)
         .await
-        .map_err(|_| anyhow!("node {node}: no answer within {PATIENCE:?}"))?
+        .map_err(|_| anyhow!("node {node}: no answer within {REQUEST_TIMEOUT:?}"))?
         .map_err(|error| match error {
             ClientError::Refused(error) => anyhow!("node {node}: {error}"),
             error => error.into(),
@@ -167,7 +170,7 @@ async fn patiently<T>(
 impl Node<'_> {
     /// The node's info on a stream; none if it does not keep the stream.
     async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
-        let asked = async {
+        let request = async {
             match self.client.info(stream).await {
                 Err(ClientError::Refused(error)) if error.is(&ApiError::STREAM_NOT_FOUND) => {
                     Ok(None)
@@ -175,7 +178,7 @@ impl Node<'_> {
                 answer => answer.map(Some),
             }
         };
-        patiently(self.address, asked).await
+        with_timeout(self.address, request).await
     }
 
     /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left to
@@ -204,7 +207,7 @@ impl Node<'_> {
     async fn streams(&mut self) -> anyhow::Result<Option<Vec<String>>> {
         let address = self.address;
         let Some(listed) = self.info("").await? else {
-            tell(&format!("warning: node {address} is too old to list its streams"));
+            print_stderr(&format!("warning: node {address} is too old to list its streams"));
             return Ok(None);
         };
         let names = serde_json::from_value(listed["streams"].clone());

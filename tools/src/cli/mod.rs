@@ -109,11 +109,11 @@ pub fn main() -> ExitCode {
         Err(help) if !help.use_stderr() => help.exit(),
         // The error quotes the argument, which may be a URL with a password.
         Err(error) => {
-            tell(error.to_string().trim_end());
+            print_stderr(error.to_string().trim_end());
             return ExitCode::from(2);
         }
     };
-    let (usual, stores_payloads) = match command {
+    let (default_level, stores_payloads) = match command {
         Command::Node(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
@@ -125,7 +125,7 @@ pub fn main() -> ExitCode {
         // The storage engine creates its files with the default mode.
         rustix::process::umask(Mode::from_raw_mode(0o077));
     }
-    let format = match log.install(usual) {
+    let format = match log.install(default_level) {
         Ok(format) => format,
         Err(failure) => return report(failure, LogFormat::Text),
     };
@@ -169,7 +169,7 @@ fn report(failure: Failure, format: LogFormat) -> ExitCode {
     if format == LogFormat::Json && LevelFilter::current() != LevelFilter::OFF {
         tracing::error!("{error}");
     } else {
-        tell(&format!("error: {error}{hint}"));
+        print_stderr(&format!("error: {error}{hint}"));
     }
     ExitCode::from(code)
 }
@@ -180,7 +180,7 @@ fn is_closed_pipe(error: &std::io::Error) -> bool {
 
 /// Prints lines on stderr, without control characters or credentials in URLs. A write error is
 /// ignored, because there is nowhere to report it.
-fn tell(text: &str) {
+fn print_stderr(text: &str) {
     let text = redact_urls(text);
     let lines: Vec<_> = text.split('\n').map(printable).collect();
     let _ = writeln!(std::io::stderr(), "{}", lines.join("\n"));

@@ -314,14 +314,14 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
 /// The NATS servers of the peers and of the clients, which are one if they are named by flags.
 #[cfg(feature = "nats")]
 fn nats_flags(
-    way: Option<GivenTransport>,
+    transport: Option<GivenTransport>,
     arguments: NatsArguments,
     clients: bool,
 ) -> (Option<NatsAccess>, Option<NatsAccess>) {
     let access = arguments.access();
     let clients = access.clone().filter(|_| clients);
     // Peers that dial each other need none.
-    let peers = access.filter(|_| clients.is_none() || way == Some(GivenTransport::Nats));
+    let peers = access.filter(|_| clients.is_none() || transport == Some(GivenTransport::Nats));
     (peers, clients)
 }
 

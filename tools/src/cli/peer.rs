@@ -12,20 +12,20 @@ use jetwake::wire::ApiError;
 use tokio::time::timeout;
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// How long a change may take: a new server gets all that it lacks first.
-const PATIENCE: Duration = Duration::from_secs(600);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Change which servers keep a stream, one at a time.
 #[derive(Args)]
 pub(super) struct PeerArguments {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum What {
+enum Action {
     /// Add a server. Its node runs with `joins = true` in the stream's settings and the others in
     /// `servers`; the other nodes need it among their peers: add it to their settings first, and
     /// send them SIGHUP.
@@ -47,9 +47,9 @@ struct ServerArguments {
 }
 
 pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
-    let (server, done) = match arguments.what {
-        What::Add(server) => (server, "added"),
-        What::Remove(server) => (server, "removed"),
+    let (server, done) = match arguments.action {
+        Action::Add(server) => (server, "added"),
+        Action::Remove(server) => (server, "removed"),
     };
     let ServerArguments { stream, server, access } = server;
     let peer = PeerId::from_name(&server);
@@ -62,13 +62,13 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
         // Whoever leads does it; the others say that they do not lead, or hand it on.
         for node in &nodes {
             let mut name = node.to_string();
-            let asked = async {
+            let request = async {
                 let mut client = Client::connect(node, &access).await?;
                 name = printable(client.server()).into_owned();
                 names.push(name.clone());
                 client.change_members(&stream, change).await
             };
-            match timeout(PATIENCE, asked).await {
+            match timeout(CHANGE_TIMEOUT, request).await {
                 Ok(Ok(_)) => {
                     writeln!(std::io::stdout(), "{server} is {done}")?;
                     return Ok(());
@@ -81,10 +81,12 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
                     let why = names.iter().fold(error.to_string(), |why, name| {
                         why.replace(&PeerId::from_name(name).to_string(), name)
                     });
-                    tell(&format!("node {name}: {why}"));
+                    print_stderr(&format!("node {name}: {why}"));
                 }
-                Ok(Err(error)) => tell(&format!("warning: {error}")),
-                Err(_) => tell(&format!("node {name}: no answer within {PATIENCE:?}")),
+                Ok(Err(error)) => print_stderr(&format!("warning: {error}")),
+                Err(_) => {
+                    print_stderr(&format!("node {name}: no answer within {CHANGE_TIMEOUT:?}"))
+                }
             }
         }
         Err(match refused {

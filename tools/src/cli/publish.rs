@@ -20,14 +20,14 @@ use jetwake::wire::ApiError;
 use tokio::sync::mpsc;
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
 /// Lines that are read ahead in one piece.
-const LINES: usize = 1024;
+const BATCH_LINES: usize = 1024;
 /// Maximum bytes of a line. No node can be configured to store a larger message.
 const MAX_LINE_BYTES: usize = 64 << 20;
 /// Refusals that are told one by one.
-const TOLD: u64 = 10;
+const MAX_REPORTED_REFUSALS: u64 = 10;
 
 /// Publish messages to a stream.
 ///
@@ -79,9 +79,9 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
     let clock = Clock::start();
     let ids = match id {
         _ if no_ids => Ids::None,
-        Some(id) => Ids::Given(check_id(id.as_bytes())?.to_owned()),
-        None if ids => Ids::OfLines,
-        None => Ids::Drawn {
+        Some(id) => Ids::Fixed(check_id(id.as_bytes())?.to_owned()),
+        None if ids => Ids::FromLines,
+        None => Ids::Generated {
             prefix: format!("{:x}-{:x}-", clock.now().as_nanos(), std::process::id()),
             next: 0,
         },
@@ -103,18 +103,18 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
             None => publishing.lines(read_lines()?).await,
         };
         // Whatever came between: what is stored stays stored.
-        let told = publishing.summary.conclude(clock.now().since(started));
+        let printed = publishing.summary.print(clock.now().since(started));
         published?;
-        told
+        printed
     })
 }
 
 /// Where messages get their ids from.
 enum Ids {
     None,
-    Given(String),
-    OfLines,
-    Drawn { prefix: String, next: u64 },
+    Fixed(String),
+    FromLines,
+    Generated { prefix: String, next: u64 },
 }
 
 struct Publishing {
@@ -138,8 +138,8 @@ impl Publishing {
 
     /// Publishes lines until they end or one is wrong, and awaits what became of those before it.
     async fn lines(&mut self, mut lines: mpsc::Receiver<LineBatch>) -> anyhow::Result<()> {
-        let (mut number, mut wrong) = (0_u64, Ok(()));
-        while wrong.is_ok() {
+        let (mut number, mut input_result) = (0_u64, Ok(()));
+        while input_result.is_ok() {
             // What came is offered as the window allows; more is read only then. Nor while a leader is looked
             // for: each line would begin the search anew.
             let reads = self.publisher.is_done() || self.publisher.leader().is_some();
@@ -166,7 +166,7 @@ impl Publishing {
                 let request = match request {
                     Ok(request) => request,
                     Err(why) => {
-                        wrong = Err(why.context(format!("line {number}")));
+                        input_result = Err(why.context(format!("line {number}")));
                         break;
                     }
                 };
@@ -177,12 +177,12 @@ impl Publishing {
             }
         }
         self.await_outcomes().await?;
-        wrong
+        input_result
     }
 
     /// Whether a line has neither id nor payload. Without `--ids` every line is a payload.
     fn is_blank(&self, line: &[u8]) -> bool {
-        matches!(self.ids, Ids::OfLines) && without_bom(line).trim_ascii().is_empty()
+        matches!(self.ids, Ids::FromLines) && without_bom(line).trim_ascii().is_empty()
     }
 
     fn offer(&mut self, number: u64, request: Request) {
@@ -221,12 +221,12 @@ impl Publishing {
         let mut payload = line;
         let header = match &mut self.ids {
             Ids::None => Bytes::new(),
-            Ids::Given(id) => message_id_header(id),
-            Ids::Drawn { prefix, next } => {
+            Ids::Fixed(id) => message_id_header(id),
+            Ids::Generated { prefix, next } => {
                 *next += 1;
                 message_id_header(&format!("{prefix}{next}"))
             }
-            Ids::OfLines => {
+            Ids::FromLines => {
                 let tab = payload.iter().position(|byte| *byte == b'\t');
                 let tab = tab.ok_or_else(|| anyhow::anyhow!("found a line without a tab"))?;
                 let id = payload.split_to(tab);
@@ -286,14 +286,16 @@ fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
 /// still being written.
 fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     let mut lines = Vec::new();
-    while lines.len() < LINES && (lines.is_empty() || stdin.has_line()) {
+    while lines.len() < BATCH_LINES && (lines.is_empty() || stdin.has_line()) {
         let mut line = Vec::new();
         match stdin.read(&mut line, MAX_LINE_BYTES) {
             Ok(Line::Complete) => lines.push(Input::Line(line.into())),
             Ok(Line::Unterminated) => {
                 // Input whose lines end in CR alone arrives here as one line.
                 if line.contains(&b'\r') {
-                    tell("warning: a CR in the last line is stored; only LF and CRLF end a line");
+                    print_stderr(
+                        "warning: a CR in the last line is stored; only LF and CRLF end a line",
+                    );
                 }
                 lines.push(Input::Line(line.into()));
             }
@@ -332,28 +334,28 @@ impl Summary {
 
     fn refuse(&mut self, number: u64, why: &str) {
         self.refused += 1;
-        if self.refused <= TOLD {
-            tell(&format!("message {number} refused: {}", printable(why)));
+        if self.refused <= MAX_REPORTED_REFUSALS {
+            print_stderr(&format!("message {number} refused: {}", printable(why)));
         }
     }
 
-    fn conclude(&self, took: Duration) -> Result<(), Failure> {
+    fn print(&self, took: Duration) -> Result<(), Failure> {
         let mut out = std::io::stdout();
         if let Some((first, last)) = self.sequences {
             let Self { stored, duplicates, .. } = self;
             let sequences =
                 if first == last { format!("{first}") } else { format!("{first} to {last}") };
-            let told = match duplicates {
+            let line = match duplicates {
                 0 => format!("stored {stored} at sequence {sequences}"),
                 _ => format!(
                     "{stored} acknowledged at sequence {sequences}, {duplicates} of them stored before"
                 ),
             };
             match stored {
-                1 => writeln!(out, "{told}")?,
+                1 => writeln!(out, "{line}")?,
                 _ => {
                     let rate = *stored as f64 / took.as_secs_f64().max(1e-9);
-                    writeln!(out, "{told} ({rate:.0} a second)")?;
+                    writeln!(out, "{line} ({rate:.0} a second)")?;
                 }
             }
         }

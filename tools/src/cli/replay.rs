@@ -14,7 +14,7 @@ use jetwake::trace::{MAGIC, Reader, Replay};
 use super::{Failure, uses_colours};
 
 /// Bytes read at once.
-const PIECE: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Replay what jetwake tap --record, or jetwake node --trace, has recorded.
 ///
@@ -82,11 +82,11 @@ fn replay_recording(
     let replayed = replay(name, input, ReplayOptions { groups, json, colours }, &mut out);
     // What was told before a failure is worth having.
     let flushed = out.flush();
-    let broken = match replayed {
+    let violations = match replayed {
         Err(DecodeError::Io(error)) => return Err(error.into()),
         replayed => replayed?,
     };
-    match broken {
+    match violations {
         0 => Ok(flushed?),
         1 => Err(anyhow!("a rule was broken").into()),
         times => Err(anyhow!("rules were broken {times} times").into()),
@@ -95,13 +95,13 @@ fn replay_recording(
 
 fn replay_trace(name: &str, mut input: impl Read) -> Result<(), Failure> {
     let (mut reader, mut replay) = (Reader::default(), Replay::default());
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        let read = input.read(&mut piece).with_context(|| name.to_owned())?;
+        let read = input.read(&mut chunk).with_context(|| name.to_owned())?;
         if read == 0 {
             break;
         }
-        reader.push(&piece[..read]);
+        reader.push(&chunk[..read]);
         while let Some(record) = reader.next_record().with_context(|| name.to_owned())? {
             replay.record(record).with_context(|| name.to_owned())?;
         }

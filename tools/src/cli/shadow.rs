@@ -93,16 +93,16 @@ pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
         return Err(Failure::Usage("--server: missing, expected a URL".into()));
     };
     let mut out = JsonEscaper(stdout().lock());
-    let tell = |news: &News| {
+    let on_event = |event: &News| {
         match json {
-            true => writeln!(out, "{}", json!(news))?,
-            false => writeln!(out, "{}", printable(&news.to_string()))?,
+            true => writeln!(out, "{}", json!(event))?,
+            false => writeln!(out, "{}", printable(&event.to_string()))?,
         }
         out.flush()
     };
     let options = ShadowOptions { stream, dir, once, again };
     let stop = async { drop(tokio::signal::ctrl_c().await) };
-    let found = shadow::run(&access, options, tell, stop);
+    let found = shadow::run(&access, options, on_event, stop);
     let found = block_on(async { found.await.map_err(failure) })?;
     match json {
         true => writeln!(out, "{}", json!({ "summary": found }))?,

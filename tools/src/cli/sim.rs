@@ -23,14 +23,14 @@ use jetwake_sim::story::Detail;
 use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
 
 use super::node::stop_signal;
-use super::{Failure, tell};
+use super::{Failure, print_stderr};
 
 /// Seeds, unless told otherwise.
-const SEEDS: u64 = 64;
+const DEFAULT_SEEDS: u64 = 64;
 /// Runs that the search for a smaller one may take.
-const TRIES: usize = 200;
+const MAX_SHRINK_ATTEMPTS: usize = 200;
 /// Where there is no terminal, a line comes after the first seed, and then this often.
-const LINE_EVERY: Duration = Duration::from_secs(10);
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Play simulated clusters through every kind of failure, and hold them against every rule.
 ///
@@ -162,14 +162,14 @@ fn fault_list(text: &str) -> Result<FaultList, String> {
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("found {text:?}, expected minutes, such as 10 or 0.5");
-    let number: f64 = text.parse().map_err(|_| wrong())?;
+    let invalid = || format!("found {text:?}, expected minutes, such as 10 or 0.5");
+    let number: f64 = text.parse().map_err(|_| invalid())?;
     let millis = (number * 60_000.0).round();
     // A week is more than anybody waits for, and far from any bound of the arithmetic.
     if (1.0..=7.0 * 86_400_000.0).contains(&millis) {
         Ok(Duration::from_millis(millis as u64))
     } else {
-        Err(wrong())
+        Err(invalid())
     }
 }
 
@@ -219,8 +219,8 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     if let Some(numbers) = &arguments.canaries {
         return canaries::run(numbers, (first, seeds.map(NonZeroU64::get)), &options, json);
     }
-    let usual = if seed.is_some() { 1 } else { SEEDS };
-    let count = seeds.map_or(usual, NonZeroU64::get);
+    let default_count = if seed.is_some() { 1 } else { DEFAULT_SEEDS };
+    let count = seeds.map_or(default_count, NonZeroU64::get);
     if let Some(file) = &arguments.report {
         // Before hours of work that it would be told too late after.
         let opened = File::options().create(true).append(true).open(file);
@@ -230,21 +230,21 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     // A panic of a node is a broken rule like any other, and is told with the others.
     std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
-    let begun = clock.now();
-    let total = play(first, count, &options, clock, &interrupt);
+    let started = clock.now();
+    let total = run_seeds(first, count, &options, clock, &interrupt);
     let _ = std::panic::take_hook();
-    print(&total, clock.now().since(begun), json)?;
+    print(&total, clock.now().since(started), json)?;
     let last = first.saturating_add(count - 1);
     if arguments.story {
         let detail = Detail::from_environment(Detail::Events);
-        aside(json, &attempt(last, &options, detail).record)?;
+        print_text(json, &attempt(last, &options, detail).record)?;
     }
-    let (drawn_seed, drawn) = match total.failing.first() {
+    let (report_seed, report_options) = match total.failing.first() {
         Some(outcome) => (outcome.seed, explain(outcome, &options, json)?),
         None => (last, options),
     };
     if let Some(file) = &arguments.report {
-        draw(drawn_seed, &drawn, file)?;
+        write_report(report_seed, &report_options, file)?;
     }
     if json {
         writeln!(std::io::stdout(), "{}", total.json())?;
@@ -254,20 +254,20 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
             Err(anyhow!("stopped by a signal after {} of {count} seeds", total.seeds).into())
         }
         0 => Ok(()),
-        broken => Err(anyhow!("{broken} of {} seeds broke a rule", total.seeds).into()),
+        failed => Err(anyhow!("{failed} of {} seeds broke a rule", total.seeds).into()),
     }
 }
 
 /// Plays a run once more, with every message, and draws it.
-fn draw(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
+fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
     let outcome = attempt(seed, options, Detail::Messages);
     let _ = std::panic::take_hook();
-    let again = command(seed, outcome.machines, options);
+    let rerun = command(seed, outcome.machines, options);
     let title = format!("jetwake sim, seed {seed}");
-    let report = Report { title: &title, command: &again, record: &outcome.record };
+    let report = Report { title: &title, command: &rerun, record: &outcome.record };
     std::fs::write(file, report.to_html()).with_context(|| file.display().to_string())?;
-    tell(&format!("drawn in {}", file.display()));
+    print_stderr(&format!("drawn in {}", file.display()));
     Ok(())
 }
 
@@ -279,29 +279,35 @@ struct Interrupt(Arc<AtomicBool>);
 impl Interrupt {
     fn watch() -> Result<Self, Failure> {
         let interrupt = Self::default();
-        let came = interrupt.clone();
+        let flag = interrupt.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         thread::Builder::new().name("signals".into()).spawn(move || {
             runtime.block_on(async {
                 while let Ok(stop) = stop_signal(false) {
                     stop.await;
-                    if came.0.swap(true, Ordering::Relaxed) {
+                    if flag.0.swap(true, Ordering::Relaxed) {
                         std::process::exit(130);
                     }
-                    tell("stopping after the seeds that are being played");
+                    print_stderr("stopping after the seeds that are being played");
                 }
             });
         })?;
         Ok(interrupt)
     }
 
-    fn came(&self) -> bool {
+    fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
 /// Plays the seeds on all cores.
-fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Interrupt) -> Total {
+fn run_seeds(
+    first: u64,
+    count: u64,
+    options: &Options,
+    clock: Clock,
+    interrupt: &Interrupt,
+) -> Total {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(0);
     let mut total = Total::default();
@@ -312,9 +318,9 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
             let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
                 loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let more = place < count && !interrupt.came();
-                    let Some(seed) = first.checked_add(place).filter(|_| more) else {
+                    let offset = next.fetch_add(1, Ordering::Relaxed);
+                    let more = offset < count && !interrupt.is_set();
+                    let Some(seed) = first.checked_add(offset).filter(|_| more) else {
                         return;
                     };
                     let outcome = attempt(seed, options, Detail::None);
@@ -328,7 +334,7 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
         for outcome in outcomes {
             if let Some(violation) = outcome.violations.first() {
                 let command = command(outcome.seed, outcome.machines, options);
-                progress.tell(&format!(
+                progress.println(&format!(
                     "seed {} breaks a rule: {violation}\n  again: {command}",
                     outcome.seed
                 ));
@@ -344,7 +350,7 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
 /// How far the runs have come, on stderr.
 struct Progress {
     clock: Clock,
-    begun: Time,
+    started: Time,
     count: u64,
     bar: Option<ProgressBar>,
     next_line: Time,
@@ -363,29 +369,29 @@ impl Progress {
             bar.tick();
             bar
         });
-        let begun = clock.now();
-        Self { clock, begun, count, bar, next_line: begun }
+        let started = clock.now();
+        Self { clock, started, count, bar, next_line: started }
     }
 
     fn show(&mut self, total: &Total) {
-        let line = stand(total, self.count, self.clock.now().since(self.begun));
+        let line = progress_line(total, self.count, self.clock.now().since(self.started));
         match &self.bar {
             Some(bar) => {
                 bar.set_message(line);
                 bar.set_position(total.seeds);
             }
             None if self.clock.now() >= self.next_line => {
-                self.next_line = self.clock.now() + LINE_EVERY;
-                tell(&line);
+                self.next_line = self.clock.now() + LINE_INTERVAL;
+                print_stderr(&line);
             }
             None => {}
         }
     }
 
-    fn tell(&self, line: &str) {
+    fn println(&self, line: &str) {
         match &self.bar {
-            Some(bar) => bar.suspend(|| tell(line)),
-            None => tell(line),
+            Some(bar) => bar.suspend(|| print_stderr(line)),
+            None => print_stderr(line),
         }
     }
 
@@ -396,11 +402,11 @@ impl Progress {
     }
 }
 
-fn stand(total: &Total, count: u64, elapsed: Duration) -> String {
-    let struck = total.coverage.faults().filter(|(_, times)| *times > 0).count();
+fn progress_line(total: &Total, count: u64, elapsed: Duration) -> String {
+    let injected = total.coverage.faults().filter(|(_, times)| *times > 0).count();
     let reached = STATES.len() - total.coverage.missing().count();
     format!(
-        "{} of {count} seeds, {} simulated seconds a second, {struck} of {} kinds of fault, \
+        "{} of {count} seeds, {} simulated seconds a second, {injected} of {} kinds of fault, \
          {reached} of {} states, {} violations",
         total.seeds,
         HumanCount(rate(total, elapsed)),
@@ -415,7 +421,7 @@ fn rate(total: &Total, elapsed: Duration) -> u64 {
 }
 
 /// Prints on stdout, or on stderr if stdout is kept for the result.
-fn aside(json: bool, what: &dyn std::fmt::Display) -> std::io::Result<()> {
+fn print_text(json: bool, what: &dyn std::fmt::Display) -> std::io::Result<()> {
     if json { write!(std::io::stderr(), "{what}") } else { write!(std::io::stdout(), "{what}") }
 }
 
@@ -442,9 +448,9 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     }
     let _ = match total.failing.len() {
         0 => writeln!(text, "no rule was broken"),
-        broken => writeln!(text, "{broken} seeds broke a rule"),
+        failed => writeln!(text, "{failed} seeds broke a rule"),
     };
-    aside(json, &text)
+    print_text(json, &text)
 }
 
 /// Names and counts, two a line.
@@ -477,21 +483,21 @@ fn command(seed: u64, machines: usize, options: &Options) -> String {
 fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<Options> {
     std::panic::set_hook(Box::new(|_| {}));
     // What was shrunk before is only told.
-    let tries = if options.strikes.is_some() { 0 } else { TRIES };
-    let small = shrink(outcome, options, tries);
+    let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
+    let shrunk = shrink(outcome, options, tries);
     let _ = std::panic::take_hook();
     let mut text = String::new();
     let _ = writeln!(
         text,
         "\nthe story of seed {}, in {} tries to make it small:\n",
-        outcome.seed, small.tries
+        outcome.seed, shrunk.tries
     );
-    let _ = writeln!(text, "{}", small.outcome.story);
-    let again = command(outcome.seed, small.options.machines, &small.options);
-    let _ = writeln!(text, "this run again:  {again}");
+    let _ = writeln!(text, "{}", shrunk.outcome.story);
+    let rerun = command(outcome.seed, shrunk.options.machines, &shrunk.options);
+    let _ = writeln!(text, "this run again:  {rerun}");
     let _ = writeln!(text, "the whole run:   {}", command(outcome.seed, outcome.machines, options));
-    aside(json, &text)?;
-    Ok(small.options)
+    print_text(json, &text)?;
+    Ok(shrunk.options)
 }
 
 /// Built without planted defects.

@@ -19,11 +19,11 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::faults::{client_error, hung, passes};
+use super::faults::{client_error, hung, is_transient};
 use super::nodes::{Nodes, SERVERS};
-use super::progress::Course;
+use super::progress::ProgressGate;
 use super::replica::View;
-use super::reporter::Story;
+use super::reporter::Reporter;
 use crate::client::{Client, refusal};
 
 /// The stream.
@@ -42,15 +42,15 @@ const PARTS: u64 = 5;
 /// Subjects that all messages but the first of each batch are spread over.
 const SUBJECTS: u64 = 8;
 /// Before which batch the leader takes a snapshot: while a follower is away.
-const SNAPSHOT: u64 = 55;
+const SNAPSHOT_ROUND: u64 = 55;
 /// Before which batch a subject is purged.
-const PURGE: u64 = 70;
+const PURGE_ROUND: u64 = 70;
 /// How often a batch is sent that is found to be incomplete, before that is an error.
-const ATTEMPTS: u64 = 10;
+const MAX_ATTEMPTS: u64 = 10;
 /// How long to rest before something is tried again.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How long the leader may take to answer, or to be found.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What becomes of a batch by the will of its publisher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,14 +75,14 @@ enum Sent {
 /// The client that publishes to the stream.
 #[derive(Clone, Copy)]
 pub(super) struct Bounded<'a> {
-    pub(super) story: &'a Story,
+    pub(super) reporter: &'a Reporter,
     pub(super) nodes: &'a Nodes,
-    pub(super) course: &'a Course,
+    pub(super) gate: &'a ProgressGate,
 }
 
 /// What it was told, and what the stream must hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct ExpectedState {
     /// Batches that are acknowledged.
     pub(super) committed: u64,
     /// Batches that were not committed.
@@ -96,41 +96,42 @@ pub(super) struct Held {
     last: u64,
     /// By sequence: the subject and the payload.
     messages: BTreeMap<u64, (String, String)>,
-    of_subject: BTreeMap<String, VecDeque<u64>>,
+    by_subject: BTreeMap<String, VecDeque<u64>>,
     /// What cannot be as it was acknowledged.
     failures: Vec<String>,
 }
 
 impl Bounded<'_> {
     /// Runs until each batch has had its turn.
-    pub(super) async fn run(self) -> Result<Held, DemoError> {
-        let mut held = Held::default();
+    pub(super) async fn run(self) -> Result<ExpectedState, DemoError> {
+        let mut expected = ExpectedState::default();
         let mut client = None;
         for round in 0..ROUNDS {
-            self.course.reaches(self.course.share(round)).await?;
-            if round == SNAPSHOT {
+            self.gate.wait_for_acked(self.gate.percent(round)).await?;
+            if round == SNAPSHOT_ROUND {
                 self.snapshot(&mut client).await?;
-            } else if round == PURGE {
-                self.purge(&mut client, &mut held).await?;
+            } else if round == PURGE_ROUND {
+                self.purge(&mut client, &mut expected).await?;
             }
             match plan(round) {
-                Plan::Commit => self.commit(&mut client, round, &mut held).await?,
+                Plan::Commit => self.commit(&mut client, round, &mut expected).await?,
                 Plan::Abandon => {
                     self.send(&mut client, round, 0).await?;
-                    held.abandoned += 1;
+                    expected.abandoned += 1;
                 }
                 Plan::Gap => match self.send(&mut client, round, 0).await? {
                     Sent::Stored(at) => {
-                        held.failures
+                        expected
+                            .failures
                             .push(format!("batch {round} has a gap, and is stored at {at}"));
                     }
-                    Sent::Refused(_) => held.refused += 1,
+                    Sent::Refused(_) => expected.refused += 1,
                     // The next leader has never heard of it.
-                    Sent::Unknown => held.abandoned += 1,
+                    Sent::Unknown => expected.abandoned += 1,
                 },
             }
         }
-        Ok(held)
+        Ok(expected)
     }
 
     /// Sends a batch until it is acknowledged.
@@ -138,20 +139,20 @@ impl Bounded<'_> {
         &self,
         client: &mut Option<Client>,
         round: u64,
-        held: &mut Held,
+        expected: &mut ExpectedState,
     ) -> Result<(), DemoError> {
         let mut unknown = 0;
         for attempt in 0.. {
             match self.send(client, round, attempt).await? {
                 Sent::Stored(last) => {
-                    held.stored(round, last, unknown);
+                    expected.stored(round, last, unknown);
                     break;
                 }
                 Sent::Unknown => unknown += 1,
                 // Its first messages went to a leadership that has ended.
                 Sent::Refused(why)
-                    if why.is(&ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH) && attempt < ATTEMPTS => {
-                }
+                    if why.is(&ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
+                        && attempt < MAX_ATTEMPTS => {}
                 Sent::Refused(why) => {
                     let what = format!("batch {round} of the stream {STREAM}");
                     return Err(DemoError::Refused { what, why });
@@ -170,15 +171,15 @@ impl Bounded<'_> {
     ) -> Result<Sent, DemoError> {
         const STEP: &str = "publishing batches";
         let mut connected = self.leader(client, STEP).await?;
-        let asked = timeout(PATIENCE, send_batch(&mut connected, round, attempt)).await;
-        let sent = asked.map_err(|_| hung(STEP, format!("{} is silent", connected.server())))?;
+        let response = timeout(LEADER_TIMEOUT, send_batch(&mut connected, round, attempt)).await;
+        let sent = response.map_err(|_| hung(STEP, format!("{} is silent", connected.server())))?;
         match sent {
             Some(sent) => {
                 *client = Some(connected);
                 Ok(sent)
             }
             None => {
-                sleep(REST).await;
+                sleep(RETRY_DELAY).await;
                 Ok(Sent::Unknown)
             }
         }
@@ -190,55 +191,60 @@ impl Bounded<'_> {
             return Ok(client);
         }
         let (nodes, access) = (self.nodes.addresses(), self.nodes.access());
-        let found = Client::connect_to_leader(&nodes, access, STREAM, PATIENCE).await;
+        let found = Client::connect_to_leader(&nodes, access, STREAM, LEADER_TIMEOUT).await;
         found.map_err(|why| client_error(step, why))
     }
 
     /// Has the leader compact its log, so that a follower that is away needs a catchup.
     async fn snapshot(&self, client: &mut Option<Client>) -> Result<(), DemoError> {
-        self.ask(client, "taking a snapshot of the second stream", &Request::Snapshot).await?;
+        self.request_leader(client, "taking a snapshot of the second stream", &Request::Snapshot)
+            .await?;
         Ok(())
     }
 
     /// Takes a subject out up to the last message that was acknowledged.
-    async fn purge(&self, client: &mut Option<Client>, held: &mut Held) -> Result<(), DemoError> {
-        let (filter, before) = (subject(PURGE, 1), held.last + 1);
+    async fn purge(
+        &self,
+        client: &mut Option<Client>,
+        expected: &mut ExpectedState,
+    ) -> Result<(), DemoError> {
+        let (filter, before) = (subject(PURGE_ROUND, 1), expected.last + 1);
         let request = Request::Purge {
             filter: Bytes::from(filter.clone()),
             before: Sequence::new(before),
             keep: 0,
         };
-        self.ask(client, "purging a subject of the second stream", &request).await?;
-        held.purge(&filter, before);
+        self.request_leader(client, "purging a subject of the second stream", &request).await?;
+        expected.purge(&filter, before);
         Ok(())
     }
 
     /// Asks the leader, whoever that is, until it does it.
-    async fn ask(
+    async fn request_leader(
         &self,
         client: &mut Option<Client>,
         step: &str,
         request: &Request,
     ) -> Result<Value, DemoError> {
-        let asked = async {
+        let response = async {
             loop {
                 let mut connected = self.leader(client, step).await?;
                 if let Ok(answer) = connected.request_json(STREAM, request).await {
                     *client = Some(connected);
                     return Ok(answer);
                 }
-                sleep(REST).await;
+                sleep(RETRY_DELAY).await;
             }
         };
-        let asked = timeout(PATIENCE, asked).await;
-        asked.unwrap_or_else(|_| Err(hung(step, "the leader does not do it".into())))
+        let response = timeout(LEADER_TIMEOUT, response).await;
+        response.unwrap_or_else(|_| Err(hung(step, "the leader does not do it".into())))
     }
 
     /// Tells what came of it.
-    pub(super) fn tell(&self, held: &Held) {
-        let Held { committed, abandoned, refused, .. } = held;
-        let kept = HumanCount(held.count());
-        self.story.line(&format!(
+    pub(super) fn report(&self, expected: &ExpectedState) {
+        let ExpectedState { committed, abandoned, refused, .. } = expected;
+        let kept = HumanCount(expected.count());
+        self.reporter.line(&format!(
             "of the second stream's batches {committed} are committed, {abandoned} were abandoned \
              and {refused} refused; its limits leave {kept} messages"
         ));
@@ -255,8 +261,8 @@ fn plan(round: u64) -> Plan {
 
 /// The first of each batch has a subject that they share, the others go round.
 fn subject(round: u64, part: u64) -> String {
-    let place = if part == 0 { 0 } else { 1 + (round * PARTS + part) % SUBJECTS };
-    format!("bounded.{place}")
+    let index = if part == 0 { 0 } else { 1 + (round * PARTS + part) % SUBJECTS };
+    format!("bounded.{index}")
 }
 
 fn payload(round: u64, part: u64) -> String {
@@ -300,7 +306,7 @@ async fn send_batch(client: &mut Client, round: u64, attempt: u64) -> Option<Sen
             open -= 1;
             let Answer::Json(json) = &answered.answer else { continue };
             match refusal(json) {
-                Some(error) if passes(&error) => return None,
+                Some(error) if is_transient(&error) => return None,
                 Some(error) => outcome = Sent::Refused(error),
                 None => {
                     let ack: Option<Value> = serde_json::from_slice(json).ok();
@@ -314,7 +320,7 @@ async fn send_batch(client: &mut Client, round: u64, attempt: u64) -> Option<Sen
     Some(outcome)
 }
 
-impl Held {
+impl ExpectedState {
     /// How many messages there must be.
     pub(super) fn count(&self) -> u64 {
         self.messages.len() as u64
@@ -342,10 +348,10 @@ impl Held {
     fn add(&mut self, round: u64, part: u64) {
         self.last += 1;
         let (sequence, subject) = (self.last, subject(round, part));
-        let of_subject = self.of_subject.entry(subject.clone()).or_default();
-        of_subject.push_back(sequence);
-        let beyond = of_subject.len() as u64 > MAX_PER_SUBJECT;
-        let oldest = if beyond { of_subject.pop_front() } else { None };
+        let by_subject = self.by_subject.entry(subject.clone()).or_default();
+        by_subject.push_back(sequence);
+        let over_limit = by_subject.len() as u64 > MAX_PER_SUBJECT;
+        let oldest = if over_limit { by_subject.pop_front() } else { None };
         self.messages.insert(sequence, (subject, payload(round, part)));
         if let Some(oldest) = oldest {
             self.messages.remove(&oldest);
@@ -354,18 +360,18 @@ impl Held {
         while self.count() > MAX_MESSAGES
             && let Some((oldest, (subject, _))) = self.messages.pop_first()
         {
-            if let Some(of_subject) = self.of_subject.get_mut(&subject) {
-                of_subject.retain(|sequence| *sequence != oldest);
+            if let Some(by_subject) = self.by_subject.get_mut(&subject) {
+                by_subject.retain(|sequence| *sequence != oldest);
             }
             self.evicted += 1;
         }
     }
 
     fn purge(&mut self, subject: &str, before: u64) {
-        let Some(of_subject) = self.of_subject.get_mut(subject) else { return };
-        let there = of_subject.len();
-        of_subject.retain(|sequence| *sequence >= before);
-        self.purged += (there - of_subject.len()) as u64;
+        let Some(by_subject) = self.by_subject.get_mut(subject) else { return };
+        let count_before = by_subject.len();
+        by_subject.retain(|sequence| *sequence >= before);
+        self.purged += (count_before - by_subject.len()) as u64;
         self.messages.retain(|sequence, (of, _)| of != subject || *sequence >= before);
     }
 
@@ -378,28 +384,28 @@ impl Held {
     pub(super) fn compare(&self, replicas: &[(View, Vec<Message>)]) -> Vec<String> {
         let mut failures = self.failures.clone();
         for (server, (view, found)) in SERVERS.iter().zip(replicas) {
-            let mut wrong = |what: String| failures.push(format!("{server}: {STREAM}: {what}"));
+            let mut fail = |what: String| failures.push(format!("{server}: {STREAM}: {what}"));
             let mut expected = self.messages.clone();
             for message in found {
                 let sequence = message.sequence.get();
                 let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-                let is = (text(&message.subject), text(&message.payload));
+                let actual = (text(&message.subject), text(&message.payload));
                 match expected.remove(&sequence) {
-                    Some(should) if should == is => {}
-                    Some(should) => wrong(format!("{sequence} is {is:?}, expected {should:?}")),
-                    None => wrong(format!("{sequence} is {is:?}, and should not be there")),
+                    Some(wanted) if wanted == actual => {}
+                    Some(wanted) => fail(format!("{sequence} is {actual:?}, expected {wanted:?}")),
+                    None => fail(format!("{sequence} is {actual:?}, and should not be there")),
                 }
             }
-            for (sequence, should) in expected {
-                wrong(format!("{sequence} is missing: {should:?}"));
+            for (sequence, wanted) in expected {
+                fail(format!("{sequence} is missing: {wanted:?}"));
             }
-            let says = (view.messages, view.last);
-            if says != (self.count(), self.last) {
-                let should = (self.count(), self.last);
-                wrong(format!("says {says:?} messages and last sequence, expected {should:?}"));
+            let reported = (view.messages, view.last);
+            if reported != (self.count(), self.last) {
+                let wanted = (self.count(), self.last);
+                fail(format!("says {reported:?} messages and last sequence, expected {wanted:?}"));
             }
             if !replicas.iter().all(|(other, _)| view.agrees_with(other)) {
-                wrong("says another state than the others".into());
+                fail("says another state than the others".into());
             }
         }
         failures
@@ -413,13 +419,13 @@ mod tests {
     use super::*;
 
     /// All batches stored at once, and the messages that a replica then has.
-    fn all() -> (Held, Vec<Message>) {
-        let mut held = Held::default();
+    fn all() -> (ExpectedState, Vec<Message>) {
+        let mut expected = ExpectedState::default();
         for round in (0..ROUNDS).filter(|round| plan(*round) == Plan::Commit) {
-            if round == PURGE {
-                held.purge(&subject(PURGE, 1), held.last + 1);
+            if round == PURGE_ROUND {
+                expected.purge(&subject(PURGE_ROUND, 1), expected.last + 1);
             }
-            held.stored(round, held.last + PARTS, 0);
+            expected.stored(round, expected.last + PARTS, 0);
         }
         let message = |(sequence, (subject, payload)): (&u64, &(String, String))| Message {
             sequence: Sequence::new(*sequence),
@@ -428,32 +434,32 @@ mod tests {
             header: Bytes::new(),
             payload: Bytes::from(payload.clone()),
         };
-        let messages = held.messages.iter().map(message).collect();
-        (held, messages)
+        let messages = expected.messages.iter().map(message).collect();
+        (expected, messages)
     }
 
     fn failures(change: impl FnOnce(&mut Vec<Message>)) -> Vec<String> {
-        let (held, messages) = all();
+        let (expected, messages) = all();
         let mut changed = messages.clone();
         change(&mut changed);
         let view = View {
-            messages: held.count(),
-            last: held.last(),
+            messages: expected.count(),
+            last: expected.last(),
             digest: "same".into(),
             ..View::default()
         };
         let replicas = [messages.clone(), changed, messages].map(|m| (view.clone(), m));
-        held.compare(&replicas)
+        expected.compare(&replicas)
     }
 
     #[test]
     fn both_limits_and_the_purge_take_something_out() {
-        let (held, _) = all();
-        assert_eq!((held.committed, held.last), (60, 300));
-        assert_eq!(held.count(), MAX_MESSAGES);
-        assert!(held.purged > 0, "{held:?}");
-        assert_eq!(held.evicted + held.purged + held.count(), held.last);
-        let first = held.of_subject.get("bounded.0").expect("each batch has one");
+        let (expected, _) = all();
+        assert_eq!((expected.committed, expected.last), (60, 300));
+        assert_eq!(expected.count(), MAX_MESSAGES);
+        assert!(expected.purged > 0, "{expected:?}");
+        assert_eq!(expected.evicted + expected.purged + expected.count(), expected.last);
+        let first = expected.by_subject.get("bounded.0").expect("each batch has one");
         assert_eq!(first.len() as u64, MAX_PER_SUBJECT);
         assert_eq!(failures(|_| {}), [""; 0]);
     }
@@ -476,13 +482,13 @@ mod tests {
 
     #[test]
     fn a_batch_that_is_stored_in_part_is_noticed() {
-        let mut held = Held::default();
-        held.stored(0, PARTS, 0);
-        held.stored(1, 3 * PARTS, 1);
-        assert_eq!((held.failures.len(), held.messages.len() as u64), (0, 3 * PARTS));
-        held.stored(2, 4 * PARTS + 2, 1);
-        held.stored(3, 6 * PARTS + 2, 0);
-        assert_eq!(held.failures.len(), 2, "{:?}", held.failures);
+        let mut expected = ExpectedState::default();
+        expected.stored(0, PARTS, 0);
+        expected.stored(1, 3 * PARTS, 1);
+        assert_eq!((expected.failures.len(), expected.messages.len() as u64), (0, 3 * PARTS));
+        expected.stored(2, 4 * PARTS + 2, 1);
+        expected.stored(3, 6 * PARTS + 2, 0);
+        assert_eq!(expected.failures.len(), 2, "{:?}", expected.failures);
     }
 
     #[test]

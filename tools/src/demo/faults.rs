@@ -13,220 +13,220 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::DemoError;
-use super::ledger::{DELETED_EVERY, Record};
+use super::ledger::{DELETED_EVERY, Ledger};
 use super::nodes::{Nodes, SERVERS};
-use super::progress::{Course, FOLLOWER_KILLED, FOLLOWER_RESTARTED, LEADER_KILLED};
+use super::progress::{FOLLOWER_KILLED, FOLLOWER_RESTARTED, LEADER_KILLED, ProgressGate};
 use super::replica::{Catchup, View};
-use super::reporter::{Story, spoken};
+use super::reporter::{Reporter, format_duration};
 use super::workload::{STREAM, subject};
 use crate::client::{Client, ClientError, refusal};
 use crate::clock::Clock;
 
 /// How long one step may take that does not grow with the number of messages, and how long one
 /// that does may go without progress.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a node is asked how far it is.
-const LOOK: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// How long to rest before something is tried again.
-const REST: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// How often a node is started again whose port another program has for a moment.
-const STARTS: usize = 20;
+const MAX_STARTS: usize = 20;
 /// Deletes that are open at a time.
-const DELETES: usize = 256;
+const MAX_PENDING_DELETES: usize = 256;
 /// The subject that is purged, by its place.
-const PURGED: u64 = 13;
+const PURGED_SUBJECT: u64 = 13;
 
 /// Does all that to the nodes.
 #[derive(Clone, Copy)]
-pub(super) struct Trouble<'a> {
+pub(super) struct FaultInjector<'a> {
     pub(super) clock: Clock,
-    pub(super) story: &'a Story,
+    pub(super) reporter: &'a Reporter,
     pub(super) nodes: &'a Nodes,
-    pub(super) course: &'a Course,
-    pub(super) record: &'a RefCell<Record>,
+    pub(super) gate: &'a ProgressGate,
+    pub(super) ledger: &'a RefCell<Ledger>,
 }
 
 /// What was measured of it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Measured {
+pub(super) struct FaultMetrics {
     /// The stream's catchup of the follower that was away.
     pub(super) catchup: Catchup,
     /// How long nobody acknowledged anything after the leader was killed.
     pub(super) failover: Duration,
 }
 
-impl Trouble<'_> {
+impl FaultInjector<'_> {
     /// Runs until all nodes are back and have what there is.
-    pub(super) async fn run(self) -> Result<Measured, DemoError> {
-        let follower = self.lose_follower().await?;
-        self.course.reaches(self.course.share(FOLLOWER_RESTARTED)).await?;
+    pub(super) async fn run(self) -> Result<FaultMetrics, DemoError> {
+        let follower = self.kill_follower().await?;
+        self.gate.wait_for_acked(self.gate.percent(FOLLOWER_RESTARTED)).await?;
         self.remove_and_compact(follower).await?;
-        let catchup = self.bring_follower_back(follower).await?;
-        self.course.reaches(self.course.share(LEADER_KILLED)).await?;
-        let failover = self.lose_leader().await?;
-        Ok(Measured { catchup, failover })
+        let catchup = self.recover_follower(follower).await?;
+        self.gate.wait_for_acked(self.gate.percent(LEADER_KILLED)).await?;
+        let failover = self.kill_leader().await?;
+        Ok(FaultMetrics { catchup, failover })
     }
 
-    async fn lose_follower(&self) -> Result<usize, DemoError> {
-        self.course.reaches(self.course.share(FOLLOWER_KILLED)).await?;
+    async fn kill_follower(&self) -> Result<usize, DemoError> {
+        self.gate.wait_for_acked(self.gate.percent(FOLLOWER_KILLED)).await?;
         let leader = self.leader("finding a follower").await?.server().to_owned();
         let follower = SERVERS.iter().position(|server| *server != leader).unwrap_or(0);
         self.nodes.kill(follower);
-        self.course.follower_away(self.clock.now());
-        let acked = HumanCount(self.course.acked());
+        self.gate.follower_killed(self.clock.now());
+        let acked = HumanCount(self.gate.acked());
         let server = SERVERS[follower];
-        self.story.line(&format!(
+        self.reporter.line(&format!(
             "killed {server}, a follower of {leader}, with SIGKILL after {acked} messages; \
              publishing goes on"
         ));
-        self.nodes.gone(follower).await?;
+        self.nodes.wait_for_exit(follower).await?;
         Ok(follower)
     }
 
     /// Makes sure that neither the log nor the messages that are there still help the follower.
-    async fn remove_and_compact(&self, away: usize) -> Result<(), DemoError> {
-        let through = self.course.highest.get();
+    async fn remove_and_compact(&self, stopped: usize) -> Result<(), DemoError> {
+        let through = self.gate.highest.get();
         let deleted = self.delete_all(through).await?;
-        self.record.borrow_mut().deleted(through);
+        self.ledger.borrow_mut().deleted(through);
         let count = HumanCount(deleted);
-        self.story.line(&format!("deleted every {DELETED_EVERY}th message: {count} of them"));
+        self.reporter.line(&format!("deleted every {DELETED_EVERY}th message: {count} of them"));
 
-        let before = self.course.highest.get() + 1;
-        let subject = subject(PURGED);
+        let before = self.gate.highest.get() + 1;
+        let subject = subject(PURGED_SUBJECT);
         let purge =
             Request::Purge { filter: subject.clone(), before: Sequence::new(before), keep: 0 };
-        let (_, answer) = self.ask_leader("purging a subject", &purge).await?;
-        self.record.borrow_mut().purged(PURGED, before);
+        let (_, answer) = self.request_leader("purging a subject", &purge).await?;
+        self.ledger.borrow_mut().purged(PURGED_SUBJECT, before);
         let purged = answer.get("purged").and_then(Value::as_u64).unwrap_or_default();
         let (count, subject) = (HumanCount(purged), String::from_utf8_lossy(&subject).into_owned());
-        self.story.line(&format!("purged the subject {subject}: {count} messages"));
+        self.reporter.line(&format!("purged the subject {subject}: {count} messages"));
 
-        let (leader, _) = self.ask_leader("taking a snapshot", &Request::Snapshot).await?;
+        let (leader, _) = self.request_leader("taking a snapshot", &Request::Snapshot).await?;
         // The other one may lead before the follower is back: its log must not help either.
-        let other = (0..SERVERS.len()).find(|node| *node != away && SERVERS[*node] != leader);
+        let other = (0..SERVERS.len()).find(|node| *node != stopped && SERVERS[*node] != leader);
         if let Some(other) = other {
             let step = format!("{}: taking a snapshot", SERVERS[other]);
             let mut client = ready(self.nodes, other).await?;
             client.snapshot(STREAM).await.map_err(|error| hung(&step, error.to_string()))?;
         }
-        self.story.line(&format!(
+        self.reporter.line(&format!(
             "{leader} took a snapshot and compacted its log, which alone helps nobody any more; \
              the other node did too"
         ));
         Ok(())
     }
 
-    async fn bring_follower_back(&self, follower: usize) -> Result<Catchup, DemoError> {
+    async fn recover_follower(&self, follower: usize) -> Result<Catchup, DemoError> {
         let server = SERVERS[follower];
-        let (mut client, first) = self.bring_back(follower).await?;
-        let catchup = self.follow(&mut client, server, first).await?;
-        self.course.follower_back();
+        let (mut client, first) = self.restart_and_open(follower).await?;
+        let catchup = self.await_catchup(&mut client, server, first).await?;
+        self.gate.follower_recovered();
         let (messages, bytes) = (HumanCount(catchup.done), HumanBytes(catchup.bytes));
-        let took = spoken(Duration::from_millis(catchup.milliseconds));
-        self.story.line(&format!(
+        let took = format_duration(Duration::from_millis(catchup.milliseconds));
+        self.reporter.line(&format!(
             "{server} is current: its stream's catchup brought {messages} messages and deletes, \
              {bytes}, in {took}"
         ));
         Ok(catchup)
     }
 
-    async fn lose_leader(&self) -> Result<Duration, DemoError> {
-        let named = self.course.leader.borrow().clone().unwrap_or_default();
-        let Some(leader) = SERVERS.iter().position(|server| *server == named) else {
-            return Err(DemoError::Input(format!("{named:?} leads, which is no node of the demo")));
+    async fn kill_leader(&self) -> Result<Duration, DemoError> {
+        let name = self.gate.leader.borrow().clone().unwrap_or_default();
+        let Some(leader) = SERVERS.iter().position(|server| *server == name) else {
+            return Err(DemoError::Input(format!("{name:?} leads, which is no node of the demo")));
         };
         self.nodes.kill(leader);
-        self.course.leader_killed(self.clock.now());
-        let acked = HumanCount(self.course.acked());
-        self.story.line(&format!(
-            "killed {named}, the leader, with SIGKILL in the middle of publishing, after {acked} \
+        self.gate.leader_killed(self.clock.now());
+        let acked = HumanCount(self.gate.acked());
+        self.reporter.line(&format!(
+            "killed {name}, the leader, with SIGKILL in the middle of publishing, after {acked} \
              messages"
         ));
-        let failover = timeout(PATIENCE, self.course.failed_over()).await;
+        let failover = timeout(STEP_TIMEOUT, self.gate.failed_over()).await;
         let failover = failover.map_err(|_| hung("failing over", "no acknowledgement".into()))?;
-        let next = self.course.leader.borrow().clone().unwrap_or_default();
-        let took = spoken(failover);
-        self.story.line(&format!(
+        let next = self.gate.leader.borrow().clone().unwrap_or_default();
+        let took = format_duration(failover);
+        self.reporter.line(&format!(
             "{next} leads now; its first acknowledgement came {took} after the kill"
         ));
-        self.nodes.gone(leader).await?;
-        let (mut client, first) = self.bring_back(leader).await?;
-        self.follow(&mut client, &named, first).await?;
-        self.story.line(&format!("{named} is current, as a follower"));
+        self.nodes.wait_for_exit(leader).await?;
+        let (mut client, first) = self.restart_and_open(leader).await?;
+        self.await_catchup(&mut client, &name, first).await?;
+        self.reporter.line(&format!("{name} is current, as a follower"));
         Ok(failover)
     }
 
     /// Starts a node again on its old disk, and waits until it has read it.
-    async fn bring_back(&self, node: usize) -> Result<(Client, View), DemoError> {
-        let (server, begun) = (SERVERS[node], self.clock.now());
+    async fn restart_and_open(&self, node: usize) -> Result<(Client, View), DemoError> {
+        let (server, started) = (SERVERS[node], self.clock.now());
         let step = format!("starting {server} again");
         let mut client = self.restart(node).await?;
-        let (mut seen, mut changed) = (View::default(), begun);
+        let (mut seen, mut changed) = (View::default(), started);
         loop {
             let now = view(&mut client, STREAM, &step).await?;
             if now.open {
-                let behind = HumanCount(self.course.highest.get().saturating_sub(now.last));
-                let (has, took) = (HumanCount(now.messages), self.clock.now().since(begun));
-                let took = spoken(took);
-                self.story.line(&format!(
-                    "started {server} again: {took} later it has read its old disk, with {has} \
+                let behind = HumanCount(self.gate.highest.get().saturating_sub(now.last));
+                let (stored, took) = (HumanCount(now.messages), self.clock.now().since(started));
+                let took = format_duration(took);
+                self.reporter.line(&format!(
+                    "started {server} again: {took} later it has read its old disk, with {stored} \
                      messages, and is {behind} behind"
                 ));
                 return Ok((client, now));
             }
             if now != seen {
                 (seen, changed) = (now, self.clock.now());
-            } else if self.clock.now().since(changed) > PATIENCE {
+            } else if self.clock.now().since(changed) > STEP_TIMEOUT {
                 let how = format!("{server} stands still, with {} messages read", now.messages);
                 return Err(hung(&step, how));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
     /// Starts a node again, and connects to it.
     async fn restart(&self, node: usize) -> Result<Client, DemoError> {
-        for _ in 1..STARTS {
+        for _ in 1..MAX_STARTS {
             self.nodes.start(node)?;
             match ready(self.nodes, node).await {
-                Err(error) if Nodes::port_taken(&error) => self.nodes.gone(node).await?,
+                Err(error) if Nodes::port_taken(&error) => self.nodes.wait_for_exit(node).await?,
                 done => return done,
             }
-            sleep(REST).await;
+            sleep(RETRY_DELAY).await;
         }
         self.nodes.start(node)?;
         ready(self.nodes, node).await
     }
 
     /// Watches a node until it has what was acknowledged a moment ago; tells of its catchup.
-    async fn follow(
+    async fn await_catchup(
         &self,
         client: &mut Client,
         server: &str,
         first: View,
     ) -> Result<Catchup, DemoError> {
         let step = format!("catching {server} up");
-        let mut bar = self.story.bar(&format!("{server} catches up"), self.course.highest.get());
+        let mut bar = self.reporter.bar(&format!("{server} catches up"), self.gate.highest.get());
         let (mut seen, mut changed, mut phase) = (first, self.clock.now(), String::new());
         loop {
-            let goal = self.course.highest.get();
-            sleep(LOOK).await;
+            let goal = self.gate.highest.get();
+            sleep(POLL_INTERVAL).await;
             let now = view(client, STREAM, &step).await?;
-            bar.set_whole(self.course.highest.get());
+            bar.set_total(self.gate.highest.get());
             bar.set(now.last);
             if let Some(catchup) = &now.catchup
                 && catchup.phase != phase
             {
                 phase.clone_from(&catchup.phase);
                 let left = HumanCount(catchup.left);
-                self.story.line(&format!("{server}: catchup {phase}, {left} left"));
+                self.reporter.line(&format!("{server}: catchup {phase}, {left} left"));
             }
             if now.last >= goal && !now.is_catching_up() {
                 return Ok(now.catchup.unwrap_or_default());
             }
             if now != seen {
                 (seen, changed) = (now, self.clock.now());
-            } else if self.clock.now().since(changed) > PATIENCE {
+            } else if self.clock.now().since(changed) > STEP_TIMEOUT {
                 let left = goal.saturating_sub(now.last);
                 let how = format!("{server} stands still, {left} messages behind; {phase}");
                 return Err(hung(&step, how));
@@ -236,31 +236,31 @@ impl Trouble<'_> {
 
     async fn leader(&self, step: &str) -> Result<Client, DemoError> {
         let (nodes, access) = (self.nodes.addresses(), self.nodes.access());
-        Client::connect_to_leader(&nodes, access, STREAM, PATIENCE)
+        Client::connect_to_leader(&nodes, access, STREAM, STEP_TIMEOUT)
             .await
             .map_err(|why| client_error(step, why))
     }
 
     /// Asks the leader, whoever that is, until it answers.
-    async fn ask_leader(
+    async fn request_leader(
         &self,
         step: &str,
         request: &Request,
     ) -> Result<(String, Value), DemoError> {
-        let asked = async {
+        let response = async {
             loop {
                 let mut client = self.leader(step).await?;
                 match client.request_json(STREAM, request).await {
                     Ok(answer) => return Ok((client.server().to_owned(), answer)),
-                    Err(ClientError::Refused(error)) if !passes(&error) => {
+                    Err(ClientError::Refused(error)) if !is_transient(&error) => {
                         return Err(DemoError::Refused { what: step.into(), why: error });
                     }
-                    Err(_) => sleep(REST).await,
+                    Err(_) => sleep(RETRY_DELAY).await,
                 }
             }
         };
-        let asked = timeout(PATIENCE, asked).await;
-        asked.unwrap_or_else(|_| Err(hung(step, "the leader does not answer".into())))
+        let response = timeout(STEP_TIMEOUT, response).await;
+        response.unwrap_or_else(|_| Err(hung(step, "the leader does not answer".into())))
     }
 
     /// Deletes every so many messages up to a sequence; how many.
@@ -268,22 +268,22 @@ impl Trouble<'_> {
         const STEP: &str = "deleting messages";
         let mut deletes = Deletes {
             todo: (1..=through / DELETED_EVERY).map(|n| n * DELETED_EVERY).collect(),
-            open: BTreeSet::new(),
-            again: BTreeSet::new(),
+            pending: BTreeSet::new(),
+            retried: BTreeSet::new(),
         };
         let count = deletes.todo.len() as u64;
-        let bar = self.story.bar("deleting", count);
+        let bar = self.reporter.bar("deleting", count);
         while !deletes.is_done() {
             let mut client = self.leader(STEP).await?;
             while !deletes.is_done() {
-                let goes_on = timeout(PATIENCE, deletes.advance(&mut client)).await;
+                let is_leader = timeout(STEP_TIMEOUT, deletes.advance(&mut client)).await;
                 let node = || hung(STEP, format!("{} does not answer", client.server()));
-                if !goes_on.map_err(|_| node())?? {
+                if !is_leader.map_err(|_| node())?? {
                     break;
                 }
                 bar.set(count - deletes.left());
             }
-            deletes.give_back();
+            deletes.requeue_pending();
         }
         Ok(count)
     }
@@ -292,9 +292,9 @@ impl Trouble<'_> {
 /// Deletes that are not done.
 struct Deletes {
     todo: VecDeque<u64>,
-    open: BTreeSet<u64>,
+    pending: BTreeSet<u64>,
     /// Those that were asked for before, and may be done.
-    again: BTreeSet<u64>,
+    retried: BTreeSet<u64>,
 }
 
 impl Deletes {
@@ -303,21 +303,21 @@ impl Deletes {
     }
 
     fn left(&self) -> u64 {
-        (self.todo.len() + self.open.len()) as u64
+        (self.todo.len() + self.pending.len()) as u64
     }
 
     /// What was asked for and not answered must be asked for again.
-    fn give_back(&mut self) {
-        self.again.extend(self.open.iter().copied());
-        self.todo.extend(std::mem::take(&mut self.open));
+    fn requeue_pending(&mut self) {
+        self.retried.extend(self.pending.iter().copied());
+        self.todo.extend(std::mem::take(&mut self.pending));
     }
 
     /// Asks for more and takes answers; whether this node is still the one to ask.
     async fn advance(&mut self, client: &mut Client) -> Result<bool, DemoError> {
-        while self.open.len() < DELETES
+        while self.pending.len() < MAX_PENDING_DELETES
             && let Some(number) = self.todo.pop_front()
         {
-            self.open.insert(number);
+            self.pending.insert(number);
             let request = Request::Delete { sequence: Sequence::new(number), no_erase: false };
             if client.submit(number, STREAM, &request).is_err() {
                 return Ok(false);
@@ -327,23 +327,23 @@ impl Deletes {
         if client.answers(&mut answers).await.is_err() {
             return Ok(false);
         }
-        let mut leads = true;
+        let mut still_leader = true;
         for answered in answers {
             let Answer::Json(json) = &answered.answer else { continue };
             match refusal(json) {
-                Some(error) if passes(&error) => leads = false,
-                Some(why) if !self.again.contains(&answered.id) => {
+                Some(error) if is_transient(&error) => still_leader = false,
+                Some(why) if !self.retried.contains(&answered.id) => {
                     let what = format!("deleting message {}", answered.id);
                     return Err(DemoError::Refused { what, why });
                 }
                 // Asked for again, and gone already: the read at the end shows whether it is.
-                _ => drop(self.open.remove(&answered.id)),
+                _ => drop(self.pending.remove(&answered.id)),
             }
         }
-        if !leads {
-            sleep(REST).await;
+        if !still_leader {
+            sleep(RETRY_DELAY).await;
         }
-        Ok(leads)
+        Ok(still_leader)
     }
 }
 
@@ -352,18 +352,18 @@ pub(super) async fn ready(nodes: &Nodes, node: usize) -> Result<Client, DemoErro
     let server = SERVERS[node];
     let step = format!("starting {server}");
     let (address, mut last) = (nodes.address(node), String::new());
-    let connected = timeout(PATIENCE, async {
+    let connected = timeout(STEP_TIMEOUT, async {
         loop {
             nodes.check(node)?;
             match Client::connect(&address, nodes.access()).await {
                 Ok(client) => return Ok(client),
                 Err(error) => last = error.to_string(),
             }
-            sleep(REST).await;
+            sleep(RETRY_DELAY).await;
         }
     });
     let client = connected.await.unwrap_or_else(|_| Err(hung(&step, last)))?;
-    nodes.expect(node);
+    nodes.monitor(node);
     Ok(client)
 }
 
@@ -371,9 +371,11 @@ pub(super) async fn ready(nodes: &Nodes, node: usize) -> Result<Client, DemoErro
 pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Result<View, DemoError> {
     let server = client.server().to_owned();
     loop {
-        match timeout(PATIENCE, client.info(stream)).await {
+        match timeout(STEP_TIMEOUT, client.info(stream)).await {
             Ok(Ok(info)) => return Ok(View::from_json(&info)),
-            Ok(Err(ClientError::Refused(error))) if passes(&error) => sleep(REST).await,
+            Ok(Err(ClientError::Refused(error))) if is_transient(&error) => {
+                sleep(RETRY_DELAY).await
+            }
             Ok(Err(why)) => return Err(client_error(step, why)),
             Err(_) => return Err(hung(step, format!("{server} does not answer"))),
         }
@@ -381,7 +383,7 @@ pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Resul
 }
 
 /// Whether another node, or the same a little later, may do what this one refused.
-pub(super) fn passes(error: &ApiError) -> bool {
+pub(super) fn is_transient(error: &ApiError) -> bool {
     error.is(&ApiError::CLUSTER_NOT_LEADER)
         || error.is(&ApiError::CLUSTER_NOT_AVAIL)
         || error.is(&ApiError::INSUFFICIENT_RESOURCES)
@@ -392,5 +394,5 @@ pub(super) fn client_error(step: &str, why: ClientError) -> DemoError {
 }
 
 pub(super) fn hung(step: &str, how: String) -> DemoError {
-    DemoError::Hung { step: step.into(), patience: PATIENCE, how }
+    DemoError::Hung { step: step.into(), patience: STEP_TIMEOUT, how }
 }

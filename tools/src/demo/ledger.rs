@@ -10,7 +10,7 @@ pub(super) const DELETED_EVERY: u64 = 97;
 
 /// What the client knows of every message, by number.
 #[derive(Debug)]
-pub(super) struct Record {
+pub(super) struct Ledger {
     entries: Vec<Entry>,
     acked: u64,
     highest: u64,
@@ -31,7 +31,7 @@ pub(super) struct Entry {
     pub(super) hash: u64,
 }
 
-impl Record {
+impl Ledger {
     /// An empty record with memory for so many messages.
     pub(super) fn new(messages: u64) -> Self {
         Self {
@@ -53,16 +53,16 @@ impl Record {
     /// A message was acknowledged; whether that is news.
     pub(super) fn acknowledged(&mut self, number: u64, sequence: u64, repeated: bool) -> bool {
         let Some(entry) =
-            usize::try_from(number).ok().and_then(|place| self.entries.get_mut(place))
+            usize::try_from(number).ok().and_then(|index| self.entries.get_mut(index))
         else {
             return false;
         };
-        let news = entry.sequence == 0;
+        let is_new = entry.sequence == 0;
         entry.sequence = sequence;
-        self.acked += u64::from(news);
+        self.acked += u64::from(is_new);
         self.highest = self.highest.max(sequence);
         self.repeated += u64::from(repeated);
-        news
+        is_new
     }
 
     /// All messages of the deleted sequences are gone up to this one.
@@ -126,25 +126,25 @@ mod tests {
 
     #[test]
     fn an_acknowledgement_counts_once() {
-        let mut record = Record::new(2);
-        record.sent(7);
-        record.sent(8);
-        assert!(record.acknowledged(1, 5, false));
-        assert!(!record.acknowledged(1, 5, true));
-        assert!(!record.acknowledged(2, 6, false));
-        assert_eq!((record.sent_count(), record.acked(), record.repeated()), (2, 1, 1));
-        assert_eq!(record.get(0), Some(Entry { sequence: 0, hash: 7 }));
-        assert_eq!(record.get(1), Some(Entry { sequence: 5, hash: 8 }));
-        assert_eq!(record.get(2), None);
+        let mut ledger = Ledger::new(2);
+        ledger.sent(7);
+        ledger.sent(8);
+        assert!(ledger.acknowledged(1, 5, false));
+        assert!(!ledger.acknowledged(1, 5, true));
+        assert!(!ledger.acknowledged(2, 6, false));
+        assert_eq!((ledger.sent_count(), ledger.acked(), ledger.repeated()), (2, 1, 1));
+        assert_eq!(ledger.get(0), Some(Entry { sequence: 0, hash: 7 }));
+        assert_eq!(ledger.get(1), Some(Entry { sequence: 5, hash: 8 }));
+        assert_eq!(ledger.get(2), None);
     }
 
     #[test]
     fn removals_end_where_they_were_asked_to() {
-        let mut record = Record::new(0);
-        assert!(!record.is_removed(0, 97));
-        record.deleted(2 * 97);
-        record.purged(13, 150);
-        let removed: Vec<u64> = (1..=400).filter(|n| record.is_removed(n + 2, *n)).collect();
+        let mut ledger = Ledger::new(0);
+        assert!(!ledger.is_removed(0, 97));
+        ledger.deleted(2 * 97);
+        ledger.purged(13, 150);
+        let removed: Vec<u64> = (1..=400).filter(|n| ledger.is_removed(n + 2, *n)).collect();
         assert_eq!(removed, [11, 97, 111, 194]);
     }
 }

@@ -37,14 +37,14 @@ use crate::clock::Clock;
 use crate::transport::certificates::CertificateError;
 use crate::transport::tls::TlsError;
 
-use bounded::{Bounded, Held};
-use faults::{Measured, Trouble, ready};
-use ledger::Record;
+use bounded::{Bounded, ExpectedState};
+use faults::{FaultInjector, FaultMetrics, ready};
+use ledger::Ledger;
 use nodes::{ELECTION_MAX, Nodes, SERVERS};
-use progress::Course;
-use publishing::{Publishing, Undisturbed, WINDOW};
-use reporter::{Story, spoken};
-use run_dir::Folder;
+use progress::ProgressGate;
+use publishing::{Baseline, Publishing, WINDOW};
+use reporter::{Reporter, format_duration};
+use run_dir::RunDir;
 use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};
@@ -53,9 +53,9 @@ pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Sum
 pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
 /// How often all nodes are started, on other ports each time, before it is given up.
-const STARTS: usize = 5;
+const MAX_STARTS: usize = 5;
 /// How long the first leader may take.
-const FIRST_LEADER: Duration = Duration::from_secs(30);
+const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How a demo is run.
 #[derive(Clone, Debug)]
@@ -154,26 +154,26 @@ pub enum DemoError {
 /// Must be called inside a tokio runtime with I/O and time; one of a single thread is best.
 pub async fn run(options: Options, clock: Clock) -> Ending {
     let mut summary = Summary::default();
-    let story = Story::begin(clock, options.quiet_stdout);
-    let folder = match Folder::make(options.dir.as_deref()) {
-        Ok(folder) => folder,
+    let reporter = Reporter::new(clock, options.quiet_stdout);
+    let dir = match RunDir::create(options.dir.as_deref()) {
+        Ok(dir) => dir,
         Err(error) => return Ending { summary, folder: None, error: Some(error) },
     };
-    let play = Play { clock, story: &story, options: &options, folder: &folder };
-    let played = tokio::select! {
-        played = play.play(&mut summary) => played,
+    let demo = Demo { clock, reporter: &reporter, options: &options, dir: &dir };
+    let result = tokio::select! {
+        result = demo.run(&mut summary) => result,
         error = interrupted() => Err(error),
     };
-    let (sound, mut error) = match played {
-        Ok(verdict) => (verdict.is_sound(), None),
+    let (verified, mut error) = match result {
+        Ok(verdict) => (verdict.is_verified(), None),
         Err(error) => (false, Some(error)),
     };
-    summary.verified = sound;
+    summary.verified = verified;
     let interrupted = matches!(error, Some(DemoError::Interrupted(_) | DemoError::Input(_)));
-    if options.keep || !sound && !interrupted {
-        return Ending { summary, folder: Some(folder.keep()), error };
+    if options.keep || !verified && !interrupted {
+        return Ending { summary, folder: Some(dir.keep()), error };
     }
-    if let Err(why) = folder.remove() {
+    if let Err(why) = dir.remove() {
         summary.verified = false;
         error = error.or(Some(why));
     }
@@ -196,32 +196,32 @@ async fn interrupted() -> DemoError {
 
 /// What every act needs.
 #[derive(Clone, Copy)]
-struct Play<'a> {
+struct Demo<'a> {
     clock: Clock,
-    story: &'a Story,
+    reporter: &'a Reporter,
     options: &'a Options,
-    folder: &'a Folder,
+    dir: &'a RunDir,
 }
 
-impl Play<'_> {
-    async fn play(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
-        let workload = Workload::survey(self.options.source.clone())?;
+impl Demo<'_> {
+    async fn run(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
+        let workload = Workload::new(self.options.source.clone())?;
         let now = self.clock.now();
         let nodes = Nodes::prepare(
-            self.folder.path(),
+            self.dir.path(),
             &self.options.program,
             self.options.between.clone(),
             now,
         )?;
         self.start(&nodes).await?;
-        let record = RefCell::new(Record::new(workload.messages()));
-        let held = tokio::select! {
-            published = self.publish(&nodes, &workload, &record, summary) => published?,
+        let ledger = RefCell::new(Ledger::new(workload.messages()));
+        let expected = tokio::select! {
+            published = self.publish(&nodes, &workload, &ledger, summary) => published?,
             error = nodes.watch() => return Err(error),
         };
-        let record = record.into_inner();
+        let ledger = ledger.into_inner();
         let verdict = tokio::select! {
-            compared = self.compare(&nodes, &record, &held) => compared?,
+            compared = self.compare(&nodes, &ledger, &expected) => compared?,
             error = nodes.watch() => return Err(error),
         };
         nodes.stop_all().await?;
@@ -243,22 +243,22 @@ impl Play<'_> {
             }
             match ready_all {
                 Ok(()) => break,
-                Err(error) if starts < STARTS && Nodes::port_taken(&error) => nodes.clear()?,
+                Err(error) if starts < MAX_STARTS && Nodes::port_taken(&error) => nodes.clear()?,
                 Err(error) => return Err(error),
             }
             starts += 1;
         }
         let addresses: Vec<_> = nodes.addresses().iter().map(ToString::to_string).collect();
-        let folder = self.folder.path().display();
-        self.story.line(&format!("started {}; data in {folder}", addresses.join(", ")));
+        let dir = self.dir.path().display();
+        self.reporter.line(&format!("started {}; data in {dir}", addresses.join(", ")));
         let (addresses, access) = (nodes.addresses(), nodes.access());
         let leader = tokio::select! {
-            found = Client::connect_to_leader(&addresses, access, STREAM, FIRST_LEADER) => {
+            found = Client::connect_to_leader(&addresses, access, STREAM, FIRST_LEADER_TIMEOUT) => {
                 found.map_err(|why| DemoError::Client { step: "electing a leader".into(), why })?
             }
             error = nodes.watch() => return Err(error),
         };
-        self.story.line(&format!("{} leads", leader.server()));
+        self.reporter.line(&format!("{} leads", leader.server()));
         Ok(())
     }
 
@@ -267,11 +267,11 @@ impl Play<'_> {
         &self,
         nodes: &Nodes,
         workload: &Workload,
-        record: &RefCell<Record>,
+        ledger: &RefCell<Ledger>,
         summary: &mut Summary,
-    ) -> Result<Held, DemoError> {
+    ) -> Result<ExpectedState, DemoError> {
         let (what, window) = (workload.describe(), HumanCount(WINDOW as u64));
-        self.story.line(&format!(
+        self.reporter.line(&format!(
             "publishing {what} to {SUBJECTS} subjects, at most {window} of them unacknowledged"
         ));
         let settings = PublisherSettings {
@@ -280,87 +280,90 @@ impl Play<'_> {
             ..PublisherSettings::default()
         };
         let publisher = Publisher::new(nodes.addresses(), nodes.access().clone(), STREAM, settings);
-        let (clock, story) = (self.clock, self.story);
-        let course = &Course::new(workload.messages());
-        let undisturbed = &RefCell::new(None);
+        let (clock, reporter) = (self.clock, self.reporter);
+        let gate = &ProgressGate::new(workload.messages());
+        let baseline = &RefCell::new(None);
         let messages = workload.begin()?;
         let publishing =
-            Publishing { clock, course, record, undisturbed, publisher, messages, story };
-        let trouble = Trouble { clock, story, nodes, course, record };
-        let bar = story.bar("published", workload.messages());
-        let bounded = Bounded { story, nodes, course };
-        let played = tokio::try_join!(publishing.run(bar), trouble.run(), bounded.run());
-        let record = record.borrow();
-        (summary.published, summary.acked) = (record.sent_count(), record.acked());
-        if let Some(undisturbed) = &*undisturbed.borrow() {
-            summary.publish = publish_figures(undisturbed);
+            Publishing { clock, gate, ledger, baseline, publisher, messages, reporter };
+        let injector = FaultInjector { clock, reporter, nodes, gate, ledger };
+        let bar = reporter.bar("published", workload.messages());
+        let bounded = Bounded { reporter, nodes, gate };
+        let result = tokio::try_join!(publishing.run(bar), injector.run(), bounded.run());
+        let ledger = ledger.borrow();
+        (summary.published, summary.acked) = (ledger.sent_count(), ledger.acked());
+        if let Some(baseline) = &*baseline.borrow() {
+            summary.publish = publish_figures(baseline);
         }
-        let ((), Measured { catchup, failover }, held) = played?;
-        summary.bounded = bounded_figures(&held);
+        let ((), FaultMetrics { catchup, failover }, expected) = result?;
+        summary.bounded = bounded_figures(&expected);
         summary.catchup = CatchupFigures {
             messages: catchup.done,
             bytes: catchup.bytes,
             seconds: catchup.milliseconds as f64 / 1e3,
         };
         summary.failover = Failover { milliseconds: rounded(failover.as_secs_f64() * 1e3) };
-        let (acked, repeated) = (HumanCount(record.acked()), HumanCount(record.repeated()));
-        story.line(&format!(
+        let (acked, repeated) = (HumanCount(ledger.acked()), HumanCount(ledger.repeated()));
+        reporter.line(&format!(
             "all {acked} messages are acknowledged; {repeated} were sent twice and stored once"
         ));
-        bounded.tell(&held);
-        Ok(held)
+        bounded.report(&expected);
+        Ok(expected)
     }
 
     /// Reads every replica and compares.
     async fn compare(
         &self,
         nodes: &Nodes,
-        record: &Record,
-        held: &Held,
+        ledger: &Ledger,
+        expected: &ExpectedState,
     ) -> Result<Verdict, DemoError> {
-        let begun = self.clock.now();
-        for (stream, last) in [(STREAM, record.highest_sequence()), (bounded::STREAM, held.last())]
+        let started = self.clock.now();
+        for (stream, last) in
+            [(STREAM, ledger.highest_sequence()), (bounded::STREAM, expected.last())]
         {
-            readback::settle(self.clock, self.story, nodes, stream, last).await?;
+            readback::settle(self.clock, self.reporter, nodes, stream, last).await?;
         }
         let mut replicas = Vec::new();
         for node in 0..SERVERS.len() {
-            replicas.push(readback::read_replica(self.story, nodes, node, record).await?);
+            replicas.push(readback::read_replica(self.reporter, nodes, node, ledger).await?);
         }
-        let mut verdict = verify::compare(record, &replicas);
+        let mut verdict = verify::compare(ledger, &replicas);
         let mut bounded = Vec::new();
         for node in 0..SERVERS.len() {
             let mut messages = Vec::new();
             let take = |message| messages.push(message);
-            let view = readback::read_all(self.story, nodes, node, bounded::STREAM, take).await?;
+            let view =
+                readback::read_all(self.reporter, nodes, node, bounded::STREAM, take).await?;
             bounded.push((view, messages));
         }
-        verdict.failures.append(&mut held.compare(&bounded));
-        let took = spoken(self.clock.now().since(begun));
-        self.story.line(&format!("read and compared all three replicas of both streams in {took}"));
+        verdict.failures.append(&mut expected.compare(&bounded));
+        let took = format_duration(self.clock.now().since(started));
+        self.reporter
+            .line(&format!("read and compared all three replicas of both streams in {took}"));
         for failure in &verdict.failures {
-            self.story.line(&format!("WRONG: {failure}"));
+            self.reporter.line(&format!("WRONG: {failure}"));
         }
         Ok(verdict)
     }
 }
 
-fn bounded_figures(held: &Held) -> BoundedFigures {
+fn bounded_figures(expected: &ExpectedState) -> BoundedFigures {
     BoundedFigures {
-        batches_committed: held.committed,
-        batches_abandoned: held.abandoned,
-        batches_refused: held.refused,
-        evicted: held.evicted,
-        purged: held.purged,
-        messages: held.count(),
+        batches_committed: expected.committed,
+        batches_abandoned: expected.abandoned,
+        batches_refused: expected.refused,
+        evicted: expected.evicted,
+        purged: expected.purged,
+        messages: expected.count(),
     }
 }
 
-fn publish_figures(undisturbed: &Undisturbed) -> Publish {
+fn publish_figures(baseline: &Baseline) -> Publish {
     Publish {
-        messages_per_second: undisturbed.messages_per_second().round(),
-        p50_milliseconds: rounded(undisturbed.p50_milliseconds),
-        p99_milliseconds: rounded(undisturbed.p99_milliseconds),
+        messages_per_second: baseline.messages_per_second().round(),
+        p50_milliseconds: rounded(baseline.p50_milliseconds),
+        p99_milliseconds: rounded(baseline.p99_milliseconds),
     }
 }
 

@@ -37,11 +37,11 @@ catchup_retry = \"500ms\"
 /// The longest time without a leader after which one of them stands for election.
 pub(super) const ELECTION_MAX: Duration = Duration::from_secs(1);
 /// How often a process is looked at that ought to end.
-const END_PAUSE: Duration = Duration::from_millis(2);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often processes are looked at that ought not to end.
-const WATCH_PAUSE: Duration = Duration::from_millis(200);
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a process may take to end.
-const END_PATIENCE: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Lines of a node's log that are shown when it ended by itself.
 const LOG_LINES: usize = 5;
 /// What a node says whose port is taken.
@@ -50,11 +50,11 @@ const PORT_TAKEN: &str = "cannot listen on";
 /// All three nodes.
 #[derive(Debug)]
 pub(super) struct Nodes {
-    folder: PathBuf,
+    dir: PathBuf,
     program: PathBuf,
     cluster: String,
     /// The NATS server through which the nodes reach each other, if they do not dial.
-    between: Option<String>,
+    nats_url: Option<String>,
     access: Access,
     nodes: [Node; 3],
 }
@@ -65,7 +65,7 @@ struct Node {
     address: Cell<SocketAddr>,
     child: RefCell<Option<Child>>,
     /// Whether it must not end by itself.
-    expected: Cell<bool>,
+    monitored: Cell<bool>,
     /// The most memory that any of its processes had, in bytes.
     peak: Cell<Option<u64>>,
 }
@@ -73,12 +73,12 @@ struct Node {
 impl Nodes {
     /// Makes certificates in the folder. Nothing is started yet.
     pub(super) fn prepare(
-        folder: &Path,
+        dir: &Path,
         program: &Path,
-        between: Option<String>,
+        nats_url: Option<String>,
         now: Time,
     ) -> Result<Self, DemoError> {
-        let certificates = folder.join("certificates");
+        let certificates = dir.join("certificates");
         let authority = Authority::open(&certificates, now, 365)?;
         for server in SERVERS {
             authority.certify_server(server, &[])?;
@@ -87,15 +87,15 @@ impl Nodes {
         // Nodes of another demo that got hold of one of the ports must not be mistaken for ours.
         let cluster = format!("demo-{}", std::process::id());
         let access = Access { name: "demo".into(), cluster: cluster.clone(), security };
-        let nowhere = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let unassigned = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let node = || Node {
-            address: Cell::new(nowhere),
+            address: Cell::new(unassigned),
             child: RefCell::new(None),
-            expected: Cell::new(false),
+            monitored: Cell::new(false),
             peak: Cell::new(None),
         };
-        let (folder, program) = (folder.to_owned(), program.to_owned());
-        Ok(Self { folder, program, cluster, between, access, nodes: [node(), node(), node()] })
+        let (dir, program) = (dir.to_owned(), program.to_owned());
+        Ok(Self { dir, program, cluster, nats_url, access, nodes: [node(), node(), node()] })
     }
 
     /// How a client introduces itself.
@@ -139,11 +139,11 @@ impl Nodes {
     }
 
     fn config_file(&self, node: usize) -> PathBuf {
-        self.folder.join(format!("{}.toml", SERVERS[node]))
+        self.dir.join(format!("{}.toml", SERVERS[node]))
     }
 
     fn log_file(&self, node: usize) -> PathBuf {
-        self.folder.join(format!("{}.log", SERVERS[node]))
+        self.dir.join(format!("{}.log", SERVERS[node]))
     }
 
     /// A node's settings; paths start at the folder of the file.
@@ -156,20 +156,20 @@ impl Nodes {
             addresses.filter(|(name, _)| **name == server).map(|(_, node)| node.address.get());
         let listen: String = own.map(|address| address.to_string()).collect();
         let cluster = &self.cluster;
-        let between = self.between.as_ref().map_or_else(String::new, |url| {
+        let nats_url = self.nats_url.as_ref().map_or_else(String::new, |url| {
             let url = url.escape_default();
             let nats = format!("{{ servers = [\"{url}\"], prefix = \"{cluster}\" }}");
             format!("transport = \"nats\"\nnats = {nats}\n")
         });
         let (stream, subjects) = (bounded::STREAM, bounded::SUBJECT_FILTER);
-        let (most, per_subject) = (bounded::MAX_MESSAGES, bounded::MAX_PER_SUBJECT);
+        let (max_msgs, per_subject) = (bounded::MAX_MESSAGES, bounded::MAX_PER_SUBJECT);
         let bounded = format!(
-            "[[stream]]\nname = \"{stream}\"\nsubjects = [\"{subjects}\"]\nmax_msgs = {most}\n\
+            "[[stream]]\nname = \"{stream}\"\nsubjects = [\"{subjects}\"]\nmax_msgs = {max_msgs}\n\
              max_msgs_per_subject = {per_subject}\nallow_atomic = true\n"
         );
         format!(
             "name = \"{server}\"\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\n\
-             dir = \"{server}\"\n{between}\n[peers]\n{peers}\n\
+             dir = \"{server}\"\n{nats_url}\n[peers]\n{peers}\n\
              [[stream]]\nname = \"{STREAM}\"\nsubjects = [\"{SUBJECT_FILTER}\"]\n\n{bounded}\n\
              [tls]\nca = \"certificates/ca.pem\"\ncertificate = \"certificates/{server}.pem\"\n\
              key = \"certificates/{server}.key\"\n\n[timers]\n{TIMERS}"
@@ -202,7 +202,7 @@ impl Nodes {
     /// Kills a node: SIGKILL, with which it can do nothing any more.
     pub(super) fn kill(&self, node: usize) {
         self.measure(node);
-        self.nodes[node].expected.set(false);
+        self.nodes[node].monitored.set(false);
         if let Some(child) = &mut *self.nodes[node].child.borrow_mut() {
             // It fails only for a process that has ended already.
             let _ = child.kill();
@@ -210,33 +210,33 @@ impl Nodes {
     }
 
     /// Waits until a killed node is gone.
-    pub(super) async fn gone(&self, node: usize) -> Result<(), DemoError> {
+    pub(super) async fn wait_for_exit(&self, node: usize) -> Result<(), DemoError> {
         let mut waited = Duration::ZERO;
         while !self.reap(node)? {
-            if waited >= END_PATIENCE {
+            if waited >= EXIT_TIMEOUT {
                 let server = SERVERS[node];
                 return Err(DemoError::Hung {
                     step: format!("ending {server}"),
-                    patience: END_PATIENCE,
+                    patience: EXIT_TIMEOUT,
                     how: "the process is still there".into(),
                 });
             }
-            sleep(END_PAUSE).await;
-            waited += END_PAUSE;
+            sleep(EXIT_POLL_INTERVAL).await;
+            waited += EXIT_POLL_INTERVAL;
         }
         Ok(())
     }
 
     /// Whether the process has ended; then it is forgotten.
     fn reap(&self, node: usize) -> Result<bool, DemoError> {
-        let ended = self.has_ended(node)?;
+        let ended = self.exit_status(node)?;
         if ended.is_some() {
             self.nodes[node].child.replace(None);
         }
         Ok(self.nodes[node].child.borrow().is_none())
     }
 
-    fn has_ended(&self, node: usize) -> Result<Option<ExitStatus>, DemoError> {
+    fn exit_status(&self, node: usize) -> Result<Option<ExitStatus>, DemoError> {
         match &mut *self.nodes[node].child.borrow_mut() {
             Some(child) => child.try_wait().map_err(|why| file_error(&self.program, why)),
             None => Ok(None),
@@ -247,38 +247,38 @@ impl Nodes {
     pub(super) async fn stop_all(&self) -> Result<(), DemoError> {
         for node in 0..SERVERS.len() {
             self.measure(node);
-            self.nodes[node].expected.set(false);
+            self.nodes[node].monitored.set(false);
             if let Some(child) = &mut *self.nodes[node].child.borrow_mut() {
                 drop(child.stdin.take());
             }
         }
         for node in 0..SERVERS.len() {
-            self.gone(node).await?;
+            self.wait_for_exit(node).await?;
         }
         Ok(())
     }
 
     /// From now on the node must not end by itself.
-    pub(super) fn expect(&self, node: usize) {
-        self.nodes[node].expected.set(true);
+    pub(super) fn monitor(&self, node: usize) {
+        self.nodes[node].monitored.set(true);
     }
 
     /// Fails as soon as a node ends by itself.
     pub(super) async fn watch(&self) -> DemoError {
         loop {
-            for node in (0..SERVERS.len()).filter(|node| self.nodes[*node].expected.get()) {
+            for node in (0..SERVERS.len()).filter(|node| self.nodes[*node].monitored.get()) {
                 if let Err(error) = self.check(node) {
                     return error;
                 }
                 self.measure(node);
             }
-            sleep(WATCH_PAUSE).await;
+            sleep(WATCH_INTERVAL).await;
         }
     }
 
     /// An error if the process has ended.
     pub(super) fn check(&self, node: usize) -> Result<(), DemoError> {
-        match self.has_ended(node)? {
+        match self.exit_status(node)? {
             Some(status) => {
                 let log = self.log_tail(node);
                 Err(DemoError::Ended { server: SERVERS[node], status, log })
@@ -295,8 +295,8 @@ impl Nodes {
     /// Ends all at once and removes what they wrote.
     pub(super) fn clear(&self) -> Result<(), DemoError> {
         for (node, server) in SERVERS.iter().enumerate() {
-            self.nodes[node].end();
-            for path in [self.folder.join(server), self.log_file(node)] {
+            self.nodes[node].terminate();
+            for path in [self.dir.join(server), self.log_file(node)] {
                 let removed =
                     if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
                 if let Err(why) = removed
@@ -332,8 +332,8 @@ impl Nodes {
 
 impl Node {
     /// Ends the process, whatever it does.
-    fn end(&self) {
-        self.expected.set(false);
+    fn terminate(&self) {
+        self.monitored.set(false);
         if let Some(mut child) = self.child.take() {
             // Both fail only for a process that has ended already.
             let _ = child.kill();
@@ -344,7 +344,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.end();
+        self.terminate();
     }
 }
 
@@ -368,16 +368,16 @@ mod tests {
 
     #[test]
     fn nodes_understand_their_settings() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary folder");
         let now = Clock::start().now();
         let nodes =
-            Nodes::prepare(folder.path(), Path::new("/none"), None, now).expect("certificates");
+            Nodes::prepare(dir.path(), Path::new("/none"), None, now).expect("certificates");
         let error = nodes.start_all().expect_err("no such program").to_string();
         assert!(error.starts_with("/none: "), "{error}");
         let mut seen = std::collections::BTreeSet::new();
         for (node, server) in SERVERS.iter().enumerate() {
-            let given = Given::read(&nodes.config_file(node)).expect("TOML");
-            let settings = Settings::try_from(given).expect("sound settings");
+            let raw = Given::read(&nodes.config_file(node)).expect("TOML");
+            let settings = Settings::try_from(raw).expect("sound settings");
             assert_eq!(settings.name, *server);
             assert_eq!(settings.listen, nodes.address(node).address);
             assert_eq!(settings.peers.len(), 2);

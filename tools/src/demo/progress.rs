@@ -24,11 +24,11 @@ pub(super) const LEADER_KILLED: u64 = 75;
 const BEFORE_FOLLOWER_KILLED: u64 = 45;
 const BEFORE_LEADER_KILLED: u64 = 90;
 /// The time in which all but a third or so of a share is used up while it lasts.
-const SLOWING: Duration = Duration::from_secs(2);
+const THROTTLE_TIME_CONSTANT: Duration = Duration::from_secs(2);
 
 /// Between the publisher and those who disturb it.
 #[derive(Debug)]
-pub(super) struct Course {
+pub(super) struct ProgressGate {
     messages: u64,
     limit: Cell<Limit>,
     /// How many messages are acknowledged.
@@ -48,16 +48,16 @@ pub(super) struct Course {
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Limit {
     /// Up to here.
-    Free(u64),
+    Fixed(u64),
     /// Ever more slowly from here at this time, and never beyond there.
-    Slowed { from: u64, since: Time, to: u64 },
+    Throttled { from: u64, since: Time, to: u64 },
 }
 
-impl Course {
+impl ProgressGate {
     pub(super) fn new(messages: u64) -> Self {
-        let course = Self {
+        let gate = Self {
             messages,
-            limit: Cell::new(Limit::Free(0)),
+            limit: Cell::new(Limit::Fixed(0)),
             acked: watch::Sender::new(0),
             highest: Cell::new(0),
             leader: RefCell::new(None),
@@ -65,8 +65,8 @@ impl Course {
             killed: Cell::new(None),
             failover: Cell::new(None),
         };
-        course.limit.set(Limit::Free(course.share(BEFORE_FOLLOWER_KILLED)));
-        course
+        gate.limit.set(Limit::Fixed(gate.percent(BEFORE_FOLLOWER_KILLED)));
+        gate
     }
 
     /// How many messages there are.
@@ -75,16 +75,16 @@ impl Course {
     }
 
     /// So many percent of all messages.
-    pub(super) fn share(&self, percent: u64) -> u64 {
+    pub(super) fn percent(&self, percent: u64) -> u64 {
         (u128::from(self.messages) * u128::from(percent) / 100) as u64
     }
 
     /// How many messages may have been sent by now.
     pub(super) fn allowed(&self, now: Time) -> u64 {
         match self.limit.get() {
-            Limit::Free(to) => to,
-            Limit::Slowed { from, since, to } => {
-                let elapsed = now.since(since).as_secs_f64() / SLOWING.as_secs_f64();
+            Limit::Fixed(to) => to,
+            Limit::Throttled { from, since, to } => {
+                let elapsed = now.since(since).as_secs_f64() / THROTTLE_TIME_CONSTANT.as_secs_f64();
                 let used = 1.0 - (-elapsed).exp();
                 from + (to.saturating_sub(from) as f64 * used) as u64
             }
@@ -92,20 +92,20 @@ impl Course {
     }
 
     /// A follower is away: go on slowly until it is back.
-    pub(super) fn follower_away(&self, now: Time) {
-        let from = self.allowed(now).min(self.acked().max(self.share(FOLLOWER_KILLED)));
-        self.limit.set(Limit::Slowed { from, since: now, to: self.share(LEADER_KILLED) });
+    pub(super) fn follower_killed(&self, now: Time) {
+        let from = self.allowed(now).min(self.acked().max(self.percent(FOLLOWER_KILLED)));
+        self.limit.set(Limit::Throttled { from, since: now, to: self.percent(LEADER_KILLED) });
     }
 
     /// The follower is back: go on up to where the leader must be killed.
-    pub(super) fn follower_back(&self) {
-        self.limit.set(Limit::Free(self.share(BEFORE_LEADER_KILLED)));
+    pub(super) fn follower_recovered(&self) {
+        self.limit.set(Limit::Fixed(self.percent(BEFORE_LEADER_KILLED)));
     }
 
     /// The leader was killed: there is nothing to wait for any more.
     pub(super) fn leader_killed(&self, now: Time) {
         self.killed.set(Some((now, self.leaders.get())));
-        self.limit.set(Limit::Free(self.messages));
+        self.limit.set(Limit::Fixed(self.messages));
     }
 
     /// How many messages are acknowledged.
@@ -119,7 +119,7 @@ impl Course {
     }
 
     /// Waits until so many messages are acknowledged, however long that takes.
-    pub(super) async fn reaches(&self, acked: u64) -> Result<(), DemoError> {
+    pub(super) async fn wait_for_acked(&self, acked: u64) -> Result<(), DemoError> {
         // The sender lives as long as this borrow, so it cannot be gone.
         let reached = self.acked.subscribe().wait_for(|now| *now >= acked).await.is_ok();
         if reached { Ok(()) } else { Err(DemoError::Input("the publisher is gone".into())) }
@@ -151,28 +151,28 @@ mod tests {
     #[test]
     fn each_event_has_room_before_and_behind_it() {
         for messages in [100, 101, 5000, 200_000, u64::MAX / 2] {
-            let course = Course::new(messages);
-            let first = course.allowed(at(0));
-            assert!(first >= course.share(FOLLOWER_KILLED) && first < messages);
-            course.set_acked(course.share(FOLLOWER_KILLED));
-            course.follower_away(at(10));
-            let away = course.allowed(at(1_000));
-            assert!(away >= course.share(FOLLOWER_RESTARTED), "{away} of {messages}");
-            assert!(away <= course.share(LEADER_KILLED), "{away} of {messages}");
-            course.follower_back();
-            let back = course.allowed(at(1_001));
-            assert!(back >= course.share(LEADER_KILLED) && back < messages);
-            course.leader_killed(at(1_002));
-            assert_eq!(course.allowed(at(1_002)), messages);
+            let gate = ProgressGate::new(messages);
+            let first = gate.allowed(at(0));
+            assert!(first >= gate.percent(FOLLOWER_KILLED) && first < messages);
+            gate.set_acked(gate.percent(FOLLOWER_KILLED));
+            gate.follower_killed(at(10));
+            let away = gate.allowed(at(1_000));
+            assert!(away >= gate.percent(FOLLOWER_RESTARTED), "{away} of {messages}");
+            assert!(away <= gate.percent(LEADER_KILLED), "{away} of {messages}");
+            gate.follower_recovered();
+            let back = gate.allowed(at(1_001));
+            assert!(back >= gate.percent(LEADER_KILLED) && back < messages);
+            gate.leader_killed(at(1_002));
+            assert_eq!(gate.allowed(at(1_002)), messages);
         }
     }
 
     #[test]
     fn while_a_follower_is_away_publishing_slows_down_and_does_not_stop() {
-        let course = Course::new(1_000_000);
-        course.set_acked(400_000);
-        course.follower_away(at(10));
-        let steps: Vec<u64> = (10..18).map(|second| course.allowed(at(second))).collect();
+        let gate = ProgressGate::new(1_000_000);
+        gate.set_acked(400_000);
+        gate.follower_killed(at(10));
+        let steps: Vec<u64> = (10..18).map(|second| gate.allowed(at(second))).collect();
         let rates: Vec<u64> = steps.windows(2).map(|pair| pair[1] - pair[0]).collect();
         assert_eq!(steps[0], 400_000);
         assert!(rates.windows(2).all(|pair| pair[0] > pair[1] && pair[1] > 0), "{rates:?}");

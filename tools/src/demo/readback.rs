@@ -9,29 +9,29 @@ use tokio::time::{sleep, timeout};
 
 use super::DemoError;
 use super::faults::{ready, view};
-use super::ledger::Record;
+use super::ledger::Ledger;
 use super::nodes::{Nodes, SERVERS};
 use super::replica::View;
-use super::reporter::Story;
+use super::reporter::Reporter;
 use super::verify::{ReplicaCheck, ReplicaFindings};
 use super::workload::STREAM;
 use crate::client::Client;
 use crate::clock::Clock;
 
 /// How long replicas may differ with nothing happening, and how long a read may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// How often they are asked.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages of one read.
-const MESSAGES: usize = 4096;
+const READ_MESSAGES: usize = 4096;
 /// Bytes of one read.
-const BYTES: ByteCount = ByteCount::new(1024 * 1024);
+const READ_BYTES: ByteCount = ByteCount::new(1024 * 1024);
 
 /// Waits until all replicas say that they hold the same; if that does not come, the comparison
 /// will tell what is different.
 pub(super) async fn settle(
     clock: Clock,
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     stream: &str,
     highest: u64,
@@ -45,20 +45,20 @@ pub(super) async fn settle(
         };
         if views.iter().all(|view| same(view) && view.last >= highest) {
             let count = HumanCount(views.first().map_or(0, |view| view.messages));
-            story.line(&format!(
+            reporter.line(&format!(
                 "all three replicas of {stream} have settled, with {count} messages each"
             ));
             return Ok(());
         }
         if views != seen {
             (seen, changed) = (views, clock.now());
-        } else if clock.now().since(changed) > PATIENCE {
-            story.line(&format!(
+        } else if clock.now().since(changed) > TIMEOUT {
+            reporter.line(&format!(
                 "the replicas of {stream} do not come to agree; reading them all the same"
             ));
             return Ok(());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -80,19 +80,19 @@ async fn views(clients: &mut [Client], stream: &str) -> Result<Vec<View>, DemoEr
 
 /// Reads one replica of the stream from its first message to its last, against the record.
 pub(super) async fn read_replica(
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     node: usize,
-    record: &Record,
+    ledger: &Ledger,
 ) -> Result<ReplicaFindings, DemoError> {
-    let mut check = ReplicaCheck::new(record);
-    let view = read_all(story, nodes, node, STREAM, |message| check.take(&message)).await?;
+    let mut check = ReplicaCheck::new(ledger);
+    let view = read_all(reporter, nodes, node, STREAM, |message| check.take(&message)).await?;
     Ok(check.finish(SERVERS[node], view))
 }
 
 /// Hands on every message of a node's replica, in order; what the node says of it.
 pub(super) async fn read_all(
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     node: usize,
     stream: &str,
@@ -102,17 +102,18 @@ pub(super) async fn read_all(
     let step = format!("reading {server}");
     let mut client = ready(nodes, node).await?;
     let view = view(&mut client, stream, &step).await?;
-    let bar = story.bar(&format!("reading {server}"), view.messages);
+    let bar = reporter.bar(&format!("reading {server}"), view.messages);
     let (mut from, mut read) = (Some(Sequence::new(1)), 0);
     while let Some(first) = from {
-        let asked = timeout(PATIENCE, client.read(stream, first, MESSAGES, BYTES)).await;
-        let (messages, next) = match asked {
+        let response =
+            timeout(TIMEOUT, client.read(stream, first, READ_MESSAGES, READ_BYTES)).await;
+        let (messages, next) = match response {
             Ok(answered) => {
                 answered.map_err(|why| DemoError::Client { step: step.clone(), why })?
             }
             Err(_) => {
                 let how = format!("{server} does not answer a read at {first}");
-                return Err(DemoError::Hung { step, patience: PATIENCE, how });
+                return Err(DemoError::Hung { step, patience: TIMEOUT, how });
             }
         };
         read += messages.len() as u64;

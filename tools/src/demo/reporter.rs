@@ -13,32 +13,32 @@ use jetwake::time::Time;
 use crate::clock::Clock;
 
 /// How often a bar is drawn, each second.
-const DRAWN: u8 = 10;
+const REDRAW_HZ: u8 = 10;
 /// Where there are no bars, a line says how far something is that takes longer than this, each time.
-const TOLD_EVERY: Duration = Duration::from_secs(1);
+const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tells the story.
 #[derive(Debug)]
-pub(super) struct Story {
+pub(super) struct Reporter {
     clock: Clock,
-    begun: Time,
+    started: Time,
     /// Whether stdout is kept for the result.
-    aside: bool,
+    use_stderr: bool,
     bars: Option<MultiProgress>,
 }
 
-impl Story {
+impl Reporter {
     /// Begins the story.
-    pub(super) fn begin(clock: Clock, aside: bool) -> Self {
-        let bars = std::io::stderr()
-            .is_terminal()
-            .then(|| MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(DRAWN)));
-        Self { clock, begun: clock.now(), aside, bars }
+    pub(super) fn new(clock: Clock, use_stderr: bool) -> Self {
+        let bars = std::io::stderr().is_terminal().then(|| {
+            MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ))
+        });
+        Self { clock, started: clock.now(), use_stderr, bars }
     }
 
     /// Tells one event.
     pub(super) fn line(&self, text: &str) {
-        let time = self.clock.now().since(self.begun).as_secs_f64();
+        let time = self.clock.now().since(self.started).as_secs_f64();
         self.print(&format!("{time:6.1} s  {text}"));
     }
 
@@ -46,7 +46,7 @@ impl Story {
     pub(super) fn print(&self, text: &str) {
         let print = || {
             // Whoever reads our output may have read enough; the result counts.
-            let _ = if self.aside {
+            let _ = if self.use_stderr {
                 writeln!(std::io::stderr(), "{text}")
             } else {
                 writeln!(std::io::stdout(), "{text}")
@@ -59,14 +59,20 @@ impl Story {
     }
 
     /// Begins something that can be measured.
-    pub(super) fn bar(&self, what: &str, whole: u64) -> Bar<'_> {
+    pub(super) fn bar(&self, label: &str, total: u64) -> Bar<'_> {
         let bar = self.bars.as_ref().map(|bars| {
-            let bar = bars.add(ProgressBar::new(whole));
+            let bar = bars.add(ProgressBar::new(total));
             bar.set_style(style());
-            bar.set_message(what.to_owned());
+            bar.set_message(label.to_owned());
             bar
         });
-        Bar { story: self, what: what.to_owned(), whole, told: Cell::new(self.clock.now()), bar }
+        Bar {
+            reporter: self,
+            label: label.to_owned(),
+            total,
+            last_line: Cell::new(self.clock.now()),
+            bar,
+        }
     }
 }
 
@@ -85,11 +91,11 @@ fn style() -> ProgressStyle {
 /// How far something has come.
 #[derive(Debug)]
 pub(super) struct Bar<'a> {
-    story: &'a Story,
-    what: String,
-    whole: u64,
+    reporter: &'a Reporter,
+    label: String,
+    total: u64,
     /// When it began, or got its last line.
-    told: Cell<Time>,
+    last_line: Cell<Time>,
     bar: Option<ProgressBar>,
 }
 
@@ -99,19 +105,19 @@ impl Bar<'_> {
         if let Some(bar) = &self.bar {
             return bar.set_position(done);
         }
-        let now = self.story.clock.now();
-        if now.since(self.told.get()) >= TOLD_EVERY {
-            self.told.set(now);
-            let (what, done, whole) = (&self.what, HumanCount(done), HumanCount(self.whole));
-            self.story.line(&format!("{what}: {done} of {whole}"));
+        let now = self.reporter.clock.now();
+        if now.since(self.last_line.get()) >= LINE_INTERVAL {
+            self.last_line.set(now);
+            let (label, done, total) = (&self.label, HumanCount(done), HumanCount(self.total));
+            self.reporter.line(&format!("{label}: {done} of {total}"));
         }
     }
 
     /// The whole turns out to be another.
-    pub(super) fn set_whole(&mut self, whole: u64) {
-        self.whole = whole;
+    pub(super) fn set_total(&mut self, total: u64) {
+        self.total = total;
         if let Some(bar) = &self.bar {
-            bar.set_length(whole);
+            bar.set_length(total);
         }
     }
 }
@@ -125,7 +131,7 @@ impl Drop for Bar<'_> {
 }
 
 /// A duration as people say it.
-pub(super) fn spoken(duration: Duration) -> String {
+pub(super) fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }
 }
@@ -136,7 +142,7 @@ mod tests {
 
     #[test]
     fn durations_are_spoken_in_their_own_unit() {
-        assert_eq!(spoken(Duration::from_millis(640)), "640 ms");
-        assert_eq!(spoken(Duration::from_millis(2640)), "2.6 s");
+        assert_eq!(format_duration(Duration::from_millis(640)), "640 ms");
+        assert_eq!(format_duration(Duration::from_millis(2640)), "2.6 s");
     }
 }

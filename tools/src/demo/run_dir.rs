@@ -10,31 +10,31 @@ use super::DemoError;
 
 /// The folder of one demo.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct RunDir {
     dir: TempDir,
     /// The folder around it, if it was made for it.
-    around: Option<PathBuf>,
+    created_parent: Option<PathBuf>,
 }
 
-impl Folder {
+impl RunDir {
     /// Makes a new folder inside of this one, or where the system has its temporary files.
-    pub(super) fn make(inside: Option<&Path>) -> Result<Self, DemoError> {
-        let mut around = None;
-        let parent = inside.map_or_else(std::env::temp_dir, Path::to_owned);
-        if inside.is_some() {
+    pub(super) fn create(location: Option<&Path>) -> Result<Self, DemoError> {
+        let mut created_parent = None;
+        let parent = location.map_or_else(std::env::temp_dir, Path::to_owned);
+        if location.is_some() {
             match fs::create_dir(&parent) {
-                Ok(()) => around = Some(parent.clone()),
+                Ok(()) => created_parent = Some(parent.clone()),
                 Err(why) if why.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(why) => return Err(DemoError::File { path: parent, why }),
             }
         }
-        let made = parent.canonicalize().and_then(|parent| {
+        let created = parent.canonicalize().and_then(|parent| {
             let dir = tempfile::Builder::new().prefix("jetwake-demo-").tempdir_in(parent)?;
-            Ok(Self { dir, around: around.clone() })
+            Ok(Self { dir, created_parent: created_parent.clone() })
         });
-        made.map_err(|why| {
+        created.map_err(|why| {
             // Whatever this says, the first error is the one to tell.
-            around.map(fs::remove_dir);
+            created_parent.map(fs::remove_dir);
             DemoError::File { path: parent, why }
         })
     }
@@ -53,9 +53,9 @@ impl Folder {
     pub(super) fn remove(self) -> Result<(), DemoError> {
         let path = self.dir.path().to_owned();
         self.dir.close().map_err(|why| DemoError::File { path, why })?;
-        if let Some(around) = self.around {
+        if let Some(created_parent) = self.created_parent {
             // Somebody may have put something there meanwhile; then it stays.
-            let _ = fs::remove_dir(around);
+            let _ = fs::remove_dir(created_parent);
         }
         Ok(())
     }
@@ -68,28 +68,28 @@ mod tests {
     #[test]
     fn a_folder_leaves_nothing_behind() {
         let parent = tempfile::tempdir().expect("a temporary folder");
-        let inside = parent.path().join("new");
-        let folder = Folder::make(Some(&inside)).expect("a folder");
+        let location = parent.path().join("new");
+        let folder = RunDir::create(Some(&location)).expect("a folder");
         fs::write(folder.path().join("file"), "x").expect("a file");
-        assert!(folder.path().starts_with(inside.canonicalize().expect("a folder")));
+        assert!(folder.path().starts_with(location.canonicalize().expect("a folder")));
         folder.remove().expect("an empty parent");
-        assert!(!inside.exists());
-        Folder::make(Some(parent.path())).expect("a folder").remove().expect("removed");
+        assert!(!location.exists());
+        RunDir::create(Some(parent.path())).expect("a folder").remove().expect("removed");
         assert!(parent.path().exists());
     }
 
     #[test]
     fn a_kept_folder_stays() {
         let parent = tempfile::tempdir().expect("a temporary folder");
-        let kept = Folder::make(Some(parent.path())).expect("a folder").keep();
+        let kept = RunDir::create(Some(parent.path())).expect("a folder").keep();
         assert!(kept.is_dir());
     }
 
     #[test]
     fn a_folder_that_cannot_be_made_is_named() {
         let parent = tempfile::tempdir().expect("a temporary folder");
-        let inside = parent.path().join("none").join("new");
-        let error = Folder::make(Some(&inside)).expect_err("no parent").to_string();
+        let location = parent.path().join("none").join("new");
+        let error = RunDir::create(Some(&location)).expect_err("no parent").to_string();
         assert!(error.contains("none/new"), "{error}");
     }
 }

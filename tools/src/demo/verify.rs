@@ -6,35 +6,35 @@
 use highway::{HighwayHash, HighwayHasher, Key};
 use jetwake::command::Message;
 
-use super::ledger::Record;
+use super::ledger::Ledger;
 use super::replica::View;
 use super::workload::{hash, number_of};
 
 /// Findings of one kind that are told one by one; of the rest there is only a count.
-const TOLD: u64 = 3;
+const MAX_EXAMPLES: u64 = 3;
 /// Any key, as digests do not leave the process.
 const DIGEST_KEY: [u64; 4] = [5, 6, 7, 8];
 
 /// Reads one replica.
 pub(super) struct ReplicaCheck<'a> {
-    record: &'a Record,
+    ledger: &'a Ledger,
     /// A bit for each message that was there.
     seen: Vec<u64>,
     last: u64,
     digest: HighwayHasher,
-    found: Found,
-    told: Vec<String>,
+    counts: Counts,
+    examples: Vec<String>,
 }
 
 /// Counts of what a replica held.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Found {
+struct Counts {
     messages: u64,
-    doubled: u64,
+    duplicated: u64,
     different: u64,
     undeleted: u64,
     unknown: u64,
-    disordered: u64,
+    out_of_order: u64,
 }
 
 /// What came of reading one replica.
@@ -46,21 +46,21 @@ pub(super) struct ReplicaFindings {
     pub(super) view: View,
     seen: Vec<u64>,
     digest: u64,
-    found: Found,
-    told: Vec<String>,
+    counts: Counts,
+    examples: Vec<String>,
 }
 
 impl<'a> ReplicaCheck<'a> {
-    pub(super) fn new(record: &'a Record) -> Self {
-        let words = record.sent_count().div_ceil(64);
+    pub(super) fn new(ledger: &'a Ledger) -> Self {
+        let words = ledger.sent_count().div_ceil(64);
         Self {
-            record,
+            ledger,
             // The record itself takes 128 times as much.
             seen: vec![0; usize::try_from(words).unwrap_or(usize::MAX)],
             last: 0,
             digest: HighwayHasher::new(Key(DIGEST_KEY)),
-            found: Found::default(),
-            told: Vec::new(),
+            counts: Counts::default(),
+            examples: Vec::new(),
         }
     }
 
@@ -71,38 +71,39 @@ impl<'a> ReplicaCheck<'a> {
         for part in [sequence, time.as_nanos(), hash] {
             self.digest.append(&part.to_le_bytes());
         }
-        self.found.messages += 1;
+        self.counts.messages += 1;
         if sequence <= self.last {
-            self.found.disordered += 1;
+            self.counts.out_of_order += 1;
             let last = self.last;
-            self.tell(self.found.disordered, || format!("{sequence} comes after {last}"));
+            self.add_example(self.counts.out_of_order, || format!("{sequence} comes after {last}"));
         }
         self.last = sequence;
         let number = number_of(header);
-        let Some((number, entry)) = number.and_then(|n| Some((n, self.record.get(n)?))) else {
-            self.found.unknown += 1;
-            return self.tell(self.found.unknown, || format!("{sequence} was never published"));
+        let Some((number, entry)) = number.and_then(|n| Some((n, self.ledger.get(n)?))) else {
+            self.counts.unknown += 1;
+            return self
+                .add_example(self.counts.unknown, || format!("{sequence} was never published"));
         };
         if entry.sequence != sequence {
-            self.found.doubled += 1;
+            self.counts.duplicated += 1;
             let acked = entry.sequence;
-            return self.tell(self.found.doubled, || {
+            return self.add_example(self.counts.duplicated, || {
                 format!("message {number} is at {sequence}, and was acknowledged at {acked}")
             });
         }
         if self.mark(number) {
-            self.found.doubled += 1;
-            self.tell(self.found.doubled, || format!("message {number} comes twice"));
+            self.counts.duplicated += 1;
+            self.add_example(self.counts.duplicated, || format!("message {number} comes twice"));
         }
         if entry.hash != hash {
-            self.found.different += 1;
-            self.tell(self.found.different, || {
+            self.counts.different += 1;
+            self.add_example(self.counts.different, || {
                 format!("message {number} at {sequence} has other bytes than were published")
             });
         }
-        if self.record.is_removed(number, sequence) {
-            self.found.undeleted += 1;
-            self.tell(self.found.undeleted, || {
+        if self.ledger.is_removed(number, sequence) {
+            self.counts.undeleted += 1;
+            self.add_example(self.counts.undeleted, || {
                 format!("message {number} at {sequence} was deleted, and is there")
             });
         }
@@ -118,17 +119,17 @@ impl<'a> ReplicaCheck<'a> {
         before
     }
 
-    fn tell(&mut self, count: u64, what: impl FnOnce() -> String) {
-        if count <= TOLD {
-            self.told.push(what());
+    fn add_example(&mut self, count: u64, what: impl FnOnce() -> String) {
+        if count <= MAX_EXAMPLES {
+            self.examples.push(what());
         }
     }
 
     /// All messages were taken.
     pub(super) fn finish(self, server: &str, view: View) -> ReplicaFindings {
-        let Self { seen, digest, found, told, .. } = self;
+        let Self { seen, digest, counts, examples, .. } = self;
         let server = server.to_owned();
-        ReplicaFindings { server, view, seen, digest: digest.finalize64(), found, told }
+        ReplicaFindings { server, view, seen, digest: digest.finalize64(), counts, examples }
     }
 }
 
@@ -147,30 +148,30 @@ pub(super) struct Verdict {
 
 impl Verdict {
     /// Whether nothing was lost, doubled or different.
-    pub(super) fn is_sound(&self) -> bool {
+    pub(super) fn is_verified(&self) -> bool {
         self.failures.is_empty() && self.identical && self.lost == 0 && self.duplicates == 0
     }
 }
 
 /// Compares the replicas with the record and with each other.
-pub(super) fn compare(record: &Record, replicas: &[ReplicaFindings]) -> Verdict {
+pub(super) fn compare(ledger: &Ledger, replicas: &[ReplicaFindings]) -> Verdict {
     let mut verdict = Verdict { identical: true, ..Verdict::default() };
-    let unacked = record.sent_count() - record.acked();
+    let unacked = ledger.sent_count() - ledger.acked();
     if unacked > 0 {
         verdict.failures.push(format!("{unacked} messages were published and not acknowledged"));
     }
-    let kept = record.all().filter(|(number, entry)| record.is_kept(*number, *entry)).count();
+    let kept = ledger.all().filter(|(number, entry)| ledger.is_kept(*number, *entry)).count();
     for replica in replicas {
-        replica.judge(kept as u64, record, &mut verdict);
+        replica.check(kept as u64, ledger, &mut verdict);
     }
     let seen_everywhere = |number: u64| {
         let bit = |replica: &ReplicaFindings| replica.seen[(number / 64) as usize] >> (number % 64);
         replicas.iter().all(|replica| bit(replica) & 1 == 1)
     };
-    for (number, entry) in record.all() {
-        if record.is_kept(number, entry) && !seen_everywhere(number) {
+    for (number, entry) in ledger.all() {
+        if ledger.is_kept(number, entry) && !seen_everywhere(number) {
             verdict.lost += 1;
-            if verdict.lost <= TOLD {
+            if verdict.lost <= MAX_EXAMPLES {
                 let sequence = entry.sequence;
                 let without = replicas.iter().filter(|replica| !replica.has(number));
                 let servers: Vec<_> = without.map(|replica| &*replica.server).collect();
@@ -195,32 +196,32 @@ impl ReplicaFindings {
     }
 
     /// Adds what is wrong with this replica alone.
-    fn judge(&self, kept: u64, record: &Record, verdict: &mut Verdict) {
-        let Self { server, view, found, told, .. } = self;
+    fn check(&self, kept: u64, ledger: &Ledger, verdict: &mut Verdict) {
+        let Self { server, view, counts, examples, .. } = self;
         let mut fail = |what: String| verdict.failures.push(format!("{server}: {what}"));
-        let Found { messages, doubled, different, undeleted, unknown, disordered } = *found;
+        let Counts { messages, duplicated, different, undeleted, unknown, out_of_order } = *counts;
         for (count, what) in [
-            (doubled, "doubled or elsewhere than acknowledged"),
+            (duplicated, "doubled or elsewhere than acknowledged"),
             (different, "different from what was published"),
             (undeleted, "deleted and still there"),
             (unknown, "never published"),
-            (disordered, "out of order"),
+            (out_of_order, "out of order"),
         ] {
             if count > 0 {
                 fail(format!("{count} messages {what}"));
             }
         }
-        for line in told {
+        for line in examples {
             fail(line.clone());
         }
-        let last = record.highest_sequence();
-        for (name, says, is) in [
+        let last = ledger.highest_sequence();
+        for (name, reported, expected) in [
             ("messages", view.messages, messages),
             ("messages", view.messages, kept),
             ("as its last sequence", view.last, last),
         ] {
-            if says != is {
-                fail(format!("says {says} {name}, expected {is}"));
+            if reported != expected {
+                fail(format!("says {reported} {name}, expected {expected}"));
             }
         }
         // Between the first and the last, what is not there was deleted.
@@ -229,16 +230,16 @@ impl ReplicaFindings {
         if view.messages > 0 && view.deleted != deleted {
             fail(format!("says {} deleted messages, expected {deleted}", view.deleted));
         }
-        verdict.duplicates = verdict.duplicates.max(doubled);
+        verdict.duplicates = verdict.duplicates.max(duplicated);
     }
 
     /// Adds where this replica and another differ.
     fn compare(&self, other: &Self, verdict: &mut Verdict) {
-        let mut differ = |what: &str, mine: String, theirs: String| {
-            if mine != theirs {
+        let mut differ = |what: &str, left: String, right: String| {
+            if left != right {
                 verdict.identical = false;
                 let (one, two) = (&self.server, &other.server);
-                let text = format!("{what}: {mine} on {one}, {theirs} on {two}");
+                let text = format!("{what}: {left} on {one}, {right} on {two}");
                 verdict.failures.push(text);
             }
         };
@@ -266,36 +267,36 @@ mod tests {
 
     /// All messages as they were published and acknowledged, and the record of it, in which some
     /// are removed.
-    fn published() -> (Record, Vec<Message>) {
+    fn published() -> (Ledger, Vec<Message>) {
         let workload =
-            Workload::survey(Source::Made { messages: COUNT, size: 40 }).expect("enough messages");
+            Workload::new(Source::Made { messages: COUNT, size: 40 }).expect("enough messages");
         let mut outgoing = workload.begin().expect("made messages");
-        let mut record = Record::new(COUNT);
+        let mut ledger = Ledger::new(COUNT);
         let mut messages = Vec::new();
         for number in 0..COUNT {
             let message = outgoing.next().expect("made messages").expect("one more");
             let Request::Publish { subject, header, payload } = message.request else {
                 panic!("expected a publish")
             };
-            record.sent(message.hash);
-            record.acknowledged(number, number + 1, false);
+            ledger.sent(message.hash);
+            ledger.acknowledged(number, number + 1, false);
             let (sequence, time) = (Sequence::new(number + 1), Time::from_nanos(number));
             messages.push(Message { sequence, time, subject, header, payload });
         }
-        record.deleted(200);
-        record.purged(13, 250);
-        (record, messages)
+        ledger.deleted(200);
+        ledger.purged(13, 250);
+        (ledger, messages)
     }
 
     /// What a sound replica holds of them.
-    fn stored(record: &Record, messages: &[Message]) -> Vec<Message> {
-        let removed = |sequence: u64| record.is_removed(sequence - 1, sequence);
+    fn stored(ledger: &Ledger, messages: &[Message]) -> Vec<Message> {
+        let removed = |sequence: u64| ledger.is_removed(sequence - 1, sequence);
         let kept = |message: &&Message| !removed(message.sequence.get());
         messages.iter().filter(kept).cloned().collect()
     }
 
-    fn findings(record: &Record, server: &str, messages: &[Message]) -> ReplicaFindings {
-        let mut check = ReplicaCheck::new(record);
+    fn findings(ledger: &Ledger, server: &str, messages: &[Message]) -> ReplicaFindings {
+        let mut check = ReplicaCheck::new(ledger);
         for message in messages {
             check.take(message);
         }
@@ -314,14 +315,14 @@ mod tests {
     }
 
     /// Three replicas, of which the second is changed.
-    fn verdict(change: impl FnOnce(&mut Vec<Message>, &mut Record)) -> Verdict {
-        let (mut record, all) = published();
-        let messages = stored(&record, &all);
+    fn verdict(change: impl FnOnce(&mut Vec<Message>, &mut Ledger)) -> Verdict {
+        let (mut ledger, all) = published();
+        let messages = stored(&ledger, &all);
         let mut changed = messages.clone();
-        change(&mut changed, &mut record);
+        change(&mut changed, &mut ledger);
         let replicas = [("n1", &messages), ("n2", &changed), ("n3", &messages)]
-            .map(|(server, messages)| findings(&record, server, messages));
-        compare(&record, &replicas)
+            .map(|(server, messages)| findings(&ledger, server, messages));
+        compare(&ledger, &replicas)
     }
 
     fn has(verdict: &Verdict, text: &str) -> bool {
@@ -332,7 +333,7 @@ mod tests {
     fn all_is_well() {
         let verdict = verdict(|_, _| {});
         assert_eq!(verdict, Verdict { identical: true, ..Verdict::default() });
-        assert!(verdict.is_sound());
+        assert!(verdict.is_verified());
     }
 
     #[test]
@@ -340,16 +341,16 @@ mod tests {
         let verdict = verdict(|messages, _| drop(messages.remove(100)));
         assert_eq!((verdict.lost, verdict.duplicates, verdict.identical), (1, 0, false));
         assert!(has(&verdict, "is missing on n2"), "{verdict:?}");
-        assert!(!verdict.is_sound());
+        assert!(!verdict.is_verified());
     }
 
     #[test]
     fn a_message_lost_everywhere_is_noticed() {
-        let (record, all) = published();
-        let mut messages = stored(&record, &all);
+        let (ledger, all) = published();
+        let mut messages = stored(&ledger, &all);
         messages.pop();
-        let replicas = ["n1", "n2", "n3"].map(|server| findings(&record, server, &messages));
-        let verdict = compare(&record, &replicas);
+        let replicas = ["n1", "n2", "n3"].map(|server| findings(&ledger, server, &messages));
+        let verdict = compare(&ledger, &replicas);
         assert_eq!((verdict.lost, verdict.identical), (1, true));
         assert!(has(&verdict, "as its last sequence, expected 300"), "{verdict:?}");
     }
@@ -383,7 +384,7 @@ mod tests {
         for change in changes {
             let verdict = verdict(|messages, _| change(&mut messages[100]));
             assert!(has(&verdict, "n2: 1 messages different"), "{verdict:?}");
-            assert!(!verdict.identical && !verdict.is_sound());
+            assert!(!verdict.identical && !verdict.is_verified());
         }
     }
 
@@ -391,21 +392,21 @@ mod tests {
     fn a_changed_time_makes_replicas_differ() {
         let verdict = verdict(|messages, _| messages[100].time = Time::from_nanos(1));
         assert!(has(&verdict, "digest of what was read"), "{verdict:?}");
-        assert!(!verdict.is_sound());
+        assert!(!verdict.is_verified());
     }
 
     #[test]
     fn a_message_that_was_deleted_or_purged_must_be_gone() {
-        let (record, all) = published();
+        let (ledger, all) = published();
         for sequence in [97, 194, 14, 214] {
-            let mut messages = stored(&record, &all);
+            let mut messages = stored(&ledger, &all);
             let place = messages.partition_point(|message| message.sequence.get() < sequence);
             assert_ne!(messages[place].sequence.get(), sequence);
             messages.insert(place, all[sequence as usize - 1].clone());
-            let replicas = ["n1", "n2", "n3"].map(|server| findings(&record, server, &messages));
-            let verdict = compare(&record, &replicas);
+            let replicas = ["n1", "n2", "n3"].map(|server| findings(&ledger, server, &messages));
+            let verdict = compare(&ledger, &replicas);
             assert!(has(&verdict, "n1: 1 messages deleted and still there"), "{verdict:?}");
-            assert!(!verdict.is_sound());
+            assert!(!verdict.is_verified());
         }
     }
 
@@ -418,14 +419,14 @@ mod tests {
             messages.push(stranger);
         });
         assert!(has(&verdict, "n2: 1 messages never published"), "{verdict:?}");
-        assert!(!verdict.is_sound());
+        assert!(!verdict.is_verified());
     }
 
     #[test]
     fn a_message_without_acknowledgement_is_no_success() {
-        let verdict = verdict(|_, record| record.sent(0));
+        let verdict = verdict(|_, ledger| ledger.sent(0));
         assert!(has(&verdict, "1 messages were published and not acknowledged"));
-        assert!(!verdict.is_sound());
+        assert!(!verdict.is_verified());
     }
 
     #[test]
@@ -440,13 +441,13 @@ mod tests {
             |view| view.digest = "other".into(),
         ];
         for change in changes {
-            let (record, all) = published();
-            let messages = stored(&record, &all);
+            let (ledger, all) = published();
+            let messages = stored(&ledger, &all);
             let mut replicas =
-                ["n1", "n2", "n3"].map(|server| findings(&record, server, &messages));
+                ["n1", "n2", "n3"].map(|server| findings(&ledger, server, &messages));
             change(&mut replicas[2].view);
-            let verdict = compare(&record, &replicas);
-            assert!(!verdict.identical && !verdict.is_sound(), "{verdict:?}");
+            let verdict = compare(&ledger, &replicas);
+            assert!(!verdict.identical && !verdict.is_verified(), "{verdict:?}");
             assert!(verdict.failures.iter().all(|failure| failure.contains("n3")), "{verdict:?}");
         }
     }

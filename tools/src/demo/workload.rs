@@ -62,7 +62,7 @@ pub(super) struct Workload {
 
 impl Workload {
     /// Looks at the source; a file is read once, to count its lines.
-    pub(super) fn survey(source: Source) -> Result<Self, DemoError> {
+    pub(super) fn new(source: Source) -> Result<Self, DemoError> {
         let (messages, bytes) = match &source {
             Source::Made { messages, size } => (*messages, messages.saturating_mul(*size as u64)),
             Source::Lines { file, most } => count_lines(file, most.unwrap_or(MOST_MESSAGES))?,
@@ -99,7 +99,7 @@ impl Workload {
     /// The messages from the first on.
     pub(super) fn begin(&self) -> Result<Messages, DemoError> {
         let payloads = match &self.source {
-            Source::Made { size, .. } => Payloads::Made(*size),
+            Source::Made { size, .. } => Payloads::Generated(*size),
             Source::Lines { file, .. } => {
                 Payloads::Lines { reader: open(file)?, line: Vec::new(), file: file.clone() }
             }
@@ -121,7 +121,7 @@ pub(super) struct Messages {
 
 #[derive(Debug)]
 enum Payloads {
-    Made(usize),
+    Generated(usize),
     Lines { reader: BufReader<File>, line: Vec<u8>, file: PathBuf },
 }
 
@@ -144,9 +144,9 @@ impl Messages {
         }
         let number = self.next;
         let length = self.payloads.prepare()?;
-        let room = HEADER.0.len() + 20 + HEADER.1.len() + length;
-        if self.chunk.capacity() < room {
-            self.chunk = BytesMut::with_capacity(room.max(CHUNK));
+        let capacity = HEADER.0.len() + 20 + HEADER.1.len() + length;
+        if self.chunk.capacity() < capacity {
+            self.chunk = BytesMut::with_capacity(capacity.max(CHUNK));
         }
         put_header(number, &mut self.chunk);
         let header = self.chunk.split().freeze();
@@ -166,7 +166,7 @@ impl Payloads {
     /// Gets the next payload ready, and tells its length.
     fn prepare(&mut self) -> Result<usize, DemoError> {
         match self {
-            Self::Made(size) => Ok(*size),
+            Self::Generated(size) => Ok(*size),
             Self::Lines { reader, line, file } => {
                 line.clear();
                 let read = reader.read_until(b'\n', line).map_err(|why| unreadable(file, &why))?;
@@ -183,14 +183,14 @@ impl Payloads {
     /// Appends it.
     fn put(&self, number: u64, out: &mut BytesMut) {
         match self {
-            Self::Made(size) => put_made(number, *size, out),
+            Self::Generated(size) => put_generated(number, *size, out),
             Self::Lines { line, .. } => out.put_slice(line),
         }
     }
 }
 
 /// Bytes that look random, follow from the number, and cannot be compressed.
-fn put_made(number: u64, size: usize, out: &mut BytesMut) {
+fn put_generated(number: u64, size: usize, out: &mut BytesMut) {
     let mut state = number.wrapping_mul(0xd134_2543_de82_ef95);
     let mut left = size;
     while left > 0 {
@@ -220,8 +220,8 @@ pub(super) fn number_of(header: &[u8]) -> Option<u64> {
 }
 
 /// One of the subjects.
-pub(super) fn subject(place: u64) -> Bytes {
-    Bytes::from(format!("demo.{:02}", place % SUBJECTS))
+pub(super) fn subject(index: u64) -> Bytes {
+    Bytes::from(format!("demo.{:02}", index % SUBJECTS))
 }
 
 /// A hash of a whole message, such that no byte can change or move unseen.
@@ -241,10 +241,10 @@ fn open(file: &Path) -> Result<BufReader<File>, DemoError> {
 }
 
 /// How many lines there are, and their bytes.
-fn count_lines(file: &Path, most: u64) -> Result<(u64, u64), DemoError> {
+fn count_lines(file: &Path, max_lines: u64) -> Result<(u64, u64), DemoError> {
     let mut reader = open(file)?;
     let (mut lines, mut bytes, mut line) = (0, 0, 0);
-    while lines < most {
+    while lines < max_lines {
         let found = reader.fill_buf().map_err(|why| unreadable(file, &why))?;
         if found.is_empty() {
             lines += u64::from(line > 0);
@@ -252,7 +252,7 @@ fn count_lines(file: &Path, most: u64) -> Result<(u64, u64), DemoError> {
             break;
         }
         let end = found.iter().position(|byte| *byte == b'\n');
-        let (taken, ends) = end.map_or((found.len(), false), |place| (place + 1, true));
+        let (taken, ends) = end.map_or((found.len(), false), |index| (index + 1, true));
         reader.consume(taken);
         line += taken - usize::from(ends);
         if line > LARGEST_PAYLOAD {
@@ -282,7 +282,7 @@ mod tests {
 
     fn all(source: Source) -> Vec<Outgoing> {
         let mut messages =
-            Workload::survey(source).expect("enough messages").begin().expect("a readable source");
+            Workload::new(source).expect("enough messages").begin().expect("a readable source");
         std::iter::from_fn(|| messages.next().expect("a readable source")).collect()
     }
 
@@ -333,17 +333,17 @@ mod tests {
     fn sources_that_cannot_work_are_named() {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let file = dir.path().join("lines");
-        let survey = |text: &[u8]| {
+        let error_for = |text: &[u8]| {
             std::fs::write(&file, text).expect("a file");
             let source = Source::Lines { file: file.clone(), most: None };
-            Workload::survey(source).expect_err("a bad file").to_string()
+            Workload::new(source).expect_err("a bad file").to_string()
         };
-        assert!(survey(b"").contains("found 0 lines in"), "{}", survey(b""));
-        assert!(survey(b"a\nb").contains("found 2 lines in"));
+        assert!(error_for(b"").contains("found 0 lines in"), "{}", error_for(b""));
+        assert!(error_for(b"a\nb").contains("found 2 lines in"));
         let long = [b"short\n", &vec![b'x'; LARGEST_PAYLOAD + 1][..]].concat();
-        assert!(survey(&long).contains("line 2: longer than"));
+        assert!(error_for(&long).contains("line 2: longer than"));
         let missing = Source::Lines { file: dir.path().join("none"), most: None };
-        let error = Workload::survey(missing).expect_err("no file").to_string();
+        let error = Workload::new(missing).expect_err("no file").to_string();
         assert!(error.contains("none"), "{error}");
     }
 

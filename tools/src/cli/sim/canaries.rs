@@ -11,10 +11,10 @@ use jetwake::canary::Canary;
 use jetwake_sim::canaries::{Hunt, hunt};
 use jetwake_sim::workload::Options;
 
-use super::super::{Failure, tell};
+use super::super::{Failure, print_stderr};
 
 /// Seeds that are played for each defect, unless told otherwise.
-const SEEDS: u64 = 500;
+const DEFAULT_SEEDS: u64 = 500;
 
 /// Looks for the planted defects of these numbers, of all if none is given, on all cores.
 pub(super) fn run(
@@ -23,7 +23,7 @@ pub(super) fn run(
     options: &Options,
     json: bool,
 ) -> Result<(), Failure> {
-    let seeds = seeds.unwrap_or(SEEDS);
+    let seeds = seeds.unwrap_or(DEFAULT_SEEDS);
     let canaries = chosen(numbers)?;
     std::panic::set_hook(Box::new(|_| {}));
     let hunts = hunt_all(&canaries, first, seeds, options);
@@ -79,7 +79,7 @@ fn hunt_all(canaries: &[Canary], first: u64, seeds: u64, options: &Options) -> V
         }
         drop(sender);
         for hunt in found {
-            tell(&row(&hunt));
+            print_stderr(&row(&hunt));
             hunts.push(hunt);
         }
     });
