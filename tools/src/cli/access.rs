@@ -1,7 +1,7 @@
-//! The flags by which clients find their nodes and prove who they are.
+//! The flags that clients use to find nodes and authenticate to them.
 //!
-//! Only [`AccessArguments`] reads the environment. `node` and `adopt` use [`TlsArguments`] alone, so
-//! a client's variables never reach a server's settings.
+//! Only [`AccessArguments`] reads the environment. `node` and `adopt` use [`TlsArguments`] alone,
+//! so a client's variables never reach a server's settings.
 
 use std::path::PathBuf;
 use std::str::FromStr;
@@ -13,14 +13,14 @@ use clap::Args;
 
 use super::{Failure, flag_or_variable};
 
-/// Certificates, or none.
+/// The TLS files, or the choice of plain TCP.
 #[derive(Args)]
 pub(super) struct TlsArguments {
-    /// The certificate of the cluster's authority, in PEM (`jetwake certify` makes one).
+    /// The cluster's CA certificate, in PEM (`jetwake certify` creates one).
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     ca: Option<PathBuf>,
 
-    /// The certificate to show, in PEM, signed by that authority.
+    /// The certificate to present, in PEM, signed by that CA.
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     certificate: Option<PathBuf>,
 
@@ -28,7 +28,8 @@ pub(super) struct TlsArguments {
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     key: Option<PathBuf>,
 
-    /// Plain TCP instead of TLS: whoever reaches the port is believed to be who they say.
+    /// Use plain TCP instead of TLS, with no encryption or authentication: anyone who can reach the
+    /// port can claim any identity.
     #[arg(long, help_heading = "Security", conflicts_with_all = ["ca", "certificate", "key"])]
     pub(super) insecure_plaintext: bool,
 }
@@ -106,12 +107,12 @@ impl FromStr for NodeList {
     }
 }
 
-/// Where a cluster is, and how to speak to it.
+/// The addresses of a cluster's nodes, and the settings for connecting to them.
 #[derive(Args)]
 #[command(after_help = ENVIRONMENT)]
 pub(super) struct AccessArguments {
-    /// A node, as HOST:PORT or NAME=HOST:PORT; repeat the flag or separate nodes by commas. Its
-    /// certificate must hold the name, or the host if none is given.
+    /// A node, as HOST:PORT or NAME=HOST:PORT; repeat the flag or separate nodes with commas. The
+    /// node's certificate must contain the name, or the host if no name is given.
     #[arg(long = "node", short, value_name = "[NAME=]HOST:PORT")]
     nodes: Vec<NodeList>,
 

@@ -1,4 +1,4 @@
-//! `jetwake adopt`: takes over the role of a dead replica of a nats-server's stream.
+//! `jetwake adopt`: stands in for a dead nats-server as a replica of one stream.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,11 +18,11 @@ use super::nats_access::NatsArguments;
 use super::node::{announce, flag_path, reload_on, stop_signal, timer};
 use super::{Failure, block_on, print_stderr};
 
-/// Take over the role of a dead replica of a stream of nats-servers, until its server is back.
+/// Stand in for a dead nats-server as a replica of one stream, until that server returns.
 ///
-/// The node runs under the dead server's name: it follows, acknowledges and votes in its place, for
-/// one stream. It begins with an empty folder, is brought up to date by the others, and
-/// promises nothing before. It stops as soon as the server is heard again. On SIGHUP it reloads
+/// The node runs under the dead server's name, and replicates, acknowledges and votes in its place.
+/// It starts with an empty data directory, and neither votes nor acknowledges until it has
+/// recovered from the other replicas. It stops as soon as the server is back. On SIGHUP it reloads
 /// its certificates.
 #[derive(Args)]
 #[command(after_help = AFTER)]
@@ -31,7 +31,7 @@ pub(super) struct AdoptArguments {
     #[arg(long)]
     stream: String,
 
-    /// The account that the stream is in; not needed if no other has a stream of this name.
+    /// The stream's account. Needed only if several accounts have a stream of this name.
     #[arg(long)]
     account: Option<String>,
 
@@ -43,26 +43,27 @@ pub(super) struct AdoptArguments {
     #[arg(long = "other", value_name = "SERVER", requires = "resume")]
     others: Vec<String>,
 
-    /// The folder for the data; made if it is not there.
+    /// The data directory. It is created if it is missing.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 
-    /// Go on with the folder of an adoption before: the dead server must not have run since then,
-    /// as it would have made promises that the folder does not know.
+    /// Continue with the data directory of an earlier adoption. The dead server must not have run
+    /// since then, because the directory would be missing its votes and acknowledgements.
     #[arg(long)]
     resume: bool,
 
-    /// Lead, too, when the others want it to. A leader takes its stream's messages: those of `jetwake
-    /// pub`, and of NATS clients if a user of their account is given. Otherwise they wait until a server
-    /// leads again.
+    /// Allow this node to become the leader. As the leader it accepts messages from `jetwake pub`,
+    /// and from NATS clients if a user of the stream's account is given. Without such a user, NATS
+    /// clients must wait until a nats-server is the leader again.
     #[arg(long)]
     may_lead: bool,
 
-    /// A file of credentials of a user of the stream's account, who may subscribe to its subjects.
+    /// The credentials file of a user in the stream's account that may subscribe to the stream's
+    /// subjects.
     #[arg(long, value_name = "FILE", requires = "may_lead")]
     clients_creds: Option<PathBuf>,
 
-    /// The name of a user of the stream's account, likewise.
+    /// The name of such a user, as an alternative to --clients-creds.
     #[arg(long, value_name = "USER", requires_all = ["may_lead", "clients_password"])]
     clients_user: Option<String>,
 
@@ -75,7 +76,7 @@ pub(super) struct AdoptArguments {
     )]
     clients_password: Option<String>,
 
-    /// Where to listen for `jetwake get` and `jetwake info`; port 0 lets the system choose.
+    /// The address to listen on for `jetwake get` and `jetwake info`; port 0 selects a free port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     listen: String,
 
@@ -83,7 +84,7 @@ pub(super) struct AdoptArguments {
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
 
-    /// An interval, as for `jetwake node`; the servers have the same unless they were changed.
+    /// A timer, as for `jetwake node`. The defaults match those of nats-server.
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
 
@@ -93,7 +94,7 @@ pub(super) struct AdoptArguments {
     #[command(flatten)]
     tls: TlsArguments,
 
-    /// Stop as well when stdin ends.
+    /// Also stop when stdin closes.
     #[arg(long, help_heading = "For tests and tools")]
     until_stdin_closes: bool,
 }
@@ -189,7 +190,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     })
 }
 
-/// Whether there is anything in the folder.
+/// Whether the directory exists and is not empty.
 fn is_used(dir: &Path) -> std::io::Result<bool> {
     match std::fs::read_dir(dir) {
         Ok(mut entries) => Ok(entries.next().is_some()),
@@ -198,7 +199,7 @@ fn is_used(dir: &Path) -> std::io::Result<bool> {
     }
 }
 
-/// NATS clients of the stream alone: JetStream's API is answered by the servers.
+/// Serves publishes to this stream only. The nats-servers answer JetStream API requests.
 fn service(access: NatsAccess, role: &Role) -> Service {
     let stream = match &role.group.kind {
         GroupKind::Stream(stream) => stream,

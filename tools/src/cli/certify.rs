@@ -28,24 +28,24 @@ pub(super) struct CertifyArguments {
     #[arg(value_name = "SERVER")]
     servers: Vec<String>,
 
-    /// The name of a client with all rights; repeat it for more.
+    /// The name of a client with all rights (may be repeated).
     #[arg(long = "client", value_name = "NAME")]
     clients: Vec<String>,
 
-    /// The name of a client that may read and publish; repeat it for more.
+    /// The name of a client that may read and publish (may be repeated).
     #[arg(long = "publisher", value_name = "NAME")]
     publishers: Vec<String>,
 
-    /// The name of a client that may only read; repeat it for more.
+    /// The name of a client that may only read (may be repeated).
     #[arg(long, value_name = "NAME")]
     read_only: Vec<String>,
 
-    /// Revoke all certificates issued so far under this name; repeat it for more. This changes
+    /// Revoke all certificates issued so far under this name (may be repeated). This changes
     /// ca.pem: copy it to every node, and send each node SIGHUP.
     #[arg(long, value_name = "NAME")]
     revoke: Vec<String>,
 
-    /// A host name or IP address by which clients reach the servers; repeat it for more.
+    /// A host name or IP address by which clients reach the servers (may be repeated).
     #[arg(long = "host", value_name = "HOST", default_values = ["localhost", "127.0.0.1", "::1"])]
     hosts: Vec<String>,
 

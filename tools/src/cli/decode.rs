@@ -1,4 +1,4 @@
-//! `jetwake decode`: what captured bytes say.
+//! `jetwake decode`: decodes captured protocol messages.
 
 use std::io::{BufWriter, Write, stdin, stdout};
 
@@ -11,7 +11,7 @@ pub(super) fn run(arguments: &DecodeArguments) -> Result<(), Failure> {
     let colours = uses_colours(&out);
     let mut out = BufWriter::new(out.lock());
     let done = decode(arguments, stdin().lock(), &mut out, colours);
-    // What was said before a failure is worth having.
+    // Print the output so far, even after a failure.
     let flushed = out.flush();
     match done {
         Ok(()) => Ok(flushed?),

@@ -1,4 +1,4 @@
-//! `jetwake demo`: three nodes, and all that may happen to them in a minute.
+//! `jetwake demo`: runs three local nodes under load, kills some, and verifies the replicas.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -11,26 +11,27 @@ use clap::Args;
 
 use super::{Failure, block_on, print_stderr};
 
-/// Messages, unless told otherwise.
+/// Default number of messages.
 const DEFAULT_MESSAGES: u64 = 200_000;
 
-/// See it all at work: three nodes of their own on this machine, and what may happen to them.
+/// Run a local three-node cluster through crashes and verify that no message is lost.
 ///
-/// Starts three nodes with mutual TLS on ports that the system chooses, with one stream replicated
-/// three times, and publishes. At 40 % a follower is killed; messages are deleted, a subject is
-/// purged, and the leader compacts its log. The follower comes back and catches up by the stream's
-/// own catchup. At 75 % the leader is killed; the client goes on with the next one. At the end
-/// everything is read back from each replica and compared with what was acknowledged.
+/// Starts three nodes on free ports, with mutual TLS, and publishes to a stream with three
+/// replicas. At 40% of the messages a follower is killed. While it is down, messages are deleted, a
+/// subject is purged and the leader compacts its log, so the follower needs a stream catchup when
+/// it restarts. At 75% the leader is killed, and the client continues with the new leader. Finally,
+/// every replica is read back and compared with the acknowledged messages.
 ///
-/// Exits 0 if nothing was lost, doubled or different. Else it exits 1 and says where the data is.
+/// Exits with 0 if no message was lost, duplicated or changed. Otherwise it exits with 1 and prints
+/// where the data is kept.
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct DemoArguments {
-    /// How many messages [default: 200000, or all lines of --input]
+    /// Number of messages [default: 200000, or all lines of --input]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(FEWEST_MESSAGES..=MOST_MESSAGES))]
     messages: Option<u64>,
 
-    /// Bytes of each payload.
+    /// Size of each payload in bytes.
     #[arg(
         long,
         value_name = "BYTES",
@@ -40,19 +41,19 @@ pub(super) struct DemoArguments {
     )]
     size: u64,
 
-    /// Publish the lines of this file, each as one message.
+    /// Publish each line of this file as one message.
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
 
-    /// Where to make the folder for the data [default: the system's temporary folder]
+    /// Parent directory for the demo's data [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Leave the data there.
+    /// Keep the data when the demo ends.
     #[arg(long)]
     keep: bool,
 
-    /// How the nodes reach each other: tcp, or nats for a NATS server between them.
+    /// Transport between the nodes: tcp, or nats to go through a NATS server.
     #[arg(long, value_name = "WAY", default_value = "tcp")]
     transport: GivenTransport,
 
@@ -61,7 +62,7 @@ pub(super) struct DemoArguments {
     #[arg(long, value_name = "URL", required_if_eq("transport", "nats"))]
     server: Option<String>,
 
-    /// Print the result on stdout as one JSON object, and all else on stderr.
+    /// Print the result on stdout as one JSON object, and everything else on stderr.
     #[arg(long)]
     json: bool,
 }
@@ -108,7 +109,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     }
 }
 
-/// The NATS server between the nodes, if they are not to dial each other.
+/// Returns the URL of the NATS server that carries the nodes' traffic, or `None` for TCP.
 #[cfg(feature = "nats")]
 fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
     match (arguments.transport, &arguments.server) {

@@ -20,13 +20,13 @@ use super::access::AccessArguments;
 use super::print::{Format, Printer};
 use super::{Failure, block_on, print_stderr};
 
-/// Messages of one read.
+/// Maximum messages per read.
 const BATCH: usize = 1024;
-/// Bytes of one read.
+/// Maximum bytes per read.
 const BATCH_BYTES: ByteCount = ByteCount::new(1024 * 1024);
 /// Initial time limit for one read. It doubles whenever it expires, so a slow link makes progress.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The highest such limit.
+/// Maximum time limit for one read.
 const MAX_READ_TIMEOUT: Duration = Duration::from_secs(160);
 /// Pause between reads at the end of a followed stream.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -35,17 +35,17 @@ const IDLE_CHECK: Duration = Duration::from_secs(2);
 /// Pause after all nodes have failed, before they are tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Read messages of a stream.
+/// Read messages from a stream.
 ///
-/// They come from the first node that serves the stream, leader or follower. If that node fails,
-/// the next one continues. Deleted messages are skipped. Without --follow, the command fails if
-/// there is no message from FIRST on.
+/// The command reads from the first node that serves the stream, leader or follower. If that node
+/// fails, it continues on the next one. Deleted messages are skipped. Without --follow, it fails if
+/// there is no message at or after FIRST.
 #[derive(Args)]
 pub(super) struct GetArguments {
     /// The stream.
     stream: String,
 
-    /// The sequence to begin with.
+    /// The first sequence to read.
     #[arg(default_value_t = 1)]
     first: u64,
 
@@ -57,7 +57,7 @@ pub(super) struct GetArguments {
     #[arg(long, short)]
     follow: bool,
 
-    /// How to print a message.
+    /// The output format.
     #[arg(long, value_enum, default_value_t = Format::Text)]
     format: Format,
 
@@ -109,7 +109,7 @@ async fn stdout_closed() -> Option<()> {
 
 /// The reason why reading from one node stopped early.
 enum Interruption {
-    /// The command fails, whatever the other nodes have.
+    /// The command fails without trying other nodes.
     Fatal(Failure),
     Node(NodeFailure),
 }
@@ -119,7 +119,7 @@ struct NodeFailure {
     reason: String,
 }
 
-/// Ordered by how well a failure explains that no node is left.
+/// Ordered from least to most specific, to select the error when all nodes have failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum FailureKind {
     Unreachable,

@@ -1,4 +1,4 @@
-//! `jetwake info`: what each node knows of a stream.
+//! `jetwake info`: shows each node's view of a stream.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -16,7 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::access::AccessArguments;
 use super::{Failure, block_on, print_stderr};
 
-/// How long a node may take to answer.
+/// Time limit for one request to a node.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of further requests, `APPLY_WAIT` apart, within which a replica must apply its backlog.
 const APPLY_PROBES: u32 = 10;
@@ -33,7 +33,7 @@ pub(super) struct InfoArguments {
     /// The stream. Without it, all streams of the given nodes are listed.
     stream: Option<String>,
 
-    /// Print each node's whole answer, one JSON object a line.
+    /// Print each node's full response, one JSON object per line.
     #[arg(long)]
     json: bool,
 
@@ -95,8 +95,8 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
     }
 }
 
-/// Asks each node about the named stream, or about all streams that any of the nodes keeps. Returns
-/// the answers, sorted by stream, and the number of nodes that failed.
+/// Queries each node for the named stream, or for all streams that any of the nodes keeps. Returns
+/// the responses, sorted by stream, and the number of nodes that failed.
 async fn query_nodes(
     addresses: &[NodeAddress],
     access: &Access,
@@ -153,7 +153,7 @@ async fn query_nodes(
     Ok((replicas, failed))
 }
 
-/// Waits for a node's answer, and names the node in an error.
+/// Waits up to [`REQUEST_TIMEOUT`] for a response. An error names the node.
 async fn with_timeout<T>(
     node: &NodeAddress,
     request: impl Future<Output = Result<T, ClientError>>,
@@ -168,7 +168,7 @@ async fn with_timeout<T>(
 }
 
 impl Node<'_> {
-    /// The node's info on a stream; none if it does not keep the stream.
+    /// Returns the node's info on a stream, or `None` if it does not keep the stream.
     async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
         let request = async {
             match self.client.info(stream).await {
@@ -203,7 +203,7 @@ impl Node<'_> {
         Ok(Some(info))
     }
 
-    /// The streams that the node keeps; none if its version cannot list them.
+    /// Returns the streams that the node keeps, or `None` if its version cannot list them.
     async fn streams(&mut self) -> anyhow::Result<Option<Vec<String>>> {
         let address = self.address;
         let Some(listed) = self.info("").await? else {

@@ -1,7 +1,7 @@
-//! The command line: one file a command.
+//! The command line, with one file per command.
 //!
-//! What is wrong with the command line itself exits 2, with what was expected; everything else
-//! that fails exits 1. Results go to stdout, all else to stderr.
+//! A usage error exits with 2 and says what was expected. Any other failure exits with 1. Results
+//! go to stdout, everything else to stderr.
 
 mod access;
 #[cfg(feature = "nats")]
@@ -42,8 +42,7 @@ use log::{LogArguments, LogFormat};
 /// Maximum bytes of the error that ends the program; it can quote input of any length.
 const MAX_ERROR_BYTES: usize = 16 * 1024;
 
-/// Replicated streams of messages, by the protocols that NATS JetStream clusters use among
-/// themselves.
+/// Replicated message streams, using the cluster protocols of NATS JetStream.
 #[derive(Parser)]
 #[command(name = "jetwake", version, max_term_width = 100, after_help = FIRST_STEPS)]
 struct CommandLine {
@@ -88,11 +87,11 @@ enum Command {
     Completions(completions::CompletionsArguments),
 }
 
-/// Why a command did not succeed.
+/// The reason why a command failed.
 enum Failure {
-    /// The command line is wrong: exits 2.
+    /// A usage error: exit code 2.
     Usage(String),
-    /// Anything else: exits 1.
+    /// Any other error: exit code 1.
     Other(anyhow::Error),
 }
 
@@ -158,7 +157,7 @@ fn run(command: Command) -> Result<(), Failure> {
 fn report(failure: Failure, format: LogFormat) -> ExitCode {
     let (error, hint, code) = match failure {
         Failure::Usage(why) => (why, "\n\nFor more information, try '--help'.", 2),
-        // The reader of the output has read enough, which is not a failure.
+        // The reader closed the pipe, as `head` does. That is not a failure.
         Failure::Other(error) if error.downcast_ref().is_some_and(is_closed_pipe) => {
             return ExitCode::SUCCESS;
         }
@@ -207,7 +206,7 @@ fn flag_or_variable<T, E: Display>(
     parse(text.trim()).map(Some).map_err(|why| invalid(&why))
 }
 
-/// Runs a future on a runtime of one thread.
+/// Runs a future on a single-threaded runtime.
 fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
 }

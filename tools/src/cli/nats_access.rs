@@ -1,28 +1,28 @@
-//! The flags by which a NATS server is found, and by which it lets us in.
+//! The flags for connecting and authenticating to a NATS server.
 
 use std::path::PathBuf;
 
 use crate::transport::nats::NatsAccess;
 use clap::Args;
 
-/// A NATS server, and what proves who we are.
+/// The URLs of a NATS cluster, and the credentials for it.
 #[derive(Args)]
 pub(super) struct NatsArguments {
-    /// The URL of a NATS server, such as nats://127.0.0.1:4222 or tls://HOST:PORT; repeat it, or
-    /// separate URLs by commas, for others of the same cluster. USER:PASSWORD@ or TOKEN@ before the
-    /// host is used to log in.
+    /// The URL of a NATS server, such as nats://127.0.0.1:4222 or tls://HOST:PORT. For more servers
+    /// of the same cluster, repeat the flag or separate URLs with commas. USER:PASSWORD@ or TOKEN@
+    /// before the host is used to log in.
     #[arg(long = "server", value_name = "URL", help_heading = "NATS server")]
     servers: Vec<String>,
 
-    /// A file of credentials, as nsc writes them.
+    /// A credentials file, as written by nsc.
     #[arg(long = "creds", value_name = "FILE", help_heading = "NATS server")]
     credentials: Option<PathBuf>,
 
-    /// A file with the seed of an nkey.
+    /// A file that contains an nkey seed.
     #[arg(long, value_name = "FILE", help_heading = "NATS server")]
     nkey: Option<PathBuf>,
 
-    /// A user's name [env: JETWAKE_NATS_USER].
+    /// The user name [env: JETWAKE_NATS_USER].
     #[arg(long, help_heading = "NATS server")]
     user: Option<String>,
 
@@ -31,11 +31,11 @@ pub(super) struct NatsArguments {
     #[arg(long, help_heading = "NATS server", allow_hyphen_values = true)]
     password: Option<String>,
 
-    /// Certificates of authorities to trust, in PEM, beside those of the system.
+    /// CA certificates to trust in addition to the system's, in PEM.
     #[arg(long, value_name = "FILE", help_heading = "NATS server")]
     server_ca: Option<PathBuf>,
 
-    /// The certificate to show, in PEM.
+    /// The client certificate to present, in PEM.
     #[arg(long, value_name = "FILE", help_heading = "NATS server", requires = "server_key")]
     server_certificate: Option<PathBuf>,
 
@@ -45,7 +45,7 @@ pub(super) struct NatsArguments {
 }
 
 impl NatsArguments {
-    /// The access, if a server was given.
+    /// Returns the connection settings, or `None` without `--server`.
     pub(super) fn access(self) -> Option<NatsAccess> {
         (!self.servers.is_empty()).then_some(NatsAccess {
             servers: self.servers,

@@ -24,8 +24,8 @@ use super::{Failure, block_on, name_and_value};
 /// Run one server of a cluster.
 ///
 /// Settings come from a file, from flags, or from both; a flag overrides the file. When the node is
-/// ready it prints "listening on ADDRESS" on stdout, and nothing else ever. It stops on SIGINT and
-/// SIGTERM. On SIGHUP it reads its settings again and applies the peers and certificates.
+/// ready, it prints "listening on ADDRESS", which is its only output on stdout. It stops on SIGINT
+/// and SIGTERM. On SIGHUP it reloads its settings and applies changes to peers and certificates.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct NodeArguments {
@@ -33,7 +33,7 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
-    /// The name of this server; the other servers must use the same. Its certificate must hold it.
+    /// The name of this server. It must match the certificate and the other servers' peer lists.
     #[arg(long)]
     name: Option<String>,
 
@@ -41,7 +41,7 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
-    /// Where to listen for servers and clients; port 0 lets the system choose.
+    /// The address to listen on for servers and clients; port 0 selects a free port.
     #[arg(long, value_name = "HOST:PORT")]
     listen: Option<String>,
 
@@ -50,13 +50,12 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
 
-    /// The other servers; repeat the flag or separate them by commas. An entry for this server is
-    /// ignored, so that all servers may be given the same list. The name alone will do where
-    /// a NATS server stands between them.
+    /// The other servers; repeat the flag or separate them with commas. An entry for this server is
+    /// ignored, so all servers can share one list. With --transport nats, the name alone is enough.
     #[arg(long = "peer", value_name = "NAME[=HOST:PORT]", value_parser = peer, value_delimiter = ',')]
     peers: Vec<(String, String)>,
 
-    /// How servers reach each other: tcp, or nats for a NATS server between them [default: tcp]
+    /// Transport between the servers: tcp, or nats to go through a NATS server [default: tcp]
     #[arg(long, value_name = "WAY")]
     transport: Option<GivenTransport>,
 
@@ -64,32 +63,32 @@ pub(super) struct NodeArguments {
     #[command(flatten)]
     nats: NatsArguments,
 
-    /// Let clients of the NATS server publish to the streams, and ask JetStream's API about them; the
-    /// account must not have JetStream itself.
+    /// Let clients of the NATS server publish to the streams and query them through the JetStream
+    /// API. JetStream must be disabled for the account.
     #[cfg(feature = "nats")]
     #[arg(long, requires = "servers", help_heading = "NATS server")]
     nats_clients: bool,
 
-    /// The folder for the data; made if it is not there, and held by one node at a time.
+    /// The data directory. It is created if it is missing, and locked while the node runs.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// A stream and its subjects, or a file with the JSON that `nats stream add --output` writes;
-    /// repeat it for each. Must be the same on every server. Each server stores a replica, whatever
-    /// the file's num_replicas says.
+    /// A stream and its subjects, or a JSON file as written by `nats stream add --output` (may be
+    /// repeated). It must be the same on every server. Each server stores a replica, regardless of
+    /// the file's num_replicas.
     #[arg(long = "stream", value_name = "NAME=SUBJECT[,SUBJECT...]|FILE", value_parser = stream)]
     streams: Vec<StreamFlag>,
 
-    /// An interval, such as heartbeat=50ms; repeat it for each. There are election_min (4s),
-    /// election_max (9s), heartbeat (1s), lost_quorum (10s), log_catchup_stall (2s),
-    /// catchup_start (5s), catchup_silence (30s), catchup_retry (2s), comparison_rest (10m; 0s for no
-    /// comparison of replicas) and comparison_turn (1s).
+    /// A timer, such as heartbeat=50ms (may be repeated). The timers and their defaults are
+    /// election_min (4s), election_max (9s), heartbeat (1s), lost_quorum (10s), log_catchup_stall
+    /// (2s), catchup_start (5s), catchup_silence (30s), catchup_retry (2s), comparison_rest (10m;
+    /// 0s disables scrubbing) and comparison_turn (1s).
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
 
-    /// A limit, such as message=64KiB, stored_bytes=-1 (none) or batch_time=5s; repeat it for each.
-    /// K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers of 1024. The
-    /// error for an unknown name lists all names.
+    /// A limit, such as message=64KiB, stored_bytes=-1 (unlimited) or batch_time=5s (may be
+    /// repeated). K, M and G are powers of 1000; KB, MB and GB, like KiB, MiB and GiB, are powers
+    /// of 1024. docs/configuration.md lists all limits.
     #[arg(long = "limit", value_name = "NAME=VALUE", value_parser = limit)]
     limits: Vec<(String, toml::Value)>,
 
@@ -100,11 +99,11 @@ pub(super) struct NodeArguments {
     #[arg(long, value_name = "FILE", help_heading = "For tests and tools")]
     trace: Option<PathBuf>,
 
-    /// Stop as well when stdin ends: a node does not outlive a parent that holds the other end.
+    /// Also stop when stdin closes, so that the node does not outlive its parent process.
     #[arg(long, help_heading = "For tests and tools")]
     until_stdin_closes: bool,
 
-    /// Where all randomness of the node comes from [default: drawn from the system]
+    /// The seed of the node's random number generator [default: random]
     #[arg(long, value_name = "NUMBER", help_heading = "For tests and tools")]
     seed: Option<u64>,
 }
@@ -311,7 +310,8 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
     Ok(Sources { file: arguments.config, flags, stream_files, http: arguments.http })
 }
 
-/// The NATS servers of the peers and of the clients, which are one if they are named by flags.
+/// Returns the NATS access for peer traffic and for client traffic. Flags configure the same
+/// servers for both.
 #[cfg(feature = "nats")]
 fn nats_flags(
     transport: Option<GivenTransport>,
@@ -320,12 +320,12 @@ fn nats_flags(
 ) -> (Option<NatsAccess>, Option<NatsAccess>) {
     let access = arguments.access();
     let clients = access.clone().filter(|_| clients);
-    // Peers that dial each other need none.
+    // Peers that connect over TCP need no NATS server.
     let peers = access.filter(|_| clients.is_none() || transport == Some(GivenTransport::Nats));
     (peers, clients)
 }
 
-/// Comes true when the process is asked to end.
+/// Returns a future that completes on SIGINT, SIGTERM or, optionally, the end of stdin.
 pub(super) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output = ()>, Failure> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -346,13 +346,13 @@ pub(super) fn stop_signal(until_stdin_closes: bool) -> Result<impl Future<Output
     })
 }
 
-/// Comes true when stdin ends.
+/// Returns a receiver that completes when stdin closes.
 fn stdin_closes() -> std::io::Result<oneshot::Receiver<()>> {
     let (closed, receiver) = oneshot::channel();
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
         let mut ignored = [0; 1024];
         while matches!(std::io::stdin().read(&mut ignored), Ok(1..)) {}
-        // If nobody waits any more the node has stopped already.
+        // The receiver is dropped only if the node has already stopped.
         let _ = closed.send(());
     })?;
     Ok(receiver)

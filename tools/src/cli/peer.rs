@@ -1,4 +1,4 @@
-//! `jetwake peer`: adds a server to those that keep a stream, or removes one.
+//! `jetwake peer`: adds a server to the members of a stream, or removes one.
 
 use std::io::Write;
 use std::time::Duration;
@@ -14,10 +14,10 @@ use tokio::time::timeout;
 use super::access::AccessArguments;
 use super::{Failure, block_on, print_stderr};
 
-/// How long a change may take: a new server gets all that it lacks first.
+/// Time limit for a membership change. A new server must first receive all of the stream's data.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Change which servers keep a stream, one at a time.
+/// Add or remove a member of a stream, one server at a time.
 #[derive(Args)]
 pub(super) struct PeerArguments {
     #[command(subcommand)]
@@ -26,11 +26,16 @@ pub(super) struct PeerArguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Add a server. Its node runs with `joins = true` in the stream's settings and the others in
-    /// `servers`; the other nodes need it among their peers: add it to their settings first, and
-    /// send them SIGHUP.
+    /// Add a server to a stream.
+    ///
+    /// The other nodes do not restart. The leader sends the new server the log and all messages,
+    /// and then makes it a member. The command returns when that change is committed. If the new
+    /// server stops making progress, the command fails and the members stay as they are.
     Add(ServerArguments),
-    /// Remove a server, be it dead or alive.
+    /// Remove a server from a stream, whether it is running or not.
+    ///
+    /// The leader refuses if a quorum of the remaining members is not reachable. Afterwards you can
+    /// delete the server from the settings of the other nodes, and send them SIGHUP.
     Remove(ServerArguments),
 }
 
@@ -59,7 +64,8 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
         let mut refused = false;
         let mut names: Vec<String> = nodes.iter().filter_map(|node| node.name.clone()).collect();
         names.push(server.clone());
-        // Whoever leads does it; the others say that they do not lead, or hand it on.
+        // Only the leader makes the change. A follower forwards it or replies that it is not the
+        // leader.
         for node in &nodes {
             let mut name = node.to_string();
             let request = async {
@@ -77,7 +83,7 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
                 }
                 Ok(Err(error @ ClientError::Refused(_))) => {
                     refused = true;
-                    // Nodes know servers by their ids.
+                    // Errors from nodes contain peer ids. Replace them with the names.
                     let why = names.iter().fold(error.to_string(), |why, name| {
                         why.replace(&PeerId::from_name(name).to_string(), name)
                     });

@@ -1,4 +1,4 @@
-//! `jetwake pub`: publishes messages and waits until they are safe.
+//! `jetwake pub`: publishes messages and waits for their acknowledgements.
 
 use std::collections::VecDeque;
 use std::io::{Stdin, Write};
@@ -22,41 +22,41 @@ use tokio::sync::mpsc;
 use super::access::AccessArguments;
 use super::{Failure, block_on, print_stderr};
 
-/// Lines that are read ahead in one piece.
+/// Maximum lines in one batch of read-ahead input.
 const BATCH_LINES: usize = 1024;
 /// Maximum bytes of a line. No node can be configured to store a larger message.
 const MAX_LINE_BYTES: usize = 64 << 20;
-/// Refusals that are told one by one.
+/// Maximum number of refused messages that are reported individually.
 const MAX_REPORTED_REFUSALS: u64 = 10;
 
 /// Publish messages to a stream.
 ///
-/// Each message is acknowledged when a majority of the stream's servers has it on disk. If the leader
-/// is lost meanwhile, what it did not acknowledge is sent again to the next one. Every message
-/// carries an id, by which the stream knows it again, so that it is stored once.
+/// A message is acknowledged once a quorum of the stream's servers has it on disk. If the leader
+/// fails, unacknowledged messages are resent to the new leader. Every message carries an id, which
+/// the stream uses to discard duplicates.
 ///
-/// Name all nodes: only the stream's leader takes messages.
+/// List all nodes, because only the stream's leader accepts messages.
 #[derive(Args)]
 pub(super) struct PublishArguments {
     /// The stream.
     stream: String,
 
-    /// The subject, which the stream must take.
+    /// The subject. It must match one of the stream's subjects.
     subject: String,
 
-    /// The message; without it, every line of stdin is one.
+    /// The payload. Without it, each line of stdin is published as one message.
     message: Option<String>,
 
-    /// The id of the message [default: drawn by chance]
+    /// The message id [default: generated]
     #[arg(long, requires = "message", conflicts_with_all = ["ids", "no_ids"])]
     id: Option<String>,
 
-    /// Every line of stdin begins with an id, up to a tab. Spaces around the id and blank lines are
-    /// ignored.
+    /// Each line of stdin starts with a message id and a tab. Spaces around the id and blank lines
+    /// are ignored.
     #[arg(long, conflicts_with_all = ["message", "no_ids"])]
     ids: bool,
 
-    /// No ids: a message may be stored twice if the leader is lost.
+    /// Send no message ids. A message may then be stored twice if the leader fails.
     #[arg(long)]
     no_ids: bool,
 
@@ -102,14 +102,14 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
             Some(message) => publishing.one(message).await,
             None => publishing.lines(read_lines()?).await,
         };
-        // Whatever came between: what is stored stays stored.
+        // Print the summary even after an error: the acknowledged messages remain stored.
         let printed = publishing.summary.print(clock.now().since(started));
         published?;
         printed
     })
 }
 
-/// Where messages get their ids from.
+/// The source of message ids.
 enum Ids {
     None,
     Fixed(String),
@@ -136,12 +136,13 @@ impl Publishing {
         self.await_outcomes().await
     }
 
-    /// Publishes lines until they end or one is wrong, and awaits what became of those before it.
+    /// Publishes lines until the input ends or a line is invalid, then waits for the outcomes of
+    /// all messages sent.
     async fn lines(&mut self, mut lines: mpsc::Receiver<LineBatch>) -> anyhow::Result<()> {
         let (mut number, mut input_result) = (0_u64, Ok(()));
         while input_result.is_ok() {
-            // What came is offered as the window allows; more is read only then. Nor while a leader is looked
-            // for: each line would begin the search anew.
+            // Read more input only after the last batch has been offered. Do not read while the
+            // publisher looks for a leader, because each line would restart the search.
             let reads = self.publisher.is_done() || self.publisher.leader().is_some();
             let batch = tokio::select! {
                 batch = lines.recv(), if reads => batch,
@@ -187,7 +188,7 @@ impl Publishing {
 
     fn offer(&mut self, number: u64, request: Request) {
         self.numbers.push_back(number);
-        // There is room: callers wait for it.
+        // Callers wait until the window has capacity.
         let offered = self.publisher.offer(request);
         debug_assert!(offered.is_ok());
     }
@@ -199,7 +200,7 @@ impl Publishing {
         Ok(())
     }
 
-    /// Waits until something became of some messages. Cancelling loses nothing.
+    /// Waits for the outcomes of one or more messages. Cancel-safe.
     async fn outcomes(&mut self) -> anyhow::Result<()> {
         let mut outcomes = Vec::new();
         let done = self.publisher.outcomes(&mut outcomes).await;
@@ -247,7 +248,7 @@ fn without_bom(id: &[u8]) -> &[u8] {
     id.strip_prefix(BOM).unwrap_or(id)
 }
 
-/// An id must not end the header that it stands in.
+/// Rejects ids that are empty or that could break out of their header line.
 fn check_id(id: &[u8]) -> anyhow::Result<&str> {
     match std::str::from_utf8(id) {
         Ok(text) if !text.is_empty() && !text.contains(char::is_control) => Ok(text),
@@ -267,7 +268,7 @@ enum Input {
 
 type LineBatch = Vec<Input>;
 
-/// Reads lines ahead on a thread of its own.
+/// Reads lines ahead on a separate thread.
 fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
     let (sender, receiver) = mpsc::channel(4);
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
@@ -282,8 +283,8 @@ fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
     Ok(receiver)
 }
 
-/// The lines that are there, at least one, and whether they are the last. They do not wait for one that is
-/// still being written.
+/// Blocks for one line, then adds the complete lines that are already buffered. Also returns
+/// whether the input has ended.
 fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     let mut lines = Vec::new();
     while lines.len() < BATCH_LINES && (lines.is_empty() || stdin.has_line()) {
@@ -310,7 +311,7 @@ fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     (lines, false)
 }
 
-/// What became of the messages so far.
+/// The outcomes of the messages so far.
 #[derive(Default)]
 struct Summary {
     stored: u64,
@@ -367,8 +368,8 @@ impl Summary {
     }
 }
 
-/// Why a message was refused. Upstream has one text for what is published to another stream by its name and by its
-/// subject; no name of a stream is sent here.
+/// Describes why a message was refused. nats-server uses one error for a wrong stream name and for
+/// a wrong subject; this command sends no expected stream name, so the subject is the cause.
 fn refusal(error: &ApiError) -> String {
     match error.is(&ApiError::STREAM_NOT_MATCH) {
         true => format!("the stream does not take this subject ({})", error.err_code),

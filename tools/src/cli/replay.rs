@@ -1,5 +1,5 @@
-//! `jetwake replay`: feeds a recorded run to a fresh core and shows that it comes out the same, or plays what
-//! a cluster said to a member that observes.
+//! `jetwake replay`: checks that a fresh core reproduces a node's trace, or feeds a recording of a
+//! cluster's traffic to an observer.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Cursor, Read, Write, stdout};
@@ -13,34 +13,34 @@ use jetwake::trace::{MAGIC, Reader, Replay};
 
 use super::{Failure, uses_colours};
 
-/// Bytes read at once.
+/// Bytes per read of a trace.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Replay what jetwake tap --record, or jetwake node --trace, has recorded.
+/// Replay a recording from `jetwake tap --record` or a trace from `jetwake node --trace`.
 ///
-/// What a tap recorded of a cluster is played to a member of ours that observes each group. It tells who
-/// was elected, who leads in which term, how far the log is and how much of it is committed, which
-/// records are not in the recording, and where somebody broke a rule: two leaders or two votes in one term,
-/// a commit index that goes back, a committed record that is replaced, other entries in the same record. If
-/// that happened the exit status is 1.
+/// A recording is fed to a jetwake observer in each group. The command reports elections, the
+/// leader of each term, the last and committed log index, records that are missing from the
+/// recording, and violations of Raft's invariants: two leaders or two votes in one term, a
+/// decreasing commit index, a replaced committed record, or different entries in the same record.
+/// It exits with 1 if it finds a violation.
 ///
-/// Every event of a node's own trace is handed to a fresh core, with the times and the seed that were
-/// recorded, and the commands that come out are compared with the recorded ones, byte for byte. It
-/// needs neither disk nor network, and comes out the same on every machine; where it does not, the
-/// first event after which commands differ is named, and the exit status is 1.
+/// A trace is fed to a fresh core, event by event, with the recorded times and seed. The resulting
+/// commands are compared with the recorded ones, byte for byte. This needs no data directory or
+/// network, and gives the same result on every machine. If the commands differ, it names the first
+/// event at which they do, and exits with 1.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct ReplayArguments {
-    /// The recording, or the trace.
+    /// The recording or trace.
     #[arg(value_name = "FILE")]
     file: PathBuf,
 
-    /// Tell only of this group of a recording (may be repeated).
+    /// Show only this group of a recording (may be repeated).
     #[arg(long)]
     group: Vec<String>,
 
-    /// Write JSON lines for other programs: {"story":...}, {"gap":...} and {"broken":...} as they come,
-    /// {"state":...} at the end. For recordings.
+    /// For a recording, write JSON lines: {"story":...}, {"gap":...} and {"broken":...} as events
+    /// occur, and {"state":...} at the end.
     #[arg(long)]
     json: bool,
 }
@@ -80,7 +80,7 @@ fn replay_recording(
     let colours = uses_colours(&out);
     let mut out = BufWriter::new(out.lock());
     let replayed = replay(name, input, ReplayOptions { groups, json, colours }, &mut out);
-    // What was told before a failure is worth having.
+    // Print the output so far, even after a failure.
     let flushed = out.flush();
     let violations = match replayed {
         Err(DecodeError::Io(error)) => return Err(error.into()),

@@ -14,14 +14,14 @@ use super::nats_access::NatsArguments;
 use super::print::{Format, Printer};
 use super::{Failure, block_on};
 
-/// Compare what the servers of a cluster have of a stream, and keep a copy of it here.
+/// Compare the replicas of a stream on a nats-server cluster, and keep a local copy.
 ///
-/// Each server is read by itself, and every message is compared: subject, header, payload and time. A line
-/// is written for each range of sequences in which servers differ. The copy takes what a majority of the
-/// stream's servers has, and keeps it when the stream lets it go. A second run on the folder goes on where
-/// the first one ended.
+/// Reads each server's replica separately and compares the subject, header, payload and timestamp
+/// of every message. Prints one line for each range of sequences in which the replicas differ. The
+/// copy stores the version that a majority of the replicas has, and keeps messages that the stream
+/// later removes. A second run on the same directory resumes where the first one ended.
 ///
-/// Exits 1 if anything differs.
+/// Exits with 1 if the replicas differ.
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct ShadowArguments {
@@ -29,24 +29,26 @@ pub(super) struct ShadowArguments {
     #[arg(long)]
     stream: String,
 
-    /// The folder of the copy; made if it is not there. Without it nothing is kept.
+    /// The directory for the copy, created if it is missing. Without it, no copy is kept.
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Stop once all that the stream has now is compared; otherwise on SIGINT.
+    /// Stop after comparing the stream's current messages. By default the command runs until
+    /// SIGINT.
     #[arg(long)]
     once: bool,
 
-    /// Compare from the first message on, also what was compared before, and the copy with it.
+    /// Start again from the first message, and also compare the local copy.
     #[arg(long)]
     again: bool,
 
-    /// Write JSON lines for other programs: {"compares":...}, {"diverges":...} and {"waits":...} as it
-    /// happens, and {"summary":...} at the end.
+    /// Write JSON lines: {"compares":...}, {"diverges":...} and {"waits":...} as events occur, and
+    /// {"summary":...} at the end.
     #[arg(long)]
     json: bool,
 
-    /// Print the messages of the copy from this sequence on, and ask no server.
+    /// Print the messages of the local copy, starting at this sequence, without contacting a
+    /// server.
     #[arg(
         long,
         value_name = "SEQUENCE",
@@ -55,7 +57,7 @@ pub(super) struct ShadowArguments {
     )]
     print: Option<u64>,
 
-    /// How to print a message.
+    /// The output format.
     #[arg(long, value_enum, default_value_t = Format::Text, requires = "print")]
     format: Format,
 
@@ -117,7 +119,7 @@ pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
     }
 }
 
-/// What failed, and by itself what our output said: it may have been read far enough.
+/// Unwraps I/O errors, so that a closed pipe on stdout is recognized and counts as success.
 fn failure(error: ShadowError) -> Failure {
     match error {
         ShadowError::Io(error) => error.into(),

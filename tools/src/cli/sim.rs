@@ -1,4 +1,4 @@
-//! `jetwake sim`: simulated clusters, one a seed, on all cores.
+//! `jetwake sim`: runs one simulated cluster per seed, on all cores.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -25,71 +25,71 @@ use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
 use super::node::stop_signal;
 use super::{Failure, print_stderr};
 
-/// Seeds, unless told otherwise.
+/// Default number of seeds.
 const DEFAULT_SEEDS: u64 = 64;
-/// Runs that the search for a smaller one may take.
+/// Maximum number of runs spent on shrinking a failing run.
 const MAX_SHRINK_ATTEMPTS: usize = 200;
-/// Where there is no terminal, a line comes after the first seed, and then this often.
+/// Interval between progress lines without a terminal. The first line follows the first seed.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Play simulated clusters through every kind of failure, and hold them against every rule.
+/// Run deterministic cluster simulations with fault injection and check the safety invariants.
 ///
-/// Each seed is one cluster: the nodes that `jetwake node` runs, on a simulated network, simulated
-/// disks and simulated clocks, with clients at work. The seed decides what fails, when, and how
-/// often. All the while, and at the end, when the faults are over and the cluster has come to rest,
-/// it is held against the rules: one leader a term, nothing acknowledged that is not on the disks of
-/// a quorum, nothing committed ever lost, replicas identical, and so on. The same seed does the same,
-/// on every machine.
+/// Each seed is one cluster under client load: the same core that `jetwake node` runs, with a
+/// simulated network, disks and clocks. The seed determines which faults occur, and when. The
+/// invariants are checked throughout the run, and again after the faults have ended and the cluster
+/// has settled: one leader per term, no acknowledgement before a quorum has the data on disk, no
+/// loss of committed data, identical replicas, and so on. A seed gives the same result on every
+/// machine.
 ///
-/// Exits 1 if a rule was broken, with the command that plays it again, and the story of the smallest
-/// run that was found to break it. SIGINT ends it after the seeds that are being played, with what came
-/// of all so far.
+/// Exits with 1 if an invariant is violated, and prints the command that reproduces the failure and
+/// the event log of the smallest failing run found. On SIGINT it finishes the running seeds and
+/// prints the results so far.
 #[derive(Args)]
 pub(super) struct SimArguments {
     /// The first seed [default: 1]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// How many seeds to play [default: 64, or one with --seed]
+    /// Number of seeds to run [default: 64, or 1 with --seed]
     #[arg(long, value_name = "NUMBER")]
     seeds: Option<NonZeroU64>,
 
-    /// How many nodes each cluster has [default: 1 to 5, as the seed draws]
+    /// Number of nodes in each cluster [default: 1 to 5, chosen by the seed]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
 
-    /// How many simulated minutes the faults go on in each run. In runs of more than one the clients
-    /// publish less, and what reads a whole log or stream takes larger steps.
+    /// Simulated minutes of fault injection per run. In runs longer than one minute, clients
+    /// publish less often, and scans of a whole log or stream use larger steps.
     #[arg(long, value_name = "NUMBER", default_value = "10", value_parser = minutes)]
     minutes: Duration,
 
-    /// Which kinds of fault may come: all, or some of them with commas between, such as
-    /// crash,partition.
+    /// The kinds of fault to inject: all, or a comma-separated list such as crash,partition.
     #[arg(long, value_name = "LIST", default_value = "all", value_parser = fault_list)]
     faults: FaultList,
 
-    /// Which groups each cluster has.
+    /// The kind of groups in each cluster.
     #[arg(long, value_name = "KIND", default_value = "mixed")]
     groups: Kind,
 
-    /// Which of the run's faults happen, by their numbers; a shrunk run is told so [default: all]
+    /// Inject only the faults with these numbers, to reproduce a shrunk run [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     strikes: Option<Vec<usize>>,
 
-    /// Tell the story of the last run, whatever came of it.
+    /// Print the event log of the last run, whether it passed or failed.
     #[arg(long)]
     story: bool,
 
-    /// Draw the run that broke a rule, made small, as a page of HTML; the last run if none did.
+    /// Write an HTML timeline of the first failing run after shrinking it, or of the last run if
+    /// all passed.
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
 
-    /// Print the result on stdout as one JSON object, and all else on stderr.
+    /// Print the result on stdout as one JSON object, and everything else on stderr.
     #[arg(long)]
     json: bool,
 
-    /// Plant defects that others had, one at a time, and see how soon each is found: all, or those of
-    /// some numbers, such as 37,45; needs a program that was built with the feature `canaries`.
+    /// Inject known bugs one at a time and report how quickly each is found: all of them, or a list
+    /// of numbers such as 37,45. Requires a build with the `canaries` feature.
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     canaries: Option<Vec<u8>>,
 }
@@ -107,16 +107,17 @@ impl SimArguments {
     }
 }
 
-/// Which groups each cluster has.
+/// The kind of groups in each cluster.
 #[derive(Clone, Copy, ValueEnum)]
 enum Kind {
     /// One plain group.
     Plain,
     /// One stream.
     Stream,
-    /// One to four of either kind, as the seed draws; in one of twenty clusters a meta group.
+    /// One to four plain groups or streams, chosen by the seed; one cluster in twenty has a meta
+    /// group.
     Mixed,
-    /// A meta group, and streams and consumers that come and go.
+    /// A meta group that creates and deletes streams and consumers.
     Meta,
 }
 
@@ -149,7 +150,7 @@ impl Kind {
     }
 }
 
-/// The kinds of fault that may come.
+/// The kinds of fault to inject.
 #[derive(Clone)]
 struct FaultList(Vec<Fault>);
 
@@ -165,7 +166,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
     let invalid = || format!("found {text:?}, expected minutes, such as 10 or 0.5");
     let number: f64 = text.parse().map_err(|_| invalid())?;
     let millis = (number * 60_000.0).round();
-    // A week is more than anybody waits for, and far from any bound of the arithmetic.
+    // One week is longer than any practical run, and far from overflowing the time arithmetic.
     if (1.0..=7.0 * 86_400_000.0).contains(&millis) {
         Ok(Duration::from_millis(millis as u64))
     } else {
@@ -173,7 +174,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// What came of all runs.
+/// The combined results of all runs.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -181,7 +182,7 @@ struct Total {
     simulated: Duration,
     events: u64,
     coverage: Coverage,
-    /// The runs that broke a rule, in the order of their seeds.
+    /// The runs that violated an invariant, sorted by seed.
     failing: Vec<Outcome>,
 }
 
@@ -222,12 +223,12 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     let default_count = if seed.is_some() { 1 } else { DEFAULT_SEEDS };
     let count = seeds.map_or(default_count, NonZeroU64::get);
     if let Some(file) = &arguments.report {
-        // Before hours of work that it would be told too late after.
+        // Fail now if the file is not writable, not after hours of simulation.
         let opened = File::options().create(true).append(true).open(file);
         opened.with_context(|| format!("--report {}", file.display()))?;
     }
     let interrupt = Interrupt::watch()?;
-    // A panic of a node is a broken rule like any other, and is told with the others.
+    // A panic in a node counts as a violation, and is reported with the others.
     std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
     let started = clock.now();
@@ -258,7 +259,7 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     }
 }
 
-/// Plays a run once more, with every message, and draws it.
+/// Repeats a run with every message recorded, and writes its HTML report.
 fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
     let outcome = attempt(seed, options, Detail::Messages);
@@ -271,8 +272,7 @@ fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure
     Ok(())
 }
 
-/// Whether SIGINT or SIGTERM came: no further seed is begun then. A second one ends the program at
-/// once.
+/// Set by SIGINT or SIGTERM, after which no new seed starts. A second signal exits immediately.
 #[derive(Clone, Default)]
 struct Interrupt(Arc<AtomicBool>);
 
@@ -300,7 +300,7 @@ impl Interrupt {
     }
 }
 
-/// Plays the seeds on all cores.
+/// Runs the seeds on all cores.
 fn run_seeds(
     first: u64,
     count: u64,
@@ -347,7 +347,7 @@ fn run_seeds(
     total
 }
 
-/// How far the runs have come, on stderr.
+/// The progress display on stderr.
 struct Progress {
     clock: Clock,
     started: Time,
@@ -361,7 +361,7 @@ impl Progress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let target = ProgressDrawTarget::stderr_with_hz(10);
             let bar = ProgressBar::with_draw_target(Some(count), target);
-            // The template is a constant, and a wrong one is merely not used.
+            // The template is a constant. If it were invalid, the default style would do.
             let style = ProgressStyle::with_template("  [{bar:30}] {msg}")
                 .unwrap_or_else(|_| ProgressStyle::default_bar());
             bar.set_style(style.progress_chars("=> "));
@@ -420,7 +420,7 @@ fn rate(total: &Total, elapsed: Duration) -> u64 {
     (total.simulated.as_secs_f64() / elapsed.as_secs_f64().max(1e-3)) as u64
 }
 
-/// Prints on stdout, or on stderr if stdout is kept for the result.
+/// Prints on stdout, or on stderr if stdout is reserved for the JSON result.
 fn print_text(json: bool, what: &dyn std::fmt::Display) -> std::io::Result<()> {
     if json { write!(std::io::stderr(), "{what}") } else { write!(std::io::stdout(), "{what}") }
 }
@@ -453,7 +453,7 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     print_text(json, &text)
 }
 
-/// Names and counts, two a line.
+/// Formats names and counts in two columns.
 fn columns(counts: Vec<(&str, u64)>) -> String {
     let cell =
         |(name, times): &(&str, u64)| format!("{:>12}  {name:<38}", HumanCount(*times).to_string());
@@ -461,7 +461,7 @@ fn columns(counts: Vec<(&str, u64)>) -> String {
     counts.chunks(2).map(|pair| format!("{}\n", line(pair).trim_end())).collect()
 }
 
-/// The command that plays a run again.
+/// Returns the command that reproduces a run.
 fn command(seed: u64, machines: usize, options: &Options) -> String {
     let mut command = format!("jetwake sim --seed {seed} --nodes {machines}");
     let minutes = options.time.as_secs_f64() / 60.0;
@@ -478,11 +478,10 @@ fn command(seed: u64, machines: usize, options: &Options) -> String {
     command
 }
 
-/// Tells the story of a run that broke a rule, after it was made as small as can be; what the small
-/// one is made of.
+/// Shrinks a failing run and prints its event log. Returns the options of the shrunk run.
 fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<Options> {
     std::panic::set_hook(Box::new(|_| {}));
-    // What was shrunk before is only told.
+    // A run with --strikes has been shrunk already.
     let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
     let shrunk = shrink(outcome, options, tries);
     let _ = std::panic::take_hook();
@@ -500,7 +499,7 @@ fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<
     Ok(shrunk.options)
 }
 
-/// Built without planted defects.
+/// The fallback for builds without the `canaries` feature.
 #[cfg(not(feature = "canaries"))]
 mod canaries {
     use jetwake_sim::workload::Options;

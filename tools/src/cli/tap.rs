@@ -1,4 +1,4 @@
-//! `jetwake tap`: what a live cluster's groups say.
+//! `jetwake tap`: shows the replication traffic of a live cluster.
 
 use std::io::{IsTerminal, stdout};
 use std::path::PathBuf;
@@ -10,36 +10,36 @@ use clap::Args;
 use super::nats_access::NatsArguments;
 use super::{Failure, block_on, uses_colours};
 
-/// Watch the raft and catchup traffic of a cluster of nats-servers, live.
+/// Watch the Raft and catchup traffic of a live nats-server cluster.
 ///
-/// Shows each group's leader, term, log and who is behind; elections and why there were any;
-/// catchups with how far and how fast they are. On a terminal as a table that is made anew with the
-/// story below it, elsewhere the story, a line as it happens. It only listens, unless --group
-/// names a stream.
+/// Shows each group's leader, term, log position and lagging followers; elections and their causes;
+/// and the progress and rate of catchups. A terminal shows a live table with recent events below
+/// it. Other outputs get one line per event. The command publishes nothing, unless --group names a
+/// stream.
 ///
-/// The user has to be one of the system account, and may be allowed as little as to subscribe to
-/// $NRG.>, $JSC.> and $SYS.SERVER.*.STATSZ. To look up a stream by name, it also publishes one
-/// request to $SYS.REQ.SERVER.PING.JSZ and subscribes to _INBOX.>.
+/// The user must belong to the system account, and needs permission to subscribe to $NRG.>, $JSC.>
+/// and $SYS.SERVER.*.STATSZ. To look up a stream by name, it also publishes one request to
+/// $SYS.REQ.SERVER.PING.JSZ and subscribes to _INBOX.>.
 #[derive(Args)]
 #[command(after_help = EXAMPLE)]
 pub(super) struct TapArguments {
     #[command(flatten)]
     nats: NatsArguments,
 
-    /// Keep all messages in this file, for jetwake decode --trace and jetwake replay.
+    /// Record all messages in this file, for `jetwake decode --trace` and `jetwake replay`.
     #[arg(long, value_name = "FILE")]
     record: Option<PathBuf>,
 
-    /// Show only this group, or the group of this stream (may be repeated); a recording has all of
-    /// them. Fails if the group sends nothing within 15 s.
+    /// Show only this group, or the group of this stream (may be repeated). A recording still
+    /// contains all groups. Fails if the group sends nothing within 15 s.
     #[arg(long)]
     group: Vec<String>,
 
-    /// Write JSON lines for other programs: {"story":...} as it happens, {"state":...} every second.
+    /// Write JSON lines: {"story":...} for each event, and {"state":...} every second.
     #[arg(long)]
     json: bool,
 
-    /// Stop after this time, such as 30s; otherwise on SIGINT.
+    /// Stop after this time, such as 30s. By default the command runs until SIGINT.
     #[arg(long = "for", value_name = "DURATION")]
     time: Option<humantime::Duration>,
 }

@@ -1,10 +1,11 @@
-//! A second stream, which has limits and takes batches: what is published to it, and what it must hold
-//! then.
+//! The second stream, which has limits and receives atomic batches: its workload and its expected
+//! contents.
 //!
-//! One client sends one batch after the other, whatever happens to the nodes meanwhile. Some it commits;
-//! one whose outcome it does not learn it sends again, and the place of the next that is acknowledged
-//! tells how often it was stored: always whole. Others it never commits, or sends with a gap, which must
-//! be refused; of those nothing is stored. What the limits leave follows from that, message by message.
+//! One client sends batches one at a time, throughout the faults. It commits some of them, and
+//! resends a batch whose outcome is unknown. The sequence in the next acknowledgement shows how
+//! many copies were stored, each of which must be complete. Other batches are never committed, or
+//! are sent with a gap and must be refused; none of their messages may be stored. The client
+//! applies the stream's limits to its own model, message by message.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -26,49 +27,49 @@ use super::replica::View;
 use super::reporter::Reporter;
 use crate::client::{Client, refusal};
 
-/// The stream.
+/// The stream's name.
 pub(super) const STREAM: &str = "BOUNDED";
-/// The subjects that it takes.
+/// The stream's subjects.
 pub(super) const SUBJECT_FILTER: &str = "bounded.>";
-/// Messages that it keeps.
+/// The stream's `max_msgs`.
 pub(super) const MAX_MESSAGES: u64 = 64;
-/// Messages of each subject that it keeps.
+/// The stream's `max_msgs_per_subject`.
 pub(super) const MAX_PER_SUBJECT: u64 = 10;
 
-/// Batches, one with each percent of what the other stream is given.
+/// Number of batches: one for each percent of the main workload.
 const ROUNDS: u64 = 100;
-/// Messages of a batch.
+/// Messages per batch.
 const PARTS: u64 = 5;
-/// Subjects that all messages but the first of each batch are spread over.
+/// Number of subjects for the messages after the first of each batch.
 const SUBJECTS: u64 = 8;
-/// Before which batch the leader takes a snapshot: while a follower is away.
+/// The leader takes a snapshot before this batch, while a follower is down.
 const SNAPSHOT_ROUND: u64 = 55;
-/// Before which batch a subject is purged.
+/// A subject is purged before this batch.
 const PURGE_ROUND: u64 = 70;
-/// How often a batch is sent that is found to be incomplete, before that is an error.
+/// Number of attempts after which a refusal for an incomplete batch is an error.
 const MAX_ATTEMPTS: u64 = 10;
-/// How long to rest before something is tried again.
+/// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long the leader may take to answer, or to be found.
+/// Time limit for finding the leader, and for its response.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What becomes of a batch by the will of its publisher.
+/// The client's plan for a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plan {
     Commit,
     Abandon,
-    /// A message is left out, and the next must be refused.
+    /// One message is omitted, so the next must be refused.
     Gap,
 }
 
-/// How sending a batch went.
+/// The outcome of sending a batch once.
 #[derive(Debug)]
 enum Sent {
-    /// It is stored up to this sequence.
+    /// The batch is stored, and ends at this sequence.
     Stored(u64),
-    /// It may be stored or not.
+    /// The batch may or may not be stored.
     Unknown,
-    /// It was refused, so nothing of it is stored.
+    /// The batch was refused, so none of it is stored.
     Refused(ApiError),
 }
 
@@ -80,29 +81,29 @@ pub(super) struct Bounded<'a> {
     pub(super) gate: &'a ProgressGate,
 }
 
-/// What it was told, and what the stream must hold.
+/// The outcomes of the batches, and the contents that the stream must have as a result.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ExpectedState {
-    /// Batches that are acknowledged.
+    /// Batches that were acknowledged.
     pub(super) committed: u64,
     /// Batches that were not committed.
     pub(super) abandoned: u64,
     /// Batches that were refused.
     pub(super) refused: u64,
-    /// Messages that gave way to others.
+    /// Messages evicted by the limits.
     pub(super) evicted: u64,
     /// Messages that were purged.
     pub(super) purged: u64,
     last: u64,
-    /// By sequence: the subject and the payload.
+    /// The subject and payload of each message, by sequence.
     messages: BTreeMap<u64, (String, String)>,
     by_subject: BTreeMap<String, VecDeque<u64>>,
-    /// What cannot be as it was acknowledged.
+    /// Acknowledgements that contradict the model.
     failures: Vec<String>,
 }
 
 impl Bounded<'_> {
-    /// Runs until each batch has had its turn.
+    /// Sends all batches.
     pub(super) async fn run(self) -> Result<ExpectedState, DemoError> {
         let mut expected = ExpectedState::default();
         let mut client = None;
@@ -126,7 +127,7 @@ impl Bounded<'_> {
                             .push(format!("batch {round} has a gap, and is stored at {at}"));
                     }
                     Sent::Refused(_) => expected.refused += 1,
-                    // The next leader has never heard of it.
+                    // The new leader has no part of the batch.
                     Sent::Unknown => expected.abandoned += 1,
                 },
             }
@@ -149,7 +150,7 @@ impl Bounded<'_> {
                     break;
                 }
                 Sent::Unknown => unknown += 1,
-                // Its first messages went to a leadership that has ended.
+                // The first messages of the batch went to the leader of an earlier term.
                 Sent::Refused(why)
                     if why.is(&ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
                         && attempt < MAX_ATTEMPTS => {}
@@ -185,7 +186,7 @@ impl Bounded<'_> {
         }
     }
 
-    /// The client that was used last, or one of who leads now.
+    /// Returns the previous connection, or a new one to the current leader.
     async fn leader(&self, client: &mut Option<Client>, step: &str) -> Result<Client, DemoError> {
         if let Some(client) = client.take() {
             return Ok(client);
@@ -195,14 +196,14 @@ impl Bounded<'_> {
         found.map_err(|why| client_error(step, why))
     }
 
-    /// Has the leader compact its log, so that a follower that is away needs a catchup.
+    /// Makes the leader compact its log, so that the stopped follower needs a stream catchup.
     async fn snapshot(&self, client: &mut Option<Client>) -> Result<(), DemoError> {
         self.request_leader(client, "taking a snapshot of the second stream", &Request::Snapshot)
             .await?;
         Ok(())
     }
 
-    /// Takes a subject out up to the last message that was acknowledged.
+    /// Purges one subject up to the last acknowledged message.
     async fn purge(
         &self,
         client: &mut Option<Client>,
@@ -219,7 +220,7 @@ impl Bounded<'_> {
         Ok(())
     }
 
-    /// Asks the leader, whoever that is, until it does it.
+    /// Sends a request to the current leader, retrying until it succeeds.
     async fn request_leader(
         &self,
         client: &mut Option<Client>,
@@ -240,7 +241,7 @@ impl Bounded<'_> {
         response.unwrap_or_else(|_| Err(hung(step, "the leader does not do it".into())))
     }
 
-    /// Tells what came of it.
+    /// Prints the outcomes of the batches.
     pub(super) fn report(&self, expected: &ExpectedState) {
         let ExpectedState { committed, abandoned, refused, .. } = expected;
         let kept = HumanCount(expected.count());
@@ -259,7 +260,7 @@ fn plan(round: u64) -> Plan {
     }
 }
 
-/// The first of each batch has a subject that they share, the others go round.
+/// The first messages of all batches share one subject. The others rotate over `SUBJECTS`.
 fn subject(round: u64, part: u64) -> String {
     let index = if part == 0 { 0 } else { 1 + (round * PARTS + part) % SUBJECTS };
     format!("bounded.{index}")
@@ -269,7 +270,7 @@ fn payload(round: u64, part: u64) -> String {
     format!("message {part} of batch {round}")
 }
 
-/// The messages of a batch as they are sent.
+/// Builds the publish requests of a batch.
 fn messages(round: u64, attempt: u64) -> Vec<Request> {
     let plan = plan(round);
     let left_out = |part: &u64| plan == Plan::Gap && *part == 2;
@@ -290,10 +291,10 @@ fn messages(round: u64, attempt: u64) -> Vec<Request> {
     (0..PARTS).filter(|part| !left_out(part)).map(message).collect()
 }
 
-/// Sends a batch; none if this node is not, or no longer, the one to send it to.
+/// Sends a batch. Returns `None` if the connection failed or the node reported a transient error.
 async fn send_batch(client: &mut Client, round: u64, attempt: u64) -> Option<Sent> {
     let messages = messages(round, attempt);
-    // Answers to an earlier batch may still be on their way.
+    // Use distinct request ids, because responses to an earlier batch may still arrive.
     let first = (attempt * ROUNDS + round) * PARTS;
     for (id, request) in (first..).zip(&messages) {
         client.submit(id, STREAM, request).ok()?;
@@ -321,13 +322,13 @@ async fn send_batch(client: &mut Client, round: u64, attempt: u64) -> Option<Sen
 }
 
 impl ExpectedState {
-    /// How many messages there must be.
+    /// Returns the number of messages that the stream must have.
     pub(super) fn count(&self) -> u64 {
         self.messages.len() as u64
     }
 
-    /// A batch is acknowledged at its last sequence; of as many others it is not known whether the
-    /// same is stored before it.
+    /// Records a batch that was acknowledged with `last` as its final sequence. Each of the
+    /// `unknown` earlier attempts may have stored another copy before it.
     fn stored(&mut self, round: u64, last: u64, unknown: u64) {
         self.committed += 1;
         let since = last.saturating_sub(self.last);
@@ -380,7 +381,8 @@ impl ExpectedState {
         self.last
     }
 
-    /// Everything that is wrong, in words, with what the replicas hold and say of themselves.
+    /// Compares each replica's messages and reported state with the model, and describes every
+    /// mismatch.
     pub(super) fn compare(&self, replicas: &[(View, Vec<Message>)]) -> Vec<String> {
         let mut failures = self.failures.clone();
         for (server, (view, found)) in SERVERS.iter().zip(replicas) {

@@ -1,4 +1,4 @@
-//! What happens to the nodes while the client publishes: kills, deletes, a snapshot, restarts.
+//! The faults injected while the client publishes: kills, deletes, a snapshot and restarts.
 
 use std::cell::RefCell;
 use std::collections::{BTreeSet, VecDeque};
@@ -22,21 +22,21 @@ use super::workload::{STREAM, subject};
 use crate::client::{Client, ClientError, refusal};
 use crate::clock::Clock;
 
-/// How long one step may take that does not grow with the number of messages, and how long one
-/// that does may go without progress.
+/// Time limit for a step. For a step whose duration grows with the number of messages, it limits
+/// the time without progress.
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a node is asked how far it is.
+/// Interval between polls of a node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// How long to rest before something is tried again.
+/// Delay before a retry.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How often a node is started again whose port another program has for a moment.
+/// Maximum attempts to restart a node while another process briefly holds its port.
 const MAX_STARTS: usize = 20;
-/// Deletes that are open at a time.
+/// Maximum delete requests in flight.
 const MAX_PENDING_DELETES: usize = 256;
-/// The subject that is purged, by its place.
+/// The index of the subject to purge.
 const PURGED_SUBJECT: u64 = 13;
 
-/// Does all that to the nodes.
+/// Injects the faults at fixed points of the publishing progress.
 #[derive(Clone, Copy)]
 pub(super) struct FaultInjector<'a> {
     pub(super) clock: Clock,
@@ -46,17 +46,17 @@ pub(super) struct FaultInjector<'a> {
     pub(super) ledger: &'a RefCell<Ledger>,
 }
 
-/// What was measured of it.
+/// Measurements of the recovery from the faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct FaultMetrics {
-    /// The stream's catchup of the follower that was away.
+    /// The stream catchup of the restarted follower.
     pub(super) catchup: Catchup,
-    /// How long nobody acknowledged anything after the leader was killed.
+    /// Time from killing the leader to the next acknowledgement.
     pub(super) failover: Duration,
 }
 
 impl FaultInjector<'_> {
-    /// Runs until all nodes are back and have what there is.
+    /// Runs until all nodes have restarted and caught up.
     pub(super) async fn run(self) -> Result<FaultMetrics, DemoError> {
         let follower = self.kill_follower().await?;
         self.gate.wait_for_acked(self.gate.percent(FOLLOWER_RESTARTED)).await?;
@@ -83,7 +83,8 @@ impl FaultInjector<'_> {
         Ok(follower)
     }
 
-    /// Makes sure that neither the log nor the messages that are there still help the follower.
+    /// Deletes and purges messages, then compacts the logs. The stopped follower then needs a
+    /// stream catchup, which must also remove messages that it already stores.
     async fn remove_and_compact(&self, stopped: usize) -> Result<(), DemoError> {
         let through = self.gate.highest.get();
         let deleted = self.delete_all(through).await?;
@@ -102,7 +103,7 @@ impl FaultInjector<'_> {
         self.reporter.line(&format!("purged the subject {subject}: {count} messages"));
 
         let (leader, _) = self.request_leader("taking a snapshot", &Request::Snapshot).await?;
-        // The other one may lead before the follower is back: its log must not help either.
+        // The other follower may become the leader before the restart, so compact its log too.
         let other = (0..SERVERS.len()).find(|node| *node != stopped && SERVERS[*node] != leader);
         if let Some(other) = other {
             let step = format!("{}: taking a snapshot", SERVERS[other]);
@@ -156,7 +157,7 @@ impl FaultInjector<'_> {
         Ok(failover)
     }
 
-    /// Starts a node again on its old disk, and waits until it has read it.
+    /// Restarts a node on its existing data directory, and waits until it has opened the stream.
     async fn restart_and_open(&self, node: usize) -> Result<(Client, View), DemoError> {
         let (server, started) = (SERVERS[node], self.clock.now());
         let step = format!("starting {server} again");
@@ -184,7 +185,7 @@ impl FaultInjector<'_> {
         }
     }
 
-    /// Starts a node again, and connects to it.
+    /// Restarts a node and connects to it.
     async fn restart(&self, node: usize) -> Result<Client, DemoError> {
         for _ in 1..MAX_STARTS {
             self.nodes.start(node)?;
@@ -198,7 +199,8 @@ impl FaultInjector<'_> {
         ready(self.nodes, node).await
     }
 
-    /// Watches a node until it has what was acknowledged a moment ago; tells of its catchup.
+    /// Polls a node until it has all messages that were acknowledged before the latest poll
+    /// interval. Returns the figures of its catchup.
     async fn await_catchup(
         &self,
         client: &mut Client,
@@ -241,7 +243,8 @@ impl FaultInjector<'_> {
             .map_err(|why| client_error(step, why))
     }
 
-    /// Asks the leader, whoever that is, until it answers.
+    /// Sends a request to the current leader, retrying after transient errors. Returns the leader's
+    /// name and its response.
     async fn request_leader(
         &self,
         step: &str,
@@ -263,7 +266,7 @@ impl FaultInjector<'_> {
         response.unwrap_or_else(|_| Err(hung(step, "the leader does not answer".into())))
     }
 
-    /// Deletes every so many messages up to a sequence; how many.
+    /// Deletes every [`DELETED_EVERY`]th sequence up to `through`, and returns their number.
     async fn delete_all(&self, through: u64) -> Result<u64, DemoError> {
         const STEP: &str = "deleting messages";
         let mut deletes = Deletes {
@@ -289,11 +292,11 @@ impl FaultInjector<'_> {
     }
 }
 
-/// Deletes that are not done.
+/// The delete requests that have not completed, by sequence.
 struct Deletes {
     todo: VecDeque<u64>,
     pending: BTreeSet<u64>,
-    /// Those that were asked for before, and may be done.
+    /// Deletes that were sent before without a response, and may have been applied.
     retried: BTreeSet<u64>,
 }
 
@@ -306,13 +309,14 @@ impl Deletes {
         (self.todo.len() + self.pending.len()) as u64
     }
 
-    /// What was asked for and not answered must be asked for again.
+    /// Queues the unanswered requests to be sent again.
     fn requeue_pending(&mut self) {
         self.retried.extend(self.pending.iter().copied());
         self.todo.extend(std::mem::take(&mut self.pending));
     }
 
-    /// Asks for more and takes answers; whether this node is still the one to ask.
+    /// Sends more requests and handles responses. Returns `false` if the node is no longer a
+    /// reachable leader.
     async fn advance(&mut self, client: &mut Client) -> Result<bool, DemoError> {
         while self.pending.len() < MAX_PENDING_DELETES
             && let Some(number) = self.todo.pop_front()
@@ -336,7 +340,8 @@ impl Deletes {
                     let what = format!("deleting message {}", answered.id);
                     return Err(DemoError::Refused { what, why });
                 }
-                // Asked for again, and gone already: the read at the end shows whether it is.
+                // Success, or an error for a retried delete that was probably applied already. The
+                // final readback verifies it.
                 _ => drop(self.pending.remove(&answered.id)),
             }
         }
@@ -347,7 +352,7 @@ impl Deletes {
     }
 }
 
-/// Waits until a node that was started answers.
+/// Waits until a started node accepts a connection.
 pub(super) async fn ready(nodes: &Nodes, node: usize) -> Result<Client, DemoError> {
     let server = SERVERS[node];
     let step = format!("starting {server}");
@@ -367,7 +372,7 @@ pub(super) async fn ready(nodes: &Nodes, node: usize) -> Result<Client, DemoErro
     Ok(client)
 }
 
-/// What a node says of its replica of a stream.
+/// Requests the state of a node's replica of a stream.
 pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Result<View, DemoError> {
     let server = client.server().to_owned();
     loop {
@@ -382,7 +387,7 @@ pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Resul
     }
 }
 
-/// Whether another node, or the same a little later, may do what this one refused.
+/// Whether a retry, later or on another node, may succeed.
 pub(super) fn is_transient(error: &ApiError) -> bool {
     error.is(&ApiError::CLUSTER_NOT_LEADER)
         || error.is(&ApiError::CLUSTER_NOT_AVAIL)

@@ -1,41 +1,41 @@
-//! The client's own record: what was acknowledged, and what was removed since.
+//! The client's ledger of the messages that were acknowledged, and of those removed since.
 //!
-//! Sixteen bytes a message: its sequence and a hash of all of it. What was removed follows from
-//! two rules and takes no memory.
+//! It takes 16 bytes per message: the sequence and a hash of the contents. Removed messages are
+//! computed from two rules and take no memory.
 
 use super::workload::SUBJECTS;
 
-/// Every so many sequences one message is deleted.
+/// The demo deletes the sequences that are multiples of this number.
 pub(super) const DELETED_EVERY: u64 = 97;
 
-/// What the client knows of every message, by number.
+/// The state of every message sent, indexed by message number.
 #[derive(Debug)]
 pub(super) struct Ledger {
     entries: Vec<Entry>,
     acked: u64,
     highest: u64,
-    /// Acknowledgements that said that the message had been stored before.
+    /// The number of acknowledgements that had the duplicate flag.
     repeated: u64,
-    /// Messages of the sequences `DELETED_EVERY`, twice that and so on are deleted up to this one.
+    /// Multiples of `DELETED_EVERY` are deleted up to and including this sequence.
     deleted_through: u64,
-    /// Messages of this subject are purged below this sequence.
+    /// The index of the purged subject, and the sequence below which it is purged.
     purged: Option<(u64, u64)>,
 }
 
-/// What is known of one message.
+/// The state of one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
-    /// Where it is stored; zero until that is acknowledged.
+    /// The stream sequence, or zero until the message is acknowledged.
     pub(super) sequence: u64,
-    /// The hash of all of it.
+    /// The hash of the subject, header and payload.
     pub(super) hash: u64,
 }
 
 impl Ledger {
-    /// An empty record with memory for so many messages.
+    /// Creates an empty ledger with capacity for `messages` entries.
     pub(super) fn new(messages: u64) -> Self {
         Self {
-            // A count that no memory holds fails here, before anything was started.
+            // A count that does not fit in memory fails here, before publishing starts.
             entries: Vec::with_capacity(usize::try_from(messages).unwrap_or(usize::MAX)),
             acked: 0,
             highest: 0,
@@ -45,12 +45,12 @@ impl Ledger {
         }
     }
 
-    /// The next message was sent.
+    /// Records that the next message was sent.
     pub(super) fn sent(&mut self, hash: u64) {
         self.entries.push(Entry { sequence: 0, hash });
     }
 
-    /// A message was acknowledged; whether that is news.
+    /// Records an acknowledgement, and returns whether it is the first one for that message.
     pub(super) fn acknowledged(&mut self, number: u64, sequence: u64, repeated: bool) -> bool {
         let Some(entry) =
             usize::try_from(number).ok().and_then(|index| self.entries.get_mut(index))
@@ -65,37 +65,37 @@ impl Ledger {
         is_new
     }
 
-    /// All messages of the deleted sequences are gone up to this one.
+    /// Records that the multiples of `DELETED_EVERY` up to `through` were deleted.
     pub(super) fn deleted(&mut self, through: u64) {
         self.deleted_through = through;
     }
 
-    /// All messages of a subject are gone that lie below this sequence.
+    /// Records that a subject was purged below the sequence `before`.
     pub(super) fn purged(&mut self, subject: u64, before: u64) {
         self.purged = Some((subject, before));
     }
 
-    /// How many messages were sent.
+    /// Returns the number of messages sent.
     pub(super) fn sent_count(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// How many messages were acknowledged.
+    /// Returns the number of messages acknowledged.
     pub(super) const fn acked(&self) -> u64 {
         self.acked
     }
 
-    /// How many acknowledgements said that the message had been stored before.
+    /// Returns the number of acknowledgements that had the duplicate flag.
     pub(super) const fn repeated(&self) -> u64 {
         self.repeated
     }
 
-    /// What is known of the message of this number.
+    /// Returns the entry for a message number.
     pub(super) fn get(&self, number: u64) -> Option<Entry> {
         self.entries.get(usize::try_from(number).ok()?).copied()
     }
 
-    /// Every message with its number.
+    /// Iterates over all entries with their message numbers.
     pub(super) fn all(&self) -> impl Iterator<Item = (u64, Entry)> + '_ {
         (0..).zip(self.entries.iter().copied())
     }
@@ -114,7 +114,7 @@ impl Ledger {
         entry.sequence != 0 && !self.is_removed(number, entry.sequence)
     }
 
-    /// The highest sequence that was acknowledged; zero if none was.
+    /// Returns the highest acknowledged sequence, or zero if there is none.
     pub(super) const fn highest_sequence(&self) -> u64 {
         self.highest
     }

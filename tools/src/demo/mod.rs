@@ -1,11 +1,13 @@
-//! Three nodes on this machine, and all that may happen to them in a minute.
+//! The demo: three local nodes under load, with crashes, followed by a check of every replica.
 //!
-//! The nodes are processes of their own, with real sockets and disks. A client publishes and
-//! keeps its own record of what was acknowledged; meanwhile a follower is killed and comes back, then
-//! the leader. Another client sends batches to a second stream, which has limits. At the end everything
-//! is read back from each replica and compared with the records of both. One file a subject: `nodes` are
-//! the processes, `workload` what is published, `course` how far it may go, `publishing` the client,
-//! `bounded` the second stream, `trouble` the kills, `readback` and `verify` the comparison.
+//! Each node is a separate process with real sockets and files. A client publishes and keeps a
+//! ledger of the acknowledgements, while first a follower and then the leader is killed and
+//! restarted. A second client sends atomic batches to a stream with limits. Finally, every replica
+//! is read back and compared with what the two clients expect.
+//!
+//! `nodes` manages the processes, `workload` generates the messages, `progress` paces them,
+//! `publishing` is the first client, `bounded` the second, and `faults` injects the failures.
+//! `readback` and `verify` check the replicas.
 
 mod bounded;
 mod faults;
@@ -52,83 +54,83 @@ use workload::{STREAM, SUBJECTS, Workload};
 pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Summary};
 pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
-/// How often all nodes are started, on other ports each time, before it is given up.
+/// Maximum attempts to start the cluster, each on different ports.
 const MAX_STARTS: usize = 5;
-/// How long the first leader may take.
+/// Time limit for electing the first leader.
 const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a demo is run.
+/// The settings of a demo run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What is published.
+    /// The messages to publish.
     pub source: Source,
-    /// Where the demo's folder is made; the system's temporary folder if none is given.
+    /// The parent of the demo's directory. Defaults to the system's temporary directory.
     pub dir: Option<PathBuf>,
-    /// The URL of a NATS server through which the nodes are to reach each other; they dial each
-    /// other if there is none.
+    /// The URL of a NATS server that carries the traffic between the nodes. With `None`, they
+    /// connect directly over TCP.
     pub between: Option<String>,
-    /// Leave the folder there.
+    /// Whether to keep the demo's directory after a successful run.
     pub keep: bool,
-    /// Keep stdout free: tell the story on stderr.
+    /// Whether to print progress on stderr instead of stdout.
     pub quiet_stdout: bool,
-    /// The `jetwake` program, which the nodes run.
+    /// The path of the `jetwake` binary that runs the nodes.
     pub program: PathBuf,
 }
 
-/// How a demo ended.
+/// The outcome of a demo run.
 #[derive(Debug)]
 pub struct Ending {
-    /// What came of it, as far as it came.
+    /// The results, which are partial if the run ended early.
     pub summary: Summary,
-    /// The folder, if it was kept.
+    /// The demo's directory, if it was kept.
     pub folder: Option<PathBuf>,
-    /// Why it did not come to its end.
+    /// The error that ended the run early, if any.
     pub error: Option<DemoError>,
 }
 
-/// Why a demo did not come to its end.
+/// An error that ends a demo run early.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum DemoError {
-    /// The messages cannot be published as they are.
+    /// The messages to publish are invalid or unreadable.
     #[error("{0}")]
     Input(String),
-    /// A file, folder or program that cannot be used.
+    /// A file, directory or executable cannot be used.
     #[error("{}: {why}", .path.display())]
     File {
-        /// Which.
+        /// The path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         why: std::io::Error,
     },
-    /// Certificates cannot be made.
+    /// The certificates cannot be created.
     #[error(transparent)]
     Certificates(#[from] CertificateError),
-    /// Certificates cannot be used.
+    /// The certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A node ended that nobody killed.
+    /// A node exited unexpectedly.
     #[error("node {server} ended by itself, {status}; its log ends with:\n{log}")]
     Ended {
-        /// The server.
+        /// The node's name.
         server: &'static str,
-        /// How it ended.
+        /// Its exit status.
         status: ExitStatus,
         /// The last lines of its log.
         log: String,
     },
-    /// A node cannot be spoken to.
+    /// A connection or request to a node failed.
     #[error("{step}: {why}")]
     Client {
-        /// The step that this ends.
+        /// The step that failed.
         step: String,
-        /// What happened.
+        /// The client's error.
         why: ClientError,
     },
-    /// A node refused what it should do.
+    /// A node refused a request that should have succeeded.
     #[error("{what} was refused: {why}")]
     Refused {
-        /// What.
+        /// A description of the request.
         what: String,
         /// The node's error.
         why: ApiError,
@@ -138,20 +140,21 @@ pub enum DemoError {
     Hung {
         /// The step.
         step: String,
-        /// How long it was waited for.
+        /// The time limit that expired.
         patience: Duration,
-        /// Who hangs, and how.
+        /// A description of the node that stalled, and of its state.
         how: String,
     },
-    /// The demo was told to end.
+    /// The demo received the named signal.
     #[error("interrupted by {0}")]
     Interrupted(&'static str),
 }
 
-/// Plays the demo. When it returns no node runs any more, and the folder is gone unless it is
-/// asked to stay or something is wrong.
+/// Runs the demo. All nodes have stopped when it returns. The demo's directory is removed, unless
+/// [`Options::keep`] is set or the run failed for a reason other than a signal or invalid input.
 ///
-/// Must be called inside a tokio runtime with I/O and time; one of a single thread is best.
+/// Must be called inside a tokio runtime with I/O and time enabled, preferably a single-threaded
+/// one.
 pub async fn run(options: Options, clock: Clock) -> Ending {
     let mut summary = Summary::default();
     let reporter = Reporter::new(clock, options.quiet_stdout);
@@ -180,11 +183,11 @@ pub async fn run(options: Options, clock: Clock) -> Ending {
     Ending { summary, folder: None, error }
 }
 
-/// Comes true when the demo is told to end.
+/// Completes on SIGINT, SIGTERM or SIGHUP.
 async fn interrupted() -> DemoError {
     let wait = async |kind| match signal(kind) {
         Ok(mut signal) => drop(signal.recv().await),
-        // A signal that cannot be caught ends the process, and its nodes with it.
+        // Without a handler the signal terminates the process, and the nodes exit with it.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {
@@ -194,7 +197,7 @@ async fn interrupted() -> DemoError {
     }
 }
 
-/// What every act needs.
+/// The context that all phases of a run share.
 #[derive(Clone, Copy)]
 struct Demo<'a> {
     clock: Clock,
@@ -262,7 +265,7 @@ impl Demo<'_> {
         Ok(())
     }
 
-    /// Publishes everything, with all that happens meanwhile.
+    /// Publishes to both streams while the faults are injected.
     async fn publish(
         &self,
         nodes: &Nodes,
@@ -311,7 +314,7 @@ impl Demo<'_> {
         Ok(expected)
     }
 
-    /// Reads every replica and compares.
+    /// Reads every replica and compares it with the expected contents.
     async fn compare(
         &self,
         nodes: &Nodes,
@@ -367,7 +370,7 @@ fn publish_figures(baseline: &Baseline) -> Publish {
     }
 }
 
-/// Tells the ending as a person would like to read it.
+/// Writes the summary as text. Writes nothing if the run ended with an error.
 pub fn tell(ending: &Ending, out: &mut impl std::io::Write) -> std::io::Result<()> {
     if ending.error.is_none() {
         writeln!(out)?;

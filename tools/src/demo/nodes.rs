@@ -1,7 +1,7 @@
-//! Three nodes, each a process of its own, and what is done to them.
+//! Starts, monitors, kills and stops the three node processes.
 //!
-//! A node holds one end of a pipe, its stdin, and ends when the other end does: no node outlives
-//! the demo, however that ends.
+//! Each node's stdin is a pipe from the demo, and the node exits when the pipe closes. No node
+//! therefore outlives the demo, even if the demo is killed.
 
 use std::cell::{Cell, RefCell};
 use std::fs::{self, File};
@@ -23,7 +23,7 @@ use crate::transport::tls::Security;
 
 /// The names of the servers.
 pub(super) const SERVERS: [&str; 3] = ["n1", "n2", "n3"];
-/// Timers much shorter than upstream's, so that a demo does not wait.
+/// Timers much shorter than nats-server's, to keep the demo short.
 const TIMERS: &str = "\
 election_min = \"500ms\"
 election_max = \"1s\"
@@ -34,17 +34,17 @@ catchup_start = \"1s\"
 catchup_silence = \"5s\"
 catchup_retry = \"500ms\"
 ";
-/// The longest time without a leader after which one of them stands for election.
+/// The maximum election timeout. Must match `TIMERS`.
 pub(super) const ELECTION_MAX: Duration = Duration::from_secs(1);
-/// How often a process is looked at that ought to end.
+/// Interval between checks of a process that is expected to exit.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How often processes are looked at that ought not to end.
+/// Interval between checks of the running processes.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a process may take to end.
+/// Time limit for a process to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Lines of a node's log that are shown when it ended by itself.
+/// Number of log lines shown when a node exits unexpectedly.
 const LOG_LINES: usize = 5;
-/// What a node says whose port is taken.
+/// The text in a node's log when its port is in use.
 const PORT_TAKEN: &str = "cannot listen on";
 
 /// All three nodes.
@@ -53,7 +53,7 @@ pub(super) struct Nodes {
     dir: PathBuf,
     program: PathBuf,
     cluster: String,
-    /// The NATS server through which the nodes reach each other, if they do not dial.
+    /// The NATS server that carries the nodes' traffic, or `None` for TCP.
     nats_url: Option<String>,
     access: Access,
     nodes: [Node; 3],
@@ -64,14 +64,14 @@ pub(super) struct Nodes {
 struct Node {
     address: Cell<SocketAddr>,
     child: RefCell<Option<Child>>,
-    /// Whether it must not end by itself.
+    /// Whether an exit of the process is an error.
     monitored: Cell<bool>,
-    /// The most memory that any of its processes had, in bytes.
+    /// Peak resident memory across restarts, in bytes.
     peak: Cell<Option<u64>>,
 }
 
 impl Nodes {
-    /// Makes certificates in the folder. Nothing is started yet.
+    /// Creates the certificates in `dir`. Starts no process.
     pub(super) fn prepare(
         dir: &Path,
         program: &Path,
@@ -84,7 +84,7 @@ impl Nodes {
             authority.certify_server(server, &[])?;
         }
         let security = Security::load(&authority.certify_client("client")?)?;
-        // Nodes of another demo that got hold of one of the ports must not be mistaken for ours.
+        // A unique cluster name keeps out another demo's nodes, should they reuse a port.
         let cluster = format!("demo-{}", std::process::id());
         let access = Access { name: "demo".into(), cluster: cluster.clone(), security };
         let unassigned = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
@@ -98,17 +98,17 @@ impl Nodes {
         Ok(Self { dir, program, cluster, nats_url, access, nodes: [node(), node(), node()] })
     }
 
-    /// How a client introduces itself.
+    /// Returns the name and credentials that clients connect with.
     pub(super) const fn access(&self) -> &Access {
         &self.access
     }
 
-    /// Where all of them are.
+    /// Returns the addresses of all nodes.
     pub(super) fn addresses(&self) -> Vec<NodeAddress> {
         (0..SERVERS.len()).map(|node| self.address(node)).collect()
     }
 
-    /// Where one of them is.
+    /// Returns the address of one node.
     pub(super) fn address(&self, node: usize) -> NodeAddress {
         NodeAddress {
             name: Some(SERVERS[node].into()),
@@ -116,10 +116,10 @@ impl Nodes {
         }
     }
 
-    /// Starts all three on ports that the system chooses. A port may be taken by another program
-    /// before the node has it: see [`port_taken`](Self::port_taken).
+    /// Starts all three nodes on free ports. Another process may take a port before the node binds
+    /// it: see [`port_taken`](Self::port_taken).
     pub(super) fn start_all(&self) -> Result<(), DemoError> {
-        // Held together, so that the three differ.
+        // Bind all three at once, so that the ports differ.
         let reserved = [(); 3].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)));
         for (node, listener) in self.nodes.iter().zip(reserved) {
             let address = listener.and_then(|listener| listener.local_addr());
@@ -146,7 +146,7 @@ impl Nodes {
         self.dir.join(format!("{}.log", SERVERS[node]))
     }
 
-    /// A node's settings; paths start at the folder of the file.
+    /// Returns a node's settings in TOML. Paths are relative to the settings file.
     fn config(&self, server: &str) -> String {
         let addresses = SERVERS.iter().zip(&self.nodes);
         let listing =
@@ -176,7 +176,7 @@ impl Nodes {
         )
     }
 
-    /// Starts a node on the disk and the port that it has.
+    /// Starts a node with its assigned data directory and port.
     pub(super) fn start(&self, node: usize) -> Result<(), DemoError> {
         let path = self.log_file(node);
         let log = File::options().create(true).append(true).open(&path);
@@ -191,7 +191,7 @@ impl Nodes {
             .stdin(Stdio::piped())
             .stdout(stdout)
             .stderr(log);
-        // A Ctrl-C in the terminal is for the demo, which ends its nodes in its own order.
+        // Keep a Ctrl-C in the terminal from reaching the nodes: the demo stops them itself.
         #[cfg(unix)]
         std::os::unix::process::CommandExt::process_group(&mut command, 0);
         let child = command.spawn().map_err(|why| file_error(&self.program, why))?;
@@ -199,17 +199,17 @@ impl Nodes {
         Ok(())
     }
 
-    /// Kills a node: SIGKILL, with which it can do nothing any more.
+    /// Kills a node with SIGKILL, so that it cannot shut down cleanly.
     pub(super) fn kill(&self, node: usize) {
         self.measure(node);
         self.nodes[node].monitored.set(false);
         if let Some(child) = &mut *self.nodes[node].child.borrow_mut() {
-            // It fails only for a process that has ended already.
+            // This fails only if the process has already exited.
             let _ = child.kill();
         }
     }
 
-    /// Waits until a killed node is gone.
+    /// Waits until a killed or stopped node has exited.
     pub(super) async fn wait_for_exit(&self, node: usize) -> Result<(), DemoError> {
         let mut waited = Duration::ZERO;
         while !self.reap(node)? {
@@ -227,7 +227,7 @@ impl Nodes {
         Ok(())
     }
 
-    /// Whether the process has ended; then it is forgotten.
+    /// Releases the process if it has exited. Returns whether the node is now stopped.
     fn reap(&self, node: usize) -> Result<bool, DemoError> {
         let ended = self.exit_status(node)?;
         if ended.is_some() {
@@ -243,7 +243,7 @@ impl Nodes {
         }
     }
 
-    /// Asks all to end, as a person would, and waits until they have.
+    /// Shuts all nodes down cleanly by closing their stdin, and waits until they have exited.
     pub(super) async fn stop_all(&self) -> Result<(), DemoError> {
         for node in 0..SERVERS.len() {
             self.measure(node);
@@ -258,12 +258,12 @@ impl Nodes {
         Ok(())
     }
 
-    /// From now on the node must not end by itself.
+    /// Makes [`watch`](Self::watch) treat an exit of this node as an error.
     pub(super) fn monitor(&self, node: usize) {
         self.nodes[node].monitored.set(true);
     }
 
-    /// Fails as soon as a node ends by itself.
+    /// Completes with an error as soon as a monitored node exits.
     pub(super) async fn watch(&self) -> DemoError {
         loop {
             for node in (0..SERVERS.len()).filter(|node| self.nodes[*node].monitored.get()) {
@@ -276,7 +276,7 @@ impl Nodes {
         }
     }
 
-    /// An error if the process has ended.
+    /// Returns an error if the process has exited.
     pub(super) fn check(&self, node: usize) -> Result<(), DemoError> {
         match self.exit_status(node)? {
             Some(status) => {
@@ -287,12 +287,12 @@ impl Nodes {
         }
     }
 
-    /// Whether this is the error of a node whose port was taken by another program.
+    /// Whether the error comes from a node whose port was taken by another process.
     pub(super) fn port_taken(error: &DemoError) -> bool {
         matches!(error, DemoError::Ended { log, .. } if log.contains(PORT_TAKEN))
     }
 
-    /// Ends all at once and removes what they wrote.
+    /// Kills all nodes, and removes their data and logs.
     pub(super) fn clear(&self) -> Result<(), DemoError> {
         for (node, server) in SERVERS.iter().enumerate() {
             self.nodes[node].terminate();
@@ -316,7 +316,7 @@ impl Nodes {
         lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
     }
 
-    /// Looks how much memory a node's process has had at most.
+    /// Updates a node's peak memory from its running process.
     fn measure(&self, node: usize) {
         let node = &self.nodes[node];
         if let Some(child) = &*node.child.borrow() {
@@ -324,18 +324,18 @@ impl Nodes {
         }
     }
 
-    /// The most memory that each server's processes had, in bytes, where the system tells.
+    /// Returns each node's peak resident memory in bytes, if the system reports it.
     pub(super) fn peaks(&self) -> [Option<u64>; 3] {
         [0, 1, 2].map(|node: usize| self.nodes[node].peak.get())
     }
 }
 
 impl Node {
-    /// Ends the process, whatever it does.
+    /// Kills the process and waits for it to exit.
     fn terminate(&self) {
         self.monitored.set(false);
         if let Some(mut child) = self.child.take() {
-            // Both fail only for a process that has ended already.
+            // Both calls fail only if the process has already exited.
             let _ = child.kill();
             let _ = child.wait();
         }
@@ -348,7 +348,7 @@ impl Drop for Node {
     }
 }
 
-/// The most memory that a process has had, in bytes: `VmHWM` of Linux.
+/// Returns the peak resident memory of a process in bytes: `VmHWM` on Linux.
 fn peak_bytes(process: u32) -> Option<u64> {
     let status = fs::read_to_string(format!("/proc/{process}/status")).ok()?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;

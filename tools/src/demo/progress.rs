@@ -1,9 +1,9 @@
-//! How far the publishing may go, and what those who wait for it see of it.
+//! Paces the publisher, and shares its progress with the tasks that wait for it.
 //!
-//! The demo has a plot: each event has its place in the publishing. The publisher runs freely up
-//! to the next such place. While something is under way that takes its time (a node is away, a
-//! node catches up), it goes on ever more slowly instead, so that it neither ends too early nor
-//! stands still.
+//! Each fault is injected at a fixed percentage of the messages, and the publisher runs at full
+//! speed up to a limit just after that point. While a follower is down or catching up, the limit
+//! rises at an exponentially decreasing rate, so that publishing neither finishes too early nor
+//! stops.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -13,43 +13,44 @@ use tokio::sync::watch;
 
 use super::DemoError;
 
-/// When the follower is killed, in percent of all messages acknowledged.
+/// The percentage of acknowledged messages at which the follower is killed.
 pub(super) const FOLLOWER_KILLED: u64 = 40;
-/// How long the follower stays away.
+/// The percentage at which the follower is restarted.
 pub(super) const FOLLOWER_RESTARTED: u64 = 60;
-/// When the leader is killed.
+/// The percentage at which the leader is killed.
 pub(super) const LEADER_KILLED: u64 = 75;
 
-/// The shares that are never passed before the event behind them has happened.
+/// The percentages that the publisher does not exceed until the respective node has been killed.
 const BEFORE_FOLLOWER_KILLED: u64 = 45;
 const BEFORE_LEADER_KILLED: u64 = 90;
-/// The time in which all but a third or so of a share is used up while it lasts.
+/// While throttled, the publisher may send `1 - e^(-t / THROTTLE_TIME_CONSTANT)` of its range after
+/// time `t`.
 const THROTTLE_TIME_CONSTANT: Duration = Duration::from_secs(2);
 
-/// Between the publisher and those who disturb it.
+/// The state shared between the publisher and the fault injector.
 #[derive(Debug)]
 pub(super) struct ProgressGate {
     messages: u64,
     limit: Cell<Limit>,
-    /// How many messages are acknowledged.
+    /// The number of acknowledged messages.
     acked: watch::Sender<u64>,
     /// The highest sequence that was acknowledged.
     pub(super) highest: Cell<u64>,
-    /// Who takes the messages.
+    /// The name of the leader that the publisher last used.
     pub(super) leader: RefCell<Option<String>>,
-    /// How many leaders there have been.
+    /// The number of leaders that the publisher has used.
     pub(super) leaders: Cell<u64>,
-    /// When the leader was killed, and how many there had been.
+    /// The time at which the leader was killed, and the value of `leaders` at that time.
     pub(super) killed: Cell<Option<(Time, u64)>>,
-    /// How long it took from then to the first acknowledgement of the next.
+    /// Time from that kill to the new leader's first acknowledgement.
     pub(super) failover: Cell<Option<Duration>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Limit {
-    /// Up to here.
+    /// A fixed number of messages.
     Fixed(u64),
-    /// Ever more slowly from here at this time, and never beyond there.
+    /// Starts with `from` messages at time `since`, and approaches `to` exponentially.
     Throttled { from: u64, since: Time, to: u64 },
 }
 
@@ -69,17 +70,17 @@ impl ProgressGate {
         gate
     }
 
-    /// How many messages there are.
+    /// Returns the total number of messages.
     pub(super) const fn messages(&self) -> u64 {
         self.messages
     }
 
-    /// So many percent of all messages.
+    /// Returns the given percentage of the total number of messages.
     pub(super) fn percent(&self, percent: u64) -> u64 {
         (u128::from(self.messages) * u128::from(percent) / 100) as u64
     }
 
-    /// How many messages may have been sent by now.
+    /// Returns the number of messages that may have been sent by `now`.
     pub(super) fn allowed(&self, now: Time) -> u64 {
         match self.limit.get() {
             Limit::Fixed(to) => to,
@@ -91,48 +92,48 @@ impl ProgressGate {
         }
     }
 
-    /// A follower is away: go on slowly until it is back.
+    /// Throttles the publisher until the follower has recovered.
     pub(super) fn follower_killed(&self, now: Time) {
         let from = self.allowed(now).min(self.acked().max(self.percent(FOLLOWER_KILLED)));
         self.limit.set(Limit::Throttled { from, since: now, to: self.percent(LEADER_KILLED) });
     }
 
-    /// The follower is back: go on up to where the leader must be killed.
+    /// Lets the publisher run at full speed, past the point at which the leader is killed.
     pub(super) fn follower_recovered(&self) {
         self.limit.set(Limit::Fixed(self.percent(BEFORE_LEADER_KILLED)));
     }
 
-    /// The leader was killed: there is nothing to wait for any more.
+    /// Starts the failover timer and removes the limit.
     pub(super) fn leader_killed(&self, now: Time) {
         self.killed.set(Some((now, self.leaders.get())));
         self.limit.set(Limit::Fixed(self.messages));
     }
 
-    /// How many messages are acknowledged.
+    /// Returns the number of acknowledged messages.
     pub(super) fn acked(&self) -> u64 {
         *self.acked.borrow()
     }
 
-    /// So many messages are acknowledged now.
+    /// Sets the number of acknowledged messages, and wakes the waiting tasks.
     pub(super) fn set_acked(&self, acked: u64) {
         self.acked.send_replace(acked);
     }
 
-    /// Waits until so many messages are acknowledged, however long that takes.
+    /// Waits, without a time limit, until `acked` messages are acknowledged.
     pub(super) async fn wait_for_acked(&self, acked: u64) -> Result<(), DemoError> {
-        // The sender lives as long as this borrow, so it cannot be gone.
+        // `self` owns the sender, so the channel cannot close.
         let reached = self.acked.subscribe().wait_for(|now| *now >= acked).await.is_ok();
         if reached { Ok(()) } else { Err(DemoError::Input("the publisher is gone".into())) }
     }
 
-    /// Waits for the first acknowledgement of the next leader.
+    /// Waits for the new leader's first acknowledgement, and returns the failover time.
     pub(super) async fn failed_over(&self) -> Duration {
         let mut acked = self.acked.subscribe();
         loop {
             if let Some(failover) = self.failover.get() {
                 return failover;
             }
-            // An error means that the sender is gone, which lives as long as this borrow.
+            // `self` owns the sender, so the channel cannot close.
             if acked.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

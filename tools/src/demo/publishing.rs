@@ -1,4 +1,4 @@
-//! The client that publishes: as fast as acknowledgements come, and it keeps the record.
+//! The main client: publishes as fast as acknowledgements arrive, and fills the ledger.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -16,37 +16,36 @@ use super::workload::{Messages, Outgoing};
 use crate::client::publisher::{Published, Publisher};
 use crate::clock::Clock;
 
-/// Messages sent and not acknowledged, at most. Twice as many are no faster and wait twice as long.
+/// Maximum unacknowledged messages. Doubling it doubles the latency and adds no throughput.
 pub(super) const WINDOW: usize = 4 * 1024;
-/// Bytes of them, at most.
+/// Maximum unacknowledged bytes.
 const WINDOW_BYTES: u64 = 8 * 1024 * 1024;
-/// How long to rest when nothing may be sent.
+/// Delay while the gate allows no further message.
 const IDLE_DELAY: Duration = Duration::from_millis(5);
-/// How long no message may be acknowledged. More than the publisher itself takes to give up.
+/// Maximum time without an acknowledgement. Longer than the publisher's own timeout.
 const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What was measured before anything was disturbed: from the first message to the
-/// acknowledgement of the last of them.
+/// Throughput and latency before the first fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Baseline {
-    /// How many messages.
+    /// The number of messages measured.
     pub(super) messages: u64,
-    /// How long they took.
+    /// Time from sending the first of them until all were acknowledged.
     pub(super) seconds: f64,
-    /// From handing a message to the client to its acknowledgement: half took less.
+    /// Median latency, from passing a message to the client until its acknowledgement.
     pub(super) p50_milliseconds: f64,
-    /// 99 of 100 took less.
+    /// 99th percentile of that latency.
     pub(super) p99_milliseconds: f64,
 }
 
 impl Baseline {
-    /// Messages acknowledged each second.
+    /// Returns the messages acknowledged per second.
     pub(super) fn messages_per_second(&self) -> f64 {
         if self.seconds > 0.0 { self.messages as f64 / self.seconds } else { 0.0 }
     }
 }
 
-/// Publishes everything.
+/// The task that publishes the workload.
 pub(super) struct Publishing<'a> {
     pub(super) clock: Clock,
     pub(super) reporter: &'a Reporter,
@@ -57,7 +56,7 @@ pub(super) struct Publishing<'a> {
     pub(super) messages: Messages,
 }
 
-/// Messages that are not acknowledged yet, from the first of them on.
+/// The messages sent, starting at the oldest unacknowledged one.
 #[derive(Debug, Default)]
 struct InFlight {
     first: u64,
@@ -78,7 +77,7 @@ impl InFlight {
         self.bytes += u64::from(bytes);
     }
 
-    /// When the message was sent that is acknowledged now.
+    /// Marks a message as acknowledged, and returns the time at which it was sent.
     fn take(&mut self, number: u64) -> Option<Time> {
         let index = usize::try_from(number.checked_sub(self.first)?).ok()?;
         let sent = self.sent.get_mut(index)?;
@@ -131,7 +130,7 @@ impl Publishing<'_> {
         }
     }
 
-    /// Hands messages to the publisher as long as there is room.
+    /// Passes messages to the publisher while the window and the gate allow it.
     fn offer(&mut self, now: Time, flight: &mut InFlight) -> Result<(), DemoError> {
         let mut ledger = self.ledger.borrow_mut();
         let allowed = self.gate.allowed(now);
@@ -140,7 +139,7 @@ impl Publishing<'_> {
             && ledger.sent_count() < allowed
         {
             let Some(Outgoing { request, hash, bytes }) = self.messages.next()? else { break };
-            // It was asked for room above.
+            // The loop condition has checked the capacity.
             if self.publisher.offer(request).is_err() {
                 return Err(DemoError::Input("the publisher has no room".into()));
             }
@@ -190,10 +189,10 @@ impl Publishing<'_> {
         Ok(())
     }
 
-    /// Lets the others see how far it is.
+    /// Shares the progress, the current leader and the failover time with the other tasks.
     fn update_gate(&self, now: Time, acked: u64) {
         let gate = self.gate;
-        // One that was found and lost again since has no name any more.
+        // The publisher has no name for a leader that it has already lost again.
         if gate.leaders.get() != self.publisher.leaders()
             && let Some(leader) = self.publisher.leader()
         {

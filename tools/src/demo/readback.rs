@@ -1,4 +1,4 @@
-//! Reads everything back from every replica, once they have settled.
+//! Reads all messages back from every replica, once the replicas have converged.
 
 use std::time::Duration;
 
@@ -18,17 +18,17 @@ use super::workload::STREAM;
 use crate::client::Client;
 use crate::clock::Clock;
 
-/// How long replicas may differ with nothing happening, and how long a read may take.
+/// Time limit for a read, and for replicas that differ without making progress.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// How often they are asked.
+/// Interval between polls of the replicas.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Messages of one read.
+/// Maximum messages per read.
 const READ_MESSAGES: usize = 4096;
-/// Bytes of one read.
+/// Maximum bytes per read.
 const READ_BYTES: ByteCount = ByteCount::new(1024 * 1024);
 
-/// Waits until all replicas say that they hold the same; if that does not come, the comparison
-/// will tell what is different.
+/// Waits until all replicas report the same state. Also returns `Ok` if they stall, so that the
+/// comparison can show the differences.
 pub(super) async fn settle(
     clock: Clock,
     reporter: &Reporter,
@@ -78,7 +78,7 @@ async fn views(clients: &mut [Client], stream: &str) -> Result<Vec<View>, DemoEr
     Ok(views)
 }
 
-/// Reads one replica of the stream from its first message to its last, against the record.
+/// Reads one replica of the main stream, and checks each message against the ledger.
 pub(super) async fn read_replica(
     reporter: &Reporter,
     nodes: &Nodes,
@@ -90,7 +90,8 @@ pub(super) async fn read_replica(
     Ok(check.finish(SERVERS[node], view))
 }
 
-/// Hands on every message of a node's replica, in order; what the node says of it.
+/// Passes every message of a node's replica to `take`, in order. Returns the state that the node
+/// reports.
 pub(super) async fn read_all(
     reporter: &Reporter,
     nodes: &Nodes,
@@ -119,7 +120,7 @@ pub(super) async fn read_all(
         read += messages.len() as u64;
         messages.into_iter().for_each(&mut take);
         bar.set(read);
-        // An answer that leads nowhere must not be asked for again and again.
+        // Stop if a response makes no progress, instead of repeating the request forever.
         from = next.filter(|next| *next > first);
     }
     Ok(view)

@@ -1,45 +1,46 @@
-//! What a node says of its replica.
+//! The state of a replica, parsed from its node's stream info.
 
 use serde_json::Value;
 
-/// A replica as its node describes it.
+/// The state that a node reports for its replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct View {
-    /// Whether the node has read its disk; before that it does not know what it has.
+    /// Whether the node has loaded the stream from disk. Until then the other fields are
+    /// incomplete.
     pub(super) open: bool,
-    /// How many messages.
+    /// The number of messages.
     pub(super) messages: u64,
-    /// Their bytes.
+    /// Their total size in bytes.
     pub(super) bytes: u64,
     /// The first sequence.
     pub(super) first: u64,
     /// The last sequence.
     pub(super) last: u64,
-    /// How many sequences between the two are deleted.
+    /// The number of deleted sequences between `first` and `last`.
     pub(super) deleted: u64,
     /// The digest of the replica's state.
     pub(super) digest: String,
-    /// The catchup of the stream that is under way, or that ended last.
+    /// The stream catchup in progress, or else the most recent one.
     pub(super) catchup: Option<Catchup>,
 }
 
-/// A catchup of the stream as its follower describes it.
+/// A stream catchup, as the follower reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Catchup {
-    /// What it is doing.
+    /// The current phase.
     pub(super) phase: String,
-    /// Messages and deleted sequences that it received.
+    /// Messages and deleted sequences received.
     pub(super) done: u64,
-    /// How many it still lacks.
+    /// Sequences still missing.
     pub(super) left: u64,
     /// Bytes received.
     pub(super) bytes: u64,
-    /// Milliseconds from its request to its end, or until now.
+    /// Milliseconds from the request until completion, or until now.
     pub(super) milliseconds: u64,
 }
 
 impl View {
-    /// Reads a stream info.
+    /// Parses a stream info response.
     pub(super) fn from_json(info: &Value) -> Self {
         let number = |path| info.pointer(path).and_then(Value::as_u64).unwrap_or_default();
         let text = |path| info.pointer(path).and_then(Value::as_str).unwrap_or_default();
@@ -62,12 +63,12 @@ impl View {
         }
     }
 
-    /// Whether a catchup of the stream is under way.
+    /// Whether a stream catchup is in progress.
     pub(super) fn is_catching_up(&self) -> bool {
         self.catchup.as_ref().is_some_and(|catchup| catchup.left > 0)
     }
 
-    /// Whether another replica says that it holds the same.
+    /// Whether both replicas report the same contents.
     pub(super) fn agrees_with(&self, other: &Self) -> bool {
         let own = |view: &Self| (view.messages, view.bytes, view.first, view.last, view.deleted);
         own(self) == own(other) && !self.digest.is_empty() && self.digest == other.digest

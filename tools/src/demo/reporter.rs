@@ -1,7 +1,7 @@
-//! What the demo tells while it runs: a line for each event, and bars where there is a terminal.
+//! The demo's progress output: one line per event, and progress bars on a terminal.
 //!
-//! Lines go to stdout, or to stderr if stdout is kept for the result; bars always go to stderr.
-//! Without a terminal a bar becomes a line a second.
+//! Lines go to stdout, or to stderr if stdout is reserved for the result. Bars always go to stderr.
+//! Without a terminal, a bar is replaced by one line per second.
 
 use std::cell::Cell;
 use std::io::{IsTerminal, Write};
@@ -12,23 +12,23 @@ use jetwake::time::Time;
 
 use crate::clock::Clock;
 
-/// How often a bar is drawn, each second.
+/// Redraws of a progress bar per second.
 const REDRAW_HZ: u8 = 10;
-/// Where there are no bars, a line says how far something is that takes longer than this, each time.
+/// Interval between progress lines without a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Tells the story.
+/// Prints events and progress.
 #[derive(Debug)]
 pub(super) struct Reporter {
     clock: Clock,
     started: Time,
-    /// Whether stdout is kept for the result.
+    /// Whether lines go to stderr, because stdout is reserved for the result.
     use_stderr: bool,
     bars: Option<MultiProgress>,
 }
 
 impl Reporter {
-    /// Begins the story.
+    /// Creates a reporter. Event times are relative to this call.
     pub(super) fn new(clock: Clock, use_stderr: bool) -> Self {
         let bars = std::io::stderr().is_terminal().then(|| {
             MultiProgress::with_draw_target(ProgressDrawTarget::stderr_with_hz(REDRAW_HZ))
@@ -36,16 +36,16 @@ impl Reporter {
         Self { clock, started: clock.now(), use_stderr, bars }
     }
 
-    /// Tells one event.
+    /// Prints an event with the elapsed time.
     pub(super) fn line(&self, text: &str) {
         let time = self.clock.now().since(self.started).as_secs_f64();
         self.print(&format!("{time:6.1} s  {text}"));
     }
 
-    /// Tells something without its time.
+    /// Prints a line without a time.
     pub(super) fn print(&self, text: &str) {
         let print = || {
-            // Whoever reads our output may have read enough; the result counts.
+            // The reader may have closed the pipe. The run continues, for its exit code.
             let _ = if self.use_stderr {
                 writeln!(std::io::stderr(), "{text}")
             } else {
@@ -58,7 +58,7 @@ impl Reporter {
         }
     }
 
-    /// Begins something that can be measured.
+    /// Starts a progress bar that counts up to `total`.
     pub(super) fn bar(&self, label: &str, total: u64) -> Bar<'_> {
         let bar = self.bars.as_ref().map(|bars| {
             let bar = bars.add(ProgressBar::new(total));
@@ -78,29 +78,29 @@ impl Reporter {
 
 fn style() -> ProgressStyle {
     let template = "  {msg:24} [{bar:30}] {human_pos} of {human_len}, {per_sec}";
-    // The template is a constant, and a wrong one is merely not used.
+    // The template is a constant. If it were invalid, the default style would do.
     ProgressStyle::with_template(template)
         .unwrap_or_else(|_| ProgressStyle::default_bar())
         .with_key("per_sec", |state: &indicatif::ProgressState, out: &mut dyn std::fmt::Write| {
-            // A bar that cannot be written is a bar less.
+            // A failure to draw the bar is harmless.
             let _ = write!(out, "{}/s", HumanCount(state.per_sec() as u64));
         })
         .progress_chars("=> ")
 }
 
-/// How far something has come.
+/// The progress of one step.
 #[derive(Debug)]
 pub(super) struct Bar<'a> {
     reporter: &'a Reporter,
     label: String,
     total: u64,
-    /// When it began, or got its last line.
+    /// The time of the last progress line, or of the start.
     last_line: Cell<Time>,
     bar: Option<ProgressBar>,
 }
 
 impl Bar<'_> {
-    /// So much is done.
+    /// Sets the amount that is done.
     pub(super) fn set(&self, done: u64) {
         if let Some(bar) = &self.bar {
             return bar.set_position(done);
@@ -113,7 +113,7 @@ impl Bar<'_> {
         }
     }
 
-    /// The whole turns out to be another.
+    /// Changes the total.
     pub(super) fn set_total(&mut self, total: u64) {
         self.total = total;
         if let Some(bar) = &self.bar {
@@ -130,7 +130,7 @@ impl Drop for Bar<'_> {
     }
 }
 
-/// A duration as people say it.
+/// Formats a duration in milliseconds below one second, and otherwise in seconds.
 pub(super) fn format_duration(duration: Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 1.0 { format!("{:.0} ms", seconds * 1e3) } else { format!("{seconds:.1} s") }

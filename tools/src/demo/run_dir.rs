@@ -1,4 +1,4 @@
-//! Where a demo keeps its data: a folder of its own, gone when the demo is.
+//! The temporary directory that holds the data of a demo run.
 
 use std::fs;
 use std::io;
@@ -8,16 +8,16 @@ use tempfile::TempDir;
 
 use super::DemoError;
 
-/// The folder of one demo.
+/// The directory of one run. Dropping it removes it.
 #[derive(Debug)]
 pub(super) struct RunDir {
     dir: TempDir,
-    /// The folder around it, if it was made for it.
+    /// The parent directory, if this run created it.
     created_parent: Option<PathBuf>,
 }
 
 impl RunDir {
-    /// Makes a new folder inside of this one, or where the system has its temporary files.
+    /// Creates a new directory inside `location`, or inside the system's temporary directory.
     pub(super) fn create(location: Option<&Path>) -> Result<Self, DemoError> {
         let mut created_parent = None;
         let parent = location.map_or_else(std::env::temp_dir, Path::to_owned);
@@ -33,28 +33,28 @@ impl RunDir {
             Ok(Self { dir, created_parent: created_parent.clone() })
         });
         created.map_err(|why| {
-            // Whatever this says, the first error is the one to tell.
+            // Best-effort cleanup: the first error is the one to report.
             created_parent.map(fs::remove_dir);
             DemoError::File { path: parent, why }
         })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub(super) fn path(&self) -> &Path {
         self.dir.path()
     }
 
-    /// Leaves it where it is.
+    /// Keeps the directory, and returns its path.
     pub(super) fn keep(self) -> PathBuf {
         self.dir.keep()
     }
 
-    /// Removes it with all that is in it.
+    /// Removes the directory and its contents, and the parent if this run created it.
     pub(super) fn remove(self) -> Result<(), DemoError> {
         let path = self.dir.path().to_owned();
         self.dir.close().map_err(|why| DemoError::File { path, why })?;
         if let Some(created_parent) = self.created_parent {
-            // Somebody may have put something there meanwhile; then it stays.
+            // This fails, as it should, if another process has put files there.
             let _ = fs::remove_dir(created_parent);
         }
         Ok(())

@@ -1,98 +1,101 @@
-//! What came of a run: for a program as one JSON object, for a person in a few lines.
+//! The results of a run, as one JSON object or as a few lines of text.
 
 use indicatif::{HumanBytes, HumanCount};
 use serde::Serialize;
 
 use super::nodes::SERVERS;
 
-/// What came of a run.
+/// The results of a run.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Summary {
-    /// Whether nothing was lost, doubled or different.
+    /// Whether all checks passed: no message was lost, duplicated or changed.
     pub verified: bool,
     /// Messages published.
     pub published: u64,
     /// Messages acknowledged.
     pub acked: u64,
-    /// Messages acknowledged, not removed since, and missing on some replica.
+    /// Acknowledged messages that were not removed, but are missing from at least one replica.
     pub lost: u64,
-    /// Messages that are there twice, or elsewhere than was acknowledged.
+    /// Messages stored twice, or at a sequence other than the acknowledged one.
     pub duplicates: u64,
-    /// Whether all replicas hold the same and say the same of themselves.
+    /// Whether all replicas store the same messages and report the same state.
     pub replicas_identical: bool,
-    /// Publishing before anything was disturbed: the first 40 % of all messages.
+    /// Throughput and latency before the first fault, over the first 40% of the messages.
     pub publish: Publish,
-    /// The stream's catchup of the follower that was away.
+    /// The stream catchup of the restarted follower.
     pub catchup: CatchupFigures,
-    /// How a new leader took over.
+    /// The leader failover.
     pub failover: Failover,
-    /// What the nodes needed.
+    /// The nodes' memory use.
     pub memory: Memory,
-    /// The second stream, which has limits and takes batches.
+    /// The second stream, which has limits and receives atomic batches.
     pub bounded: BoundedFigures,
 }
 
-/// Publishing before anything was disturbed.
+/// Throughput and latency before the first fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Publish {
-    /// Messages acknowledged each second, each by a quorum of synced disks.
+    /// Messages acknowledged per second, each after an fsync on a quorum.
     pub messages_per_second: f64,
-    /// From handing a message to the client to its acknowledgement; half took less.
+    /// Median latency, from passing a message to the client until its acknowledgement.
     pub p50_milliseconds: f64,
-    /// 99 of 100 took less.
+    /// 99th percentile of that latency.
     pub p99_milliseconds: f64,
 }
 
-/// The stream's catchup of the follower that was away, from its request to its end.
+/// The stream catchup of the restarted follower, from its request to its completion.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct CatchupFigures {
-    /// Messages received, and deleted sequences that it was told of.
+    /// Messages and deleted sequences received.
     pub messages: u64,
     /// Bytes received.
     pub bytes: u64,
-    /// How long it took.
+    /// Duration of the catchup.
     pub seconds: f64,
 }
 
-/// How a new leader took over.
+/// The leader failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Failover {
-    /// From the SIGKILL of the leader to the first acknowledgement of the next.
+    /// Time from the SIGKILL of the leader to the new leader's first acknowledgement.
     pub milliseconds: f64,
 }
 
-/// The second stream, which has limits and takes batches: what all replicas must agree on.
+/// The expected results for the second stream, which has limits and receives atomic batches. All
+/// replicas must match them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct BoundedFigures {
-    /// Batches that were acknowledged, and are stored whole.
+    /// Batches that were acknowledged and stored completely.
     pub batches_committed: u64,
-    /// Batches that were never committed, or forgotten with their leader, and left nothing.
+    /// Batches that were never committed, or were lost in a leader change. None of their messages
+    /// is stored.
     pub batches_abandoned: u64,
-    /// Batches that were refused as a message of them was left out, and left nothing.
+    /// Batches that were refused because of a missing message. None of their messages is stored.
     pub batches_refused: u64,
-    /// Messages that gave way to others, as the stream's limits say.
+    /// Messages evicted by the stream's limits.
     pub evicted: u64,
     /// Messages that were purged.
     pub purged: u64,
-    /// Messages that are there at the end.
+    /// Messages that remain at the end.
     pub messages: u64,
 }
 
-/// What the nodes needed.
+/// The nodes' memory use.
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
 pub struct Memory {
-    /// The most memory that a process of each node had; null where the system does not tell.
+    /// Peak resident memory of each node across its restarts, or `None` if the system does not
+    /// report it.
     pub peak_bytes_per_node: Vec<Option<u64>>,
 }
 
 impl Summary {
-    /// The object on one line.
+    /// Returns the summary as one line of JSON.
     pub fn to_json(&self) -> String {
-        // It fails for maps whose keys are no text, of which there is none.
+        // Serialization fails only for maps with non-string keys, and there are none.
         serde_json::to_string(self).unwrap_or_default()
     }
 
-    /// The figures in words.
+    /// Returns the summary as lines of text.
     pub fn to_lines(&self) -> Vec<String> {
         let Publish { messages_per_second, p50_milliseconds, p99_milliseconds } = self.publish;
         let CatchupFigures { messages, bytes, seconds } = self.catchup;
@@ -146,7 +149,7 @@ impl Summary {
     }
 }
 
-/// A figure with so many digits as mean something.
+/// Rounds to three decimal places.
 pub(super) fn rounded(value: f64) -> f64 {
     (value * 1000.0).round() / 1000.0
 }

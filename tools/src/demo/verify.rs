@@ -1,7 +1,7 @@
-//! Compares what the replicas hold with what the client was told, and with each other.
+//! Compares the replicas with the client's ledger, and with each other.
 //!
-//! A replica's messages come one by one, in the order in which it gives them; each is looked up
-//! in the client's record by its message id. What is missing at the end was lost.
+//! Each message is looked up in the ledger by its message id, in the order in which the replica
+//! returns them. An expected message that has not been seen by the end counts as lost.
 
 use highway::{HighwayHash, HighwayHasher, Key};
 use jetwake::command::Message;
@@ -10,15 +10,15 @@ use super::ledger::Ledger;
 use super::replica::View;
 use super::workload::{hash, number_of};
 
-/// Findings of one kind that are told one by one; of the rest there is only a count.
+/// Maximum findings of one kind that are reported individually. The rest are only counted.
 const MAX_EXAMPLES: u64 = 3;
-/// Any key, as digests do not leave the process.
+/// An arbitrary key: digests never leave the process.
 const DIGEST_KEY: [u64; 4] = [5, 6, 7, 8];
 
-/// Reads one replica.
+/// The check of one replica, in progress.
 pub(super) struct ReplicaCheck<'a> {
     ledger: &'a Ledger,
-    /// A bit for each message that was there.
+    /// One bit per message number, set if the replica has the message.
     seen: Vec<u64>,
     last: u64,
     digest: HighwayHasher,
@@ -26,7 +26,7 @@ pub(super) struct ReplicaCheck<'a> {
     examples: Vec<String>,
 }
 
-/// Counts of what a replica held.
+/// Counts of a replica's messages, and of each kind of finding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Counts {
     messages: u64,
@@ -37,12 +37,12 @@ struct Counts {
     out_of_order: u64,
 }
 
-/// What came of reading one replica.
+/// The result of checking one replica.
 #[derive(Debug)]
 pub(super) struct ReplicaFindings {
     /// The server's name.
     pub(super) server: String,
-    /// What the replica says of itself.
+    /// The state that the replica reports.
     pub(super) view: View,
     seen: Vec<u64>,
     digest: u64,
@@ -55,7 +55,7 @@ impl<'a> ReplicaCheck<'a> {
         let words = ledger.sent_count().div_ceil(64);
         Self {
             ledger,
-            // The record itself takes 128 times as much.
+            // This is 1/128 of the size of the ledger, so it fits in memory.
             seen: vec![0; usize::try_from(words).unwrap_or(usize::MAX)],
             last: 0,
             digest: HighwayHasher::new(Key(DIGEST_KEY)),
@@ -64,7 +64,7 @@ impl<'a> ReplicaCheck<'a> {
         }
     }
 
-    /// The next message of the replica.
+    /// Checks the replica's next message.
     pub(super) fn take(&mut self, message: &Message) {
         let Message { sequence, time, subject, header, payload } = message;
         let (sequence, hash) = (sequence.get(), hash(subject, header, payload));
@@ -109,9 +109,9 @@ impl<'a> ReplicaCheck<'a> {
         }
     }
 
-    /// Marks a message as seen; whether it was seen before.
+    /// Marks a message as seen, and returns whether it was seen before.
     fn mark(&mut self, number: u64) -> bool {
-        // The record knows the number, and there is a bit for each that it knows.
+        // The number is in the ledger, and `seen` has a bit for every entry.
         let word = &mut self.seen[(number / 64) as usize];
         let bit = 1 << (number % 64);
         let before = *word & bit != 0;
@@ -125,7 +125,7 @@ impl<'a> ReplicaCheck<'a> {
         }
     }
 
-    /// All messages were taken.
+    /// Completes the check after the last message.
     pub(super) fn finish(self, server: &str, view: View) -> ReplicaFindings {
         let Self { seen, digest, counts, examples, .. } = self;
         let server = server.to_owned();
@@ -133,27 +133,27 @@ impl<'a> ReplicaCheck<'a> {
     }
 }
 
-/// What came of comparing all.
+/// The result of comparing all replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
-    /// Acknowledged messages, and not removed, that some replica lacks.
+    /// Acknowledged messages that were not removed, but are missing from at least one replica.
     pub(super) lost: u64,
-    /// Messages that some replica holds more than once, or at another place than was acknowledged.
+    /// Messages that a replica stores twice, or at a sequence other than the acknowledged one.
     pub(super) duplicates: u64,
-    /// Whether the replicas hold the same and say the same of themselves.
+    /// Whether the replicas store the same messages and report the same state.
     pub(super) identical: bool,
-    /// Everything that is wrong, in words; nothing if all is well.
+    /// A description of each failed check.
     pub(super) failures: Vec<String>,
 }
 
 impl Verdict {
-    /// Whether nothing was lost, doubled or different.
+    /// Whether all checks passed.
     pub(super) fn is_verified(&self) -> bool {
         self.failures.is_empty() && self.identical && self.lost == 0 && self.duplicates == 0
     }
 }
 
-/// Compares the replicas with the record and with each other.
+/// Compares the replicas with the ledger and with each other.
 pub(super) fn compare(ledger: &Ledger, replicas: &[ReplicaFindings]) -> Verdict {
     let mut verdict = Verdict { identical: true, ..Verdict::default() };
     let unacked = ledger.sent_count() - ledger.acked();
@@ -195,7 +195,7 @@ impl ReplicaFindings {
         self.seen[(number / 64) as usize] >> (number % 64) & 1 == 1
     }
 
-    /// Adds what is wrong with this replica alone.
+    /// Adds this replica's own failures to the verdict.
     fn check(&self, kept: u64, ledger: &Ledger, verdict: &mut Verdict) {
         let Self { server, view, counts, examples, .. } = self;
         let mut fail = |what: String| verdict.failures.push(format!("{server}: {what}"));
@@ -224,7 +224,7 @@ impl ReplicaFindings {
                 fail(format!("says {reported} {name}, expected {expected}"));
             }
         }
-        // Between the first and the last, what is not there was deleted.
+        // Every missing sequence between the first and the last must be reported as deleted.
         let span = if view.messages == 0 { 0 } else { view.last + 1 - view.first.min(view.last) };
         let deleted = span.saturating_sub(messages);
         if view.messages > 0 && view.deleted != deleted {
@@ -233,7 +233,7 @@ impl ReplicaFindings {
         verdict.duplicates = verdict.duplicates.max(duplicated);
     }
 
-    /// Adds where this replica and another differ.
+    /// Adds the differences between this replica and another to the verdict.
     fn compare(&self, other: &Self, verdict: &mut Verdict) {
         let mut differ = |what: &str, left: String, right: String| {
             if left != right {

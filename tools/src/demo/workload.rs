@@ -1,7 +1,7 @@
-//! What the demo publishes: messages made from their number, or the lines of a file.
+//! The demo's messages: generated from their number, or read from the lines of a file.
 //!
-//! A message is known by its number alone: subject and message id follow from it, and so does the
-//! payload unless it is a line of the file.
+//! A message's number determines its subject and message id, and also its payload unless that comes
+//! from a file.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -15,44 +15,44 @@ use super::DemoError;
 
 /// The stream that the demo publishes to.
 pub(super) const STREAM: &str = "DEMO";
-/// The subjects that it takes.
+/// The stream's subjects.
 pub(super) const SUBJECT_FILTER: &str = "demo.>";
-/// How many subjects the messages are spread over.
+/// Number of subjects that the messages are spread over.
 pub(super) const SUBJECTS: u64 = 100;
-/// Messages at least: with fewer, the steps of the demo cannot be told apart.
+/// Minimum number of messages. With fewer, the steps of the demo would coincide.
 pub const FEWEST_MESSAGES: u64 = 100;
-/// Messages at most: the client's record of them takes 16 GB of memory.
+/// Maximum number of messages, at which the client's ledger takes 16 GB of memory.
 pub const MOST_MESSAGES: u64 = 1_000_000_000;
-/// Bytes of the largest payload, so that subject and header find room in a message of 1 MiB.
+/// Maximum payload size in bytes. It leaves 1 KiB of a 1 MiB message for the subject and header.
 pub const LARGEST_PAYLOAD: usize = 1024 * 1024 - 1024;
 
-/// What stands before and behind the number in the header of a message.
+/// The bytes before and after the message number in a header.
 const HEADER: (&[u8], &[u8]) = (b"NATS/1.0\r\nNats-Msg-Id: demo-", b"\r\n\r\n");
-/// Bytes of memory that messages are cut from.
+/// Size of the buffers that messages are allocated from.
 const CHUNK: usize = 256 * 1024;
-/// Any key, as hashes do not leave the process.
+/// An arbitrary key: hashes never leave the process.
 const HASH_KEY: [u64; 4] = [1, 2, 3, 4];
 
-/// Where the messages come from.
+/// The source of the messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// So many messages with payloads of so many bytes.
+    /// Generated messages with pseudorandom payloads.
     Made {
-        /// How many.
+        /// The number of messages.
         messages: u64,
-        /// Bytes of each payload.
+        /// The size of each payload in bytes.
         size: usize,
     },
-    /// The lines of a file, without their ends: all, or at most so many.
+    /// One message per line of a file, without the trailing LF.
     Lines {
         /// The file.
         file: PathBuf,
-        /// How many at most.
+        /// The maximum number of lines, or `None` for all.
         most: Option<u64>,
     },
 }
 
-/// The messages of one run, known to be good.
+/// The validated messages of one run.
 #[derive(Debug)]
 pub(super) struct Workload {
     source: Source,
@@ -61,7 +61,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// Looks at the source; a file is read once, to count its lines.
+    /// Validates the source. A file is read once, to count its lines.
     pub(super) fn new(source: Source) -> Result<Self, DemoError> {
         let (messages, bytes) = match &source {
             Source::Made { messages, size } => (*messages, messages.saturating_mul(*size as u64)),
@@ -79,12 +79,12 @@ impl Workload {
         Ok(Self { source, messages, bytes })
     }
 
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub(super) const fn messages(&self) -> u64 {
         self.messages
     }
 
-    /// What is published, in words.
+    /// Describes the workload for the progress output.
     pub(super) fn describe(&self) -> String {
         let count = indicatif::HumanCount(self.messages);
         match &self.source {
@@ -96,7 +96,7 @@ impl Workload {
         }
     }
 
-    /// The messages from the first on.
+    /// Returns a generator that starts at the first message.
     pub(super) fn begin(&self) -> Result<Messages, DemoError> {
         let payloads = match &self.source {
             Source::Made { size, .. } => Payloads::Generated(*size),
@@ -109,7 +109,7 @@ impl Workload {
     }
 }
 
-/// Makes the messages, one after the other.
+/// Generates the messages in order.
 #[derive(Debug)]
 pub(super) struct Messages {
     payloads: Payloads,
@@ -130,14 +130,14 @@ enum Payloads {
 pub(super) struct Outgoing {
     /// The request that publishes it.
     pub(super) request: Request,
-    /// The hash of all of it.
+    /// The hash of the subject, header and payload.
     pub(super) hash: u64,
-    /// Bytes of all of it.
+    /// The total size of the subject, header and payload.
     pub(super) bytes: u32,
 }
 
 impl Messages {
-    /// The next message; none at the end.
+    /// Returns the next message, or `None` after the last.
     pub(super) fn next(&mut self) -> Result<Option<Outgoing>, DemoError> {
         if self.left == 0 {
             return Ok(None);
@@ -155,7 +155,7 @@ impl Messages {
         let subject = self.subjects[(number % SUBJECTS) as usize].clone();
         self.next += 1;
         self.left -= 1;
-        // Each of the three has a bound far below 4 GiB.
+        // All three sizes are limited to far less than 4 GiB.
         let bytes = (subject.len() + header.len() + payload.len()) as u32;
         let hash = hash(&subject, &header, &payload);
         Ok(Some(Outgoing { request: Request::Publish { subject, header, payload }, hash, bytes }))
@@ -163,7 +163,7 @@ impl Messages {
 }
 
 impl Payloads {
-    /// Gets the next payload ready, and tells its length.
+    /// Prepares the next payload, and returns its length.
     fn prepare(&mut self) -> Result<usize, DemoError> {
         match self {
             Self::Generated(size) => Ok(*size),
@@ -180,7 +180,7 @@ impl Payloads {
         }
     }
 
-    /// Appends it.
+    /// Appends the prepared payload.
     fn put(&self, number: u64, out: &mut BytesMut) {
         match self {
             Self::Generated(size) => put_generated(number, *size, out),
@@ -189,7 +189,7 @@ impl Payloads {
     }
 }
 
-/// Bytes that look random, follow from the number, and cannot be compressed.
+/// Appends incompressible pseudorandom bytes, seeded by the message number.
 fn put_generated(number: u64, size: usize, out: &mut BytesMut) {
     let mut state = number.wrapping_mul(0xd134_2543_de82_ef95);
     let mut left = size;
@@ -208,23 +208,23 @@ fn put_generated(number: u64, size: usize, out: &mut BytesMut) {
 fn put_header(number: u64, out: &mut BytesMut) {
     use std::fmt::Write;
     out.put_slice(HEADER.0);
-    // Writing to memory cannot fail: the caller has made room.
+    // Writing to memory cannot fail, and the caller has reserved the capacity.
     let _ = write!(out, "{number}");
     out.put_slice(HEADER.1);
 }
 
-/// The number of the message that has this header; none if it is no message of the demo.
+/// Returns the message number in a header, or `None` if the demo did not create the header.
 pub(super) fn number_of(header: &[u8]) -> Option<u64> {
     let digits = header.strip_prefix(HEADER.0)?.strip_suffix(HEADER.1)?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
-/// One of the subjects.
+/// Returns the subject with this index, modulo `SUBJECTS`.
 pub(super) fn subject(index: u64) -> Bytes {
     Bytes::from(format!("demo.{:02}", index % SUBJECTS))
 }
 
-/// A hash of a whole message, such that no byte can change or move unseen.
+/// Hashes a message. Length prefixes ensure that moving a byte between parts changes the hash.
 pub(super) fn hash(subject: &[u8], header: &[u8], payload: &[u8]) -> u64 {
     let mut hasher = HighwayHasher::new(Key(HASH_KEY));
     for part in [subject, header] {
@@ -240,7 +240,7 @@ fn open(file: &Path) -> Result<BufReader<File>, DemoError> {
     Ok(BufReader::with_capacity(CHUNK, opened))
 }
 
-/// How many lines there are, and their bytes.
+/// Returns the number of lines, up to `max_lines`, and their total size in bytes.
 fn count_lines(file: &Path, max_lines: u64) -> Result<(u64, u64), DemoError> {
     let mut reader = open(file)?;
     let (mut lines, mut bytes, mut line) = (0, 0, 0);

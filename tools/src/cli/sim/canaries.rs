@@ -1,4 +1,4 @@
-//! `jetwake sim --canaries`: how soon each planted defect is found.
+//! `jetwake sim --canaries`: measures how quickly the simulator finds each injected bug.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,10 +13,10 @@ use jetwake_sim::workload::Options;
 
 use super::super::{Failure, print_stderr};
 
-/// Seeds that are played for each defect, unless told otherwise.
+/// Default maximum number of seeds per canary.
 const DEFAULT_SEEDS: u64 = 500;
 
-/// Looks for the planted defects of these numbers, of all if none is given, on all cores.
+/// Searches for the given canaries, or for all if `numbers` is empty, on all cores.
 pub(super) fn run(
     numbers: &[u8],
     (first, seeds): (u64, Option<u64>),
