@@ -100,19 +100,20 @@ pub(super) struct AdoptArguments {
 }
 
 const AFTER: &str = "\
-At first it only follows: it has forgotten what the dead server promised. From the group's next election on \
-it acknowledges and votes as the dead server would (nats stream cluster step-down STREAM makes one happen).
+At first the node only replicates, because it does not know the dead server's votes and \
+acknowledgements. It acknowledges and votes from the group's next election on. To trigger one, run \
+`nats stream cluster step-down STREAM`.
 
-It refuses, and says why, if the server is alive; if the stream is not there, not kept by that server, \
-or not one that can be kept here; and if another replica is down: what the dead one has promised is only \
-known when all others tell what they have.
+The command refuses to start if the server is alive; if the stream does not exist, has no replica \
+on that server, or has a configuration that jetwake does not support; or if another replica is \
+down, because recovering what the dead server acknowledged requires all other replicas.
 
 Permissions in the system account: publish $SYS.REQ.SERVER.PING, $NRG.>, $JSC.> and _INBOX.>; \
 subscribe $SYS.SERVER.*.STATSZ, $NRG.>, $JSC.> and _INBOX.>.
 
-What was acknowledged with this node in the quorum is on its disk and on the other's, not on that of the \
-dead server. Let that server come back while the other replicas run, and before they have to do without \
-each other.";
+Messages that were acknowledged with this node in the quorum are on its disk, but not on the dead \
+server's. Bring that server back while the other replicas are running, and let it catch up before \
+you stop any of them.";
 
 pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     arguments.dir = flag_path("dir", &arguments.dir)?;
@@ -126,8 +127,9 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     };
     let used = is_used(&arguments.dir)?;
     if used && !target.resumes {
-        let why = "expected an empty folder: what is in it may be older than what the server has \
-                   promised since; --resume if the server has not run since then";
+        let why = "expected an empty directory: its data may predate the server's latest votes and \
+                   acknowledgements; use --resume if the server has not run since the last \
+                   adoption";
         return Err(anyhow!("{}: {why}", arguments.dir.display()).into());
     }
     target.resumes &= used;
@@ -162,7 +164,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         let role = adopt::role(&client, &target).await?;
         let members = role.group.members.join(", ");
         print_stderr(&format!(
-            "{}: {} of {members}, in place of {}",
+            "{}: group {} with members {members}, in place of {}",
             target.stream, role.group.name, target.server
         ));
         let service = clients.map(|access| service(access, &role));
@@ -203,7 +205,7 @@ fn is_used(dir: &Path) -> std::io::Result<bool> {
 fn service(access: NatsAccess, role: &Role) -> Service {
     let stream = match &role.group.kind {
         GroupKind::Stream(stream) => stream,
-        other => unreachable!("the role of a stream has its group, found {other:?}"),
+        other => unreachable!("expected a stream group, found {other:?}"),
     };
     let (name, subjects) = (stream.name.clone(), stream.subjects.clone());
     let streams = vec![ServedStream { name, subjects, kept: true }];

@@ -54,7 +54,7 @@ pub(super) struct DemoArguments {
     keep: bool,
 
     /// Transport between the nodes: tcp, or nats to go through a NATS server.
-    #[arg(long, value_name = "WAY", default_value = "tcp")]
+    #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
     transport: GivenTransport,
 
     /// The URL of a plain NATS server, such as nats://127.0.0.1:4222.
@@ -68,14 +68,14 @@ pub(super) struct DemoArguments {
 }
 
 const AFTER: &str = "\
-What the figures of --json mean:
-  publish   messages acknowledged per second over the first 40 %, before anything is disturbed,
-            each synced to disk by two of three nodes; and how long an acknowledgement took, from
-            handing the message to the client
-  catchup   the stream's catchup of the follower, from its request to its end: messages received
-            and deletes told, bytes received
-  failover  from SIGKILL of the leader to the first acknowledgement of the next
-  memory    the most memory that each node's process had at any time";
+The figures in the summary and in --json:
+  publish   throughput and p50/p99 latency over the first 40% of the messages, before any fault.
+            A message is acknowledged after an fsync on two of the three nodes. Latency runs from
+            passing a message to the client until its acknowledgement
+  catchup   messages, deletes and bytes that the restarted follower received in its stream catchup,
+            and the time from its request to its completion
+  failover  time from the SIGKILL of the leader to the new leader's first acknowledgement
+  memory    peak resident memory of each node";
 
 pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     let between = nats_url(&arguments)?;
@@ -87,7 +87,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
             size: usize::try_from(size).context("--size")?,
         },
     };
-    let program = std::env::current_exe().context("finding this program's own file")?;
+    let program = std::env::current_exe().context("cannot locate the jetwake executable")?;
     let options = Options { source, dir, between, keep, quiet_stdout: json, program };
     let ending = block_on(async { Ok(demo::run(options, Clock::start()).await) })?;
     print(&ending, json)?;
@@ -104,7 +104,8 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
         (Some(error), Some(kept)) => Err(anyhow!("{error}\n{kept}").into()),
         (None, kept) => {
             let kept = kept.unwrap_or_default();
-            Err(anyhow!("something was lost, doubled or different; {kept}").into())
+            Err(anyhow!("verification failed: messages were lost, duplicated or changed; {kept}")
+                .into())
         }
     }
 }
@@ -114,14 +115,14 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
 fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
     match (arguments.transport, &arguments.server) {
         (GivenTransport::Tcp, Some(_)) => {
-            Err(Failure::Usage("--server is for --transport nats".into()))
+            Err(Failure::Usage("--server requires --transport nats".into()))
         }
         (_, server) => Ok(server.clone()),
     }
 }
 
 #[cfg(not(feature = "nats"))]
-#[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
+#[allow(clippy::unnecessary_wraps, reason = "it can fail with the nats feature")]
 fn nats_url(_: &DemoArguments) -> Result<Option<String>, Failure> {
     Ok(None)
 }

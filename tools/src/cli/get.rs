@@ -237,8 +237,9 @@ impl Reader {
             if !self.follow {
                 let Self { stream, next, printed: 0, .. } = self else { return Ok(()) };
                 let server = server.escape_debug();
-                let error =
-                    anyhow!("stream {stream:?} on {server} has no message from sequence {next} on");
+                let error = anyhow!(
+                    "stream {stream:?} on {server} has no message at or after sequence {next}"
+                );
                 return Err(Interruption::Fatal(error.into()));
             }
             // A node that is cut off from its group answers reads, but receives no new messages.
@@ -262,7 +263,7 @@ impl Reader {
         else {
             self.read_timeout = (2 * limit).min(MAX_READ_TIMEOUT);
             let server = client.server().escape_debug();
-            let reason = format!("node {server}: no answer within {limit:?}");
+            let reason = format!("node {server}: no response within {limit:?}");
             return Err(Interruption::node(FailureKind::Unreachable, reason));
         };
         let (messages, next) =

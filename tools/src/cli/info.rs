@@ -90,7 +90,7 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
         (0, ..) => Err(anyhow!("{unhealthy} replicas are not healthy").into()),
         (.., None) => Err(anyhow!("{failed} of {nodes} nodes did not answer").into()),
         (.., Some(stream)) => {
-            Err(anyhow!("{failed} of {nodes} nodes told nothing of {stream:?}").into())
+            Err(anyhow!("{failed} of {nodes} nodes returned no info for {stream:?}").into())
         }
     }
 }
@@ -160,7 +160,7 @@ async fn with_timeout<T>(
 ) -> anyhow::Result<T> {
     timeout(REQUEST_TIMEOUT, request)
         .await
-        .map_err(|_| anyhow!("node {node}: no answer within {REQUEST_TIMEOUT:?}"))?
+        .map_err(|_| anyhow!("node {node}: no response within {REQUEST_TIMEOUT:?}"))?
         .map_err(|error| match error {
             ClientError::Refused(error) => anyhow!("node {node}: {error}"),
             error => error.into(),
@@ -181,8 +181,8 @@ impl Node<'_> {
         with_timeout(self.address, request).await
     }
 
-    /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left to
-    /// apply, as it nearly always has under load, and applies them promptly.
+    /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left
+    /// to apply, as it nearly always has under load, and applies them promptly.
     async fn settled_info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
         let is_applying = |info: &Value| health(info).starts_with("applying");
         let index = |info: &Value, name| info["jetwake"][name].as_u64();
@@ -299,14 +299,14 @@ fn columns(leader: &str, numbers: [impl std::fmt::Display; 6], health: &str) -> 
 /// The lines below a replica's line, from the `jetwake` object of its info.
 fn remarks(own: &Value) -> Vec<String> {
     let mut remarks: Vec<_> = texts(&own["settings_differ"]).map(str::to_owned).collect();
-    remarks.extend(own["aside"].as_str().map(|why| format!("stands aside: {why}")));
+    remarks.extend(own["aside"].as_str().map(|why| format!("halted: {why}")));
     if own["new"] == true {
-        remarks.push("is new here: it waits to be added, or for what it lacks".into());
+        remarks.push("joining: waiting to be added or to catch up".into());
         return remarks;
     }
-    remarks.extend(texts(&own["found"]).map(|found| format!("found at its start: {found}")));
+    remarks.extend(texts(&own["found"]).map(|found| format!("found at startup: {found}")));
     if let Some(lost) = own["impaired"]["lost"].as_str() {
-        remarks.push(format!("is impaired and promises nothing: its disk lost {lost}"));
+        remarks.push(format!("impaired (not voting or acknowledging): the disk lost {lost}"));
         remarks.extend(own["impaired"]["waits"].as_str().map(|waits| format!("repair: {waits}")));
     }
     remarks

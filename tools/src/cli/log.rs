@@ -19,8 +19,8 @@ const VERBOSE_LIBRARIES: [&str; 3] = ["fjall", "lsm_tree", "sfa"];
 
 #[derive(Args)]
 pub(super) struct LogArguments {
-    /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `node` and
-    /// `adopt`, otherwise warn] [env: JETWAKE_LOG]
+    /// The log level on stderr: off, error, warn, info, debug or trace [default: info for `node`
+    /// and `adopt`, otherwise warn] [env: JETWAKE_LOG]
     #[arg(long, global = true, value_name = "LEVEL")]
     log: Option<LevelFilter>,
 

@@ -54,15 +54,15 @@ struct CommandLine {
 }
 
 const FIRST_STEPS: &str = "\
-Three nodes by hand, on one machine:
+Start a three-node cluster on one machine:
   jetwake certify --dir certs n1 n2 n3 --client me
   jetwake node --name n1 --listen 127.0.0.1:4101 --dir data/n1 --stream 'ORDERS=orders.>' \\
       --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
       --ca certs/ca.pem --certificate certs/n1.pem --key certs/n1.key
-  (n2 and n3 likewise)
+  (start n2 and n3 in the same way)
   export JETWAKE_NODES=n1=127.0.0.1:4101,n2=127.0.0.1:4102,n3=127.0.0.1:4103
   export JETWAKE_CA=certs/ca.pem JETWAKE_CERTIFICATE=certs/me.pem JETWAKE_KEY=certs/me.key
-  jetwake pub  ORDERS orders.new 'two of the blue ones'
+  jetwake pub  ORDERS orders.new 'first order'
   jetwake get  ORDERS
   jetwake info ORDERS";
 

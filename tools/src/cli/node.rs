@@ -56,7 +56,7 @@ pub(super) struct NodeArguments {
     peers: Vec<(String, String)>,
 
     /// Transport between the servers: tcp, or nats to go through a NATS server [default: tcp]
-    #[arg(long, value_name = "WAY")]
+    #[arg(long, value_name = "TRANSPORT")]
     transport: Option<GivenTransport>,
 
     #[cfg(feature = "nats")]
@@ -108,14 +108,14 @@ pub(super) struct NodeArguments {
     seed: Option<u64>,
 }
 
-const EXAMPLE: &str = r#"A settings file (docs/configuration.md has every key). Relative paths start at its directory, and
-~/ is the home directory:
+const EXAMPLE: &str = r#"A settings file (docs/configuration.md has every key). Paths are relative to its directory,
+and ~/ is the home directory:
 
 name = "n1"
 listen = "127.0.0.1:4101"
 dir = "data/n1"
 # http = "127.0.0.1:8222"       # /healthz and /metrics
-# insecure_plaintext = true     # instead of [tls]; stands up here, above the first [section]
+# insecure_plaintext = true     # instead of [tls]; must come before the first [section]
 
 [peers]
 n2 = "127.0.0.1:4102"
@@ -124,13 +124,13 @@ n3 = "127.0.0.1:4103"
 [[stream]]
 name = "ORDERS"
 subjects = ["orders.>"]
-# max_age = "7d"                # options have the names of NATS's JSON
+# max_age = "7d"                # option names are those of the JetStream API
 # max_bytes = "1GB"             # -1 for no limit; also max_msgs, max_msg_size
 # discard = "new"
 # allow_atomic = true           # also allow_msg_ttl, allow_rollup_hdrs, deny_purge, ...
 # file = "orders.json"          # as for --stream; other keys override it
 # subject_transform = { src = "orders.*", dest = "orders.{{partition(8,1)}}.$1" }
-# servers = ["n1", "n2", "n3"]  # who keeps it from the beginning, if not all
+# servers = ["n1", "n2", "n3"]  # the initial members, if not all servers
 # joins = true                  # this server waits for `jetwake peer add`
 
 [tls]
@@ -148,7 +148,7 @@ key = "certs/n1.key"
 # servers = ["nats://127.0.0.1:4222"]   # also credentials, nkey, user, password, ca,
 #                               # certificate, key, prefix
 
-# [nats_clients]                # NATS clients publish; as [nats], with domain for prefix
+# [nats_clients]                # serve NATS clients; as [nats], with domain instead of prefix
 # servers = ["nats://127.0.0.1:4222"]"#;
 
 /// The value of `--stream`.
@@ -266,7 +266,7 @@ impl Sources {
     fn failure(&self, error: SettingsError) -> Failure {
         match (&error, &self.file) {
             (SettingsError::Field { .. }, None) => {
-                Failure::Usage(format!("{error} (by a flag, or in a file given by --config)"))
+                Failure::Usage(format!("{error} (set it with a flag or in the --config file)"))
             }
             (SettingsError::Field { .. }, Some(file)) => {
                 let file = format!("config file {}, with flags", file.display());

@@ -27,10 +27,7 @@ pub(super) struct PeerArguments {
 #[derive(Subcommand)]
 enum Action {
     /// Add a server to a stream.
-    ///
-    /// The other nodes do not restart. The leader sends the new server the log and all messages,
-    /// and then makes it a member. The command returns when that change is committed. If the new
-    /// server stops making progress, the command fails and the members stay as they are.
+    #[command(long_about = ADD_HELP)]
     Add(ServerArguments),
     /// Remove a server from a stream, whether it is running or not.
     ///
@@ -38,6 +35,19 @@ enum Action {
     /// delete the server from the settings of the other nodes, and send them SIGHUP.
     Remove(ServerArguments),
 }
+
+const ADD_HELP: &str = r#"Add a server to a stream. The other nodes do not restart.
+
+To add n4 to the stream ORDERS, whose members are n1, n2 and n3:
+  1. Create its certificate: jetwake certify --dir certs n4
+  2. Add n4 to [peers] in the settings of the other nodes, and send each of them SIGHUP.
+  3. Start n4 with all servers in [peers], and with these lines in the stream's section:
+       servers = ["n1", "n2", "n3"]    # the current members
+       joins = true
+  4. Run: jetwake peer add ORDERS n4
+
+The leader sends n4 the log and all messages, and then makes it a member. The command returns when
+that change is committed. If n4 stops making progress, it fails and the members stay as they are."#;
 
 #[derive(Args)]
 struct ServerArguments {
@@ -76,7 +86,7 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
             };
             match timeout(CHANGE_TIMEOUT, request).await {
                 Ok(Ok(_)) => {
-                    writeln!(std::io::stdout(), "{server} is {done}")?;
+                    writeln!(std::io::stdout(), "{server} was {done}")?;
                     return Ok(());
                 }
                 Ok(Err(ClientError::Refused(error))) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
@@ -91,13 +101,13 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
                 }
                 Ok(Err(error)) => print_stderr(&format!("warning: {error}")),
                 Err(_) => {
-                    print_stderr(&format!("node {name}: no answer within {CHANGE_TIMEOUT:?}"))
+                    print_stderr(&format!("node {name}: no response within {CHANGE_TIMEOUT:?}"))
                 }
             }
         }
         Err(match refused {
-            true => anyhow::anyhow!("{server} is not {done}"),
-            false => anyhow::anyhow!("none of these nodes leads {stream}"),
+            true => anyhow::anyhow!("{server} was not {done}"),
+            false => anyhow::anyhow!("none of these nodes is the leader of {stream}"),
         }
         .into())
     })

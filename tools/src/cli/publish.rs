@@ -72,7 +72,7 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
     let PublishArguments { stream, subject, message, id, ids, no_ids, patience, access } =
         arguments;
     if !is_valid_publish(subject.as_bytes()) {
-        let expected = "expected one without wildcards, spaces and empty parts, such as orders.new";
+        let expected = "expected no wildcards, spaces or empty tokens, as in orders.new";
         return Err(Failure::Usage(format!("subject {subject:?}: {expected}")));
     }
     let (nodes, access) = access.load()?;
@@ -215,7 +215,7 @@ impl Publishing {
             ClientError::Refused(_) => anyhow::anyhow!("stream {:?}: {error}", self.stream),
             error => error.into(),
         })
-        .with_context(|| format!("message {line} is not acknowledged"))
+        .with_context(|| format!("message {line} was not acknowledged"))
     }
 
     fn request(&mut self, line: Bytes) -> anyhow::Result<Request> {
@@ -349,14 +349,14 @@ impl Summary {
             let line = match duplicates {
                 0 => format!("stored {stored} at sequence {sequences}"),
                 _ => format!(
-                    "{stored} acknowledged at sequence {sequences}, {duplicates} of them stored before"
+                    "{stored} acknowledged at sequence {sequences}, {duplicates} already stored"
                 ),
             };
             match stored {
                 1 => writeln!(out, "{line}")?,
                 _ => {
                     let rate = *stored as f64 / took.as_secs_f64().max(1e-9);
-                    writeln!(out, "{line} ({rate:.0} a second)")?;
+                    writeln!(out, "{line} ({rate:.0} messages/s)")?;
                 }
             }
         }
@@ -372,7 +372,7 @@ impl Summary {
 /// a wrong subject; this command sends no expected stream name, so the subject is the cause.
 fn refusal(error: &ApiError) -> String {
     match error.is(&ApiError::STREAM_NOT_MATCH) {
-        true => format!("the stream does not take this subject ({})", error.err_code),
+        true => format!("the subject does not match the stream's subjects ({})", error.err_code),
         false => error.to_string(),
     }
 }

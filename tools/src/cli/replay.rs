@@ -88,8 +88,8 @@ fn replay_recording(
     };
     match violations {
         0 => Ok(flushed?),
-        1 => Err(anyhow!("a rule was broken").into()),
-        times => Err(anyhow!("rules were broken {times} times").into()),
+        1 => Err(anyhow!("found 1 invariant violation").into()),
+        times => Err(anyhow!("found {times} invariant violations").into()),
     }
 }
 
@@ -107,12 +107,9 @@ fn replay_trace(name: &str, mut input: impl Read) -> Result<(), Failure> {
         }
     }
     let mut out = stdout().lock();
-    writeln!(out, "{} events, {} commands: all came out the same", replay.events, replay.commands)?;
+    writeln!(out, "{} events, {} commands: all match the trace", replay.events, replay.commands)?;
     if reader.has_rest() {
-        writeln!(
-            out,
-            "the trace ends in the middle of a record, as one does whose node was killed"
-        )?;
+        writeln!(out, "the last record is truncated, which is normal if the node was killed")?;
     }
     Ok(())
 }

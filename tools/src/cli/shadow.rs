@@ -71,15 +71,15 @@ Examples:
   jetwake shadow --stream ORDERS --server nats://127.0.0.1:4222 --creds app.creds --once --json
   jetwake shadow --stream ORDERS --dir orders --print 1 --format json
 
-The user is one of the stream's account, and needs no more than to publish on
+The user must belong to the stream's account, and needs permission to publish to
   $JS.API.STREAM.INFO.ORDERS            $JS.API.CONSUMER.CREATE.ORDERS
   $JS.API.CONSUMER.DELETE.ORDERS.*      $JS.API.CONSUMER.MSG.NEXT.ORDERS.*
-and to subscribe to _INBOX.>. Each server is read through a consumer of its own, with one replica in its \
-memory, which is gone a minute after this ends at the latest.
+and to subscribe to _INBOX.>. Each server is read through its own single-replica, in-memory \
+consumer, which is removed at most one minute after the command ends.
 
-What it cannot see: servers that are away; the order of the fields in a header; and messages that are \
-deleted before they are read. A stream that lets messages go once consumers have them (work queue, \
-interest) is refused, as reading it would take them.";
+The comparison does not cover offline servers, the order of header fields, or messages that are \
+deleted before they are read. Streams with work queue or interest retention are refused, because \
+reading them would remove messages.";
 
 /// Runs the command.
 pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {

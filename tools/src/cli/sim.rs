@@ -255,7 +255,7 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
             Err(anyhow!("stopped by a signal after {} of {count} seeds", total.seeds).into())
         }
         0 => Ok(()),
-        failed => Err(anyhow!("{failed} of {} seeds broke a rule", total.seeds).into()),
+        failed => Err(anyhow!("{failed} of {} seeds violated an invariant", total.seeds).into()),
     }
 }
 
@@ -268,7 +268,7 @@ fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure
     let title = format!("jetwake sim, seed {seed}");
     let report = Report { title: &title, command: &rerun, record: &outcome.record };
     std::fs::write(file, report.to_html()).with_context(|| file.display().to_string())?;
-    print_stderr(&format!("drawn in {}", file.display()));
+    print_stderr(&format!("report written to {}", file.display()));
     Ok(())
 }
 
@@ -288,7 +288,7 @@ impl Interrupt {
                     if flag.0.swap(true, Ordering::Relaxed) {
                         std::process::exit(130);
                     }
-                    print_stderr("stopping after the seeds that are being played");
+                    print_stderr("stopping after the running seeds finish");
                 }
             });
         })?;
@@ -335,7 +335,7 @@ fn run_seeds(
             if let Some(violation) = outcome.violations.first() {
                 let command = command(outcome.seed, outcome.machines, options);
                 progress.println(&format!(
-                    "seed {} breaks a rule: {violation}\n  again: {command}",
+                    "seed {} violates an invariant: {violation}\n  reproduce: {command}",
                     outcome.seed
                 ));
             }
@@ -365,7 +365,7 @@ impl Progress {
             let style = ProgressStyle::with_template("  [{bar:30}] {msg}")
                 .unwrap_or_else(|_| ProgressStyle::default_bar());
             bar.set_style(style.progress_chars("=> "));
-            bar.set_message(format!("playing {count} seeds"));
+            bar.set_message(format!("running {count} seeds"));
             bar.tick();
             bar
         });
@@ -406,7 +406,7 @@ fn progress_line(total: &Total, count: u64, elapsed: Duration) -> String {
     let injected = total.coverage.faults().filter(|(_, times)| *times > 0).count();
     let reached = STATES.len() - total.coverage.missing().count();
     format!(
-        "{} of {count} seeds, {} simulated seconds a second, {injected} of {} kinds of fault, \
+        "{} of {count} seeds, {} simulated seconds per second, {injected} of {} kinds of fault, \
          {reached} of {} states, {} violations",
         total.seeds,
         HumanCount(rate(total, elapsed)),
@@ -432,23 +432,23 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     // Writing to a string does not fail.
     let _ = writeln!(
         text,
-        "{} seeds, {hours:.1} simulated hours, {} events in {seconds:.1} s: {} simulated seconds a \
-         second",
+        "{} seeds, {hours:.1} simulated hours, {} events in {seconds:.1} s: {} simulated seconds \
+         per second",
         HumanCount(total.seeds),
         HumanCount(total.events),
         HumanCount(rate(total, elapsed)),
     );
     let faults = total.coverage.faults().map(|(fault, times)| (fault.name(), times));
-    let _ = writeln!(text, "\nfaults that struck:\n{}", columns(faults.collect()));
+    let _ = writeln!(text, "\nfaults injected:\n{}", columns(faults.collect()));
     let states = STATES.iter().map(|state| (*state, total.coverage.get(state)));
-    let _ = writeln!(text, "states that were reached:\n{}", columns(states.collect()));
+    let _ = writeln!(text, "states reached:\n{}", columns(states.collect()));
     let missing: Vec<_> = total.coverage.missing().collect();
     if !missing.is_empty() {
-        let _ = writeln!(text, "never reached, and so not tested: {}", missing.join(", "));
+        let _ = writeln!(text, "states not reached (untested): {}", missing.join(", "));
     }
     let _ = match total.failing.len() {
-        0 => writeln!(text, "no rule was broken"),
-        failed => writeln!(text, "{failed} seeds broke a rule"),
+        0 => writeln!(text, "no invariant was violated"),
+        failed => writeln!(text, "{failed} seeds violated an invariant"),
     };
     print_text(json, &text)
 }
@@ -488,13 +488,13 @@ fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<
     let mut text = String::new();
     let _ = writeln!(
         text,
-        "\nthe story of seed {}, in {} tries to make it small:\n",
+        "\nevent log of seed {}, after {} shrinking attempts:\n",
         outcome.seed, shrunk.tries
     );
     let _ = writeln!(text, "{}", shrunk.outcome.story);
     let rerun = command(outcome.seed, shrunk.options.machines, &shrunk.options);
-    let _ = writeln!(text, "this run again:  {rerun}");
-    let _ = writeln!(text, "the whole run:   {}", command(outcome.seed, outcome.machines, options));
+    let _ = writeln!(text, "shrunk run:   {rerun}");
+    let _ = writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, options));
     print_text(json, &text)?;
     Ok(shrunk.options)
 }
@@ -512,8 +512,8 @@ mod canaries {
         _: &Options,
         _: bool,
     ) -> Result<(), Failure> {
-        let why = "--canaries: this program was built without planted defects; expected one built \
-                   with them: cargo run --release --features canaries -- sim --canaries";
+        let why = "--canaries: this binary was built without the canaries feature; use \
+                   `cargo run --release --features canaries -- sim --canaries`";
         Err(Failure::Usage(why.into()))
     }
 }

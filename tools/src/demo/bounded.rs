@@ -124,7 +124,7 @@ impl Bounded<'_> {
                     Sent::Stored(at) => {
                         expected
                             .failures
-                            .push(format!("batch {round} has a gap, and is stored at {at}"));
+                            .push(format!("batch {round} has a gap but was stored at {at}"));
                     }
                     Sent::Refused(_) => expected.refused += 1,
                     // The new leader has no part of the batch.
@@ -155,7 +155,7 @@ impl Bounded<'_> {
                     if why.is(&ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH)
                         && attempt < MAX_ATTEMPTS => {}
                 Sent::Refused(why) => {
-                    let what = format!("batch {round} of the stream {STREAM}");
+                    let what = format!("batch {round} of stream {STREAM}");
                     return Err(DemoError::Refused { what, why });
                 }
             }
@@ -173,7 +173,8 @@ impl Bounded<'_> {
         const STEP: &str = "publishing batches";
         let mut connected = self.leader(client, STEP).await?;
         let response = timeout(LEADER_TIMEOUT, send_batch(&mut connected, round, attempt)).await;
-        let sent = response.map_err(|_| hung(STEP, format!("{} is silent", connected.server())))?;
+        let sent =
+            response.map_err(|_| hung(STEP, format!("{} did not respond", connected.server())))?;
         match sent {
             Some(sent) => {
                 *client = Some(connected);
@@ -238,7 +239,8 @@ impl Bounded<'_> {
             }
         };
         let response = timeout(LEADER_TIMEOUT, response).await;
-        response.unwrap_or_else(|_| Err(hung(step, "the leader does not do it".into())))
+        response
+            .unwrap_or_else(|_| Err(hung(step, "the leader did not complete the request".into())))
     }
 
     /// Prints the outcomes of the batches.
@@ -246,8 +248,8 @@ impl Bounded<'_> {
         let ExpectedState { committed, abandoned, refused, .. } = expected;
         let kept = HumanCount(expected.count());
         self.reporter.line(&format!(
-            "of the second stream's batches {committed} are committed, {abandoned} were abandoned \
-             and {refused} refused; its limits leave {kept} messages"
+            "atomic batches on {STREAM}: {committed} committed, {abandoned} abandoned, {refused} \
+             refused; {kept} messages remain within the stream's limits"
         ));
     }
 }
@@ -336,7 +338,7 @@ impl ExpectedState {
         if rest != 0 || copies == 0 || copies > unknown + 1 {
             let before = self.last;
             self.failures.push(format!(
-                "batch {round} of {PARTS} messages, sent {} times, ends at {last} behind {before}",
+                "batch {round} of {PARTS} messages, sent {} times, ends at {last} after {before}",
                 unknown + 1
             ));
         }
@@ -395,7 +397,7 @@ impl ExpectedState {
                 match expected.remove(&sequence) {
                     Some(wanted) if wanted == actual => {}
                     Some(wanted) => fail(format!("{sequence} is {actual:?}, expected {wanted:?}")),
-                    None => fail(format!("{sequence} is {actual:?}, and should not be there")),
+                    None => fail(format!("{sequence} is {actual:?}, expected no message")),
                 }
             }
             for (sequence, wanted) in expected {
@@ -404,10 +406,12 @@ impl ExpectedState {
             let reported = (view.messages, view.last);
             if reported != (self.count(), self.last) {
                 let wanted = (self.count(), self.last);
-                fail(format!("says {reported:?} messages and last sequence, expected {wanted:?}"));
+                fail(format!(
+                    "reports (messages, last sequence) {reported:?}, expected {wanted:?}"
+                ));
             }
             if !replicas.iter().all(|(other, _)| view.agrees_with(other)) {
-                fail("says another state than the others".into());
+                fail("reports a different state than the other replicas".into());
             }
         }
         failures
@@ -473,7 +477,7 @@ mod tests {
             (|all| drop(all.remove(3)), "is missing"),
             (|all| all[3].payload = Bytes::from_static(b"x"), "expected (\"bounded."),
             (|all| all[3].subject = Bytes::from_static(b"x"), "expected (\"bounded."),
-            (|all| all[3].sequence = Sequence::new(1), "should not be there"),
+            (|all| all[3].sequence = Sequence::new(1), "expected no message"),
         ];
         for (change, expected) in changes {
             let failures = failures(change);

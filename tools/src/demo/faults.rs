@@ -76,8 +76,8 @@ impl FaultInjector<'_> {
         let acked = HumanCount(self.gate.acked());
         let server = SERVERS[follower];
         self.reporter.line(&format!(
-            "killed {server}, a follower of {leader}, with SIGKILL after {acked} messages; \
-             publishing goes on"
+            "killed follower {server} with SIGKILL after {acked} messages; publishing continues on \
+             {leader}"
         ));
         self.nodes.wait_for_exit(follower).await?;
         Ok(follower)
@@ -90,7 +90,7 @@ impl FaultInjector<'_> {
         let deleted = self.delete_all(through).await?;
         self.ledger.borrow_mut().deleted(through);
         let count = HumanCount(deleted);
-        self.reporter.line(&format!("deleted every {DELETED_EVERY}th message: {count} of them"));
+        self.reporter.line(&format!("deleted every {DELETED_EVERY}th message: {count} messages"));
 
         let before = self.gate.highest.get() + 1;
         let subject = subject(PURGED_SUBJECT);
@@ -100,7 +100,7 @@ impl FaultInjector<'_> {
         self.ledger.borrow_mut().purged(PURGED_SUBJECT, before);
         let purged = answer.get("purged").and_then(Value::as_u64).unwrap_or_default();
         let (count, subject) = (HumanCount(purged), String::from_utf8_lossy(&subject).into_owned());
-        self.reporter.line(&format!("purged the subject {subject}: {count} messages"));
+        self.reporter.line(&format!("purged subject {subject}: {count} messages"));
 
         let (leader, _) = self.request_leader("taking a snapshot", &Request::Snapshot).await?;
         // The other follower may become the leader before the restart, so compact its log too.
@@ -111,8 +111,7 @@ impl FaultInjector<'_> {
             client.snapshot(STREAM).await.map_err(|error| hung(&step, error.to_string()))?;
         }
         self.reporter.line(&format!(
-            "{leader} took a snapshot and compacted its log, which alone helps nobody any more; \
-             the other node did too"
+            "{leader} and the remaining follower took snapshots and compacted their logs"
         ));
         Ok(())
     }
@@ -125,8 +124,7 @@ impl FaultInjector<'_> {
         let (messages, bytes) = (HumanCount(catchup.done), HumanBytes(catchup.bytes));
         let took = format_duration(Duration::from_millis(catchup.milliseconds));
         self.reporter.line(&format!(
-            "{server} is current: its stream's catchup brought {messages} messages and deletes, \
-             {bytes}, in {took}"
+            "{server} caught up: received {messages} messages and deletes ({bytes}) in {took}"
         ));
         Ok(catchup)
     }
@@ -134,33 +132,32 @@ impl FaultInjector<'_> {
     async fn kill_leader(&self) -> Result<Duration, DemoError> {
         let name = self.gate.leader.borrow().clone().unwrap_or_default();
         let Some(leader) = SERVERS.iter().position(|server| *server == name) else {
-            return Err(DemoError::Input(format!("{name:?} leads, which is no node of the demo")));
+            return Err(DemoError::Input(format!("the leader {name:?} is not a node of the demo")));
         };
         self.nodes.kill(leader);
         self.gate.leader_killed(self.clock.now());
         let acked = HumanCount(self.gate.acked());
         self.reporter.line(&format!(
-            "killed {name}, the leader, with SIGKILL in the middle of publishing, after {acked} \
-             messages"
+            "killed leader {name} with SIGKILL after {acked} messages, while publishing"
         ));
         let failover = timeout(STEP_TIMEOUT, self.gate.failed_over()).await;
         let failover = failover.map_err(|_| hung("failing over", "no acknowledgement".into()))?;
         let next = self.gate.leader.borrow().clone().unwrap_or_default();
         let took = format_duration(failover);
         self.reporter.line(&format!(
-            "{next} leads now; its first acknowledgement came {took} after the kill"
+            "{next} is the new leader; first acknowledgement {took} after the kill"
         ));
         self.nodes.wait_for_exit(leader).await?;
         let (mut client, first) = self.restart_and_open(leader).await?;
         self.await_catchup(&mut client, &name, first).await?;
-        self.reporter.line(&format!("{name} is current, as a follower"));
+        self.reporter.line(&format!("{name} caught up and is now a follower"));
         Ok(failover)
     }
 
     /// Restarts a node on its existing data directory, and waits until it has opened the stream.
     async fn restart_and_open(&self, node: usize) -> Result<(Client, View), DemoError> {
         let (server, started) = (SERVERS[node], self.clock.now());
-        let step = format!("starting {server} again");
+        let step = format!("restarting {server}");
         let mut client = self.restart(node).await?;
         let (mut seen, mut changed) = (View::default(), started);
         loop {
@@ -170,15 +167,15 @@ impl FaultInjector<'_> {
                 let (stored, took) = (HumanCount(now.messages), self.clock.now().since(started));
                 let took = format_duration(took);
                 self.reporter.line(&format!(
-                    "started {server} again: {took} later it has read its old disk, with {stored} \
-                     messages, and is {behind} behind"
+                    "restarted {server}: loaded {stored} messages from disk in {took}, {behind} \
+                     behind the leader"
                 ));
                 return Ok((client, now));
             }
             if now != seen {
                 (seen, changed) = (now, self.clock.now());
             } else if self.clock.now().since(changed) > STEP_TIMEOUT {
-                let how = format!("{server} stands still, with {} messages read", now.messages);
+                let how = format!("{server} stalled after loading {} messages", now.messages);
                 return Err(hung(&step, how));
             }
             sleep(POLL_INTERVAL).await;
@@ -207,8 +204,8 @@ impl FaultInjector<'_> {
         server: &str,
         first: View,
     ) -> Result<Catchup, DemoError> {
-        let step = format!("catching {server} up");
-        let mut bar = self.reporter.bar(&format!("{server} catches up"), self.gate.highest.get());
+        let step = format!("catching up {server}");
+        let mut bar = self.reporter.bar(&format!("{server} catching up"), self.gate.highest.get());
         let (mut seen, mut changed, mut phase) = (first, self.clock.now(), String::new());
         loop {
             let goal = self.gate.highest.get();
@@ -221,7 +218,7 @@ impl FaultInjector<'_> {
             {
                 phase.clone_from(&catchup.phase);
                 let left = HumanCount(catchup.left);
-                self.reporter.line(&format!("{server}: catchup {phase}, {left} left"));
+                self.reporter.line(&format!("{server} catchup: {phase} ({left} remaining)"));
             }
             if now.last >= goal && !now.is_catching_up() {
                 return Ok(now.catchup.unwrap_or_default());
@@ -230,7 +227,7 @@ impl FaultInjector<'_> {
                 (seen, changed) = (now, self.clock.now());
             } else if self.clock.now().since(changed) > STEP_TIMEOUT {
                 let left = goal.saturating_sub(now.last);
-                let how = format!("{server} stands still, {left} messages behind; {phase}");
+                let how = format!("{server} stalled {left} messages behind; phase: {phase}");
                 return Err(hung(&step, how));
             }
         }
@@ -263,7 +260,7 @@ impl FaultInjector<'_> {
             }
         };
         let response = timeout(STEP_TIMEOUT, response).await;
-        response.unwrap_or_else(|_| Err(hung(step, "the leader does not answer".into())))
+        response.unwrap_or_else(|_| Err(hung(step, "the leader did not respond".into())))
     }
 
     /// Deletes every [`DELETED_EVERY`]th sequence up to `through`, and returns their number.
@@ -280,7 +277,7 @@ impl FaultInjector<'_> {
             let mut client = self.leader(STEP).await?;
             while !deletes.is_done() {
                 let is_leader = timeout(STEP_TIMEOUT, deletes.advance(&mut client)).await;
-                let node = || hung(STEP, format!("{} does not answer", client.server()));
+                let node = || hung(STEP, format!("{} did not respond", client.server()));
                 if !is_leader.map_err(|_| node())?? {
                     break;
                 }
@@ -382,7 +379,7 @@ pub(super) async fn view(client: &mut Client, stream: &str, step: &str) -> Resul
                 sleep(RETRY_DELAY).await
             }
             Ok(Err(why)) => return Err(client_error(step, why)),
-            Err(_) => return Err(hung(step, format!("{server} does not answer"))),
+            Err(_) => return Err(hung(step, format!("{server} did not respond"))),
         }
     }
 }

@@ -110,7 +110,7 @@ pub enum DemoError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// A node exited unexpectedly.
-    #[error("node {server} ended by itself, {status}; its log ends with:\n{log}")]
+    #[error("node {server} exited unexpectedly, {status}; its log ends with:\n{log}")]
     Ended {
         /// The node's name.
         server: &'static str,
@@ -136,7 +136,7 @@ pub enum DemoError {
         why: ApiError,
     },
     /// A step made no progress.
-    #[error("{step}: nothing happened for {patience:?}: {how}")]
+    #[error("{step}: no progress for {patience:?}: {how}")]
     Hung {
         /// The step.
         step: String,
@@ -261,7 +261,7 @@ impl Demo<'_> {
             }
             error = nodes.watch() => return Err(error),
         };
-        self.reporter.line(&format!("{} leads", leader.server()));
+        self.reporter.line(&format!("{} is the leader", leader.server()));
         Ok(())
     }
 
@@ -275,7 +275,7 @@ impl Demo<'_> {
     ) -> Result<ExpectedState, DemoError> {
         let (what, window) = (workload.describe(), HumanCount(WINDOW as u64));
         self.reporter.line(&format!(
-            "publishing {what} to {SUBJECTS} subjects, at most {window} of them unacknowledged"
+            "publishing {what} to {SUBJECTS} subjects, with up to {window} in flight"
         ));
         let settings = PublisherSettings {
             window: WINDOW,
@@ -308,7 +308,7 @@ impl Demo<'_> {
         summary.failover = Failover { milliseconds: rounded(failover.as_secs_f64() * 1e3) };
         let (acked, repeated) = (HumanCount(ledger.acked()), HumanCount(ledger.repeated()));
         reporter.line(&format!(
-            "all {acked} messages are acknowledged; {repeated} were sent twice and stored once"
+            "all {acked} messages acknowledged; {repeated} were resent and deduplicated"
         ));
         bounded.report(&expected);
         Ok(expected)
@@ -345,7 +345,7 @@ impl Demo<'_> {
         self.reporter
             .line(&format!("read and compared all three replicas of both streams in {took}"));
         for failure in &verdict.failures {
-            self.reporter.line(&format!("WRONG: {failure}"));
+            self.reporter.line(&format!("FAILED: {failure}"));
         }
         Ok(verdict)
     }
@@ -371,6 +371,7 @@ fn publish_figures(baseline: &Baseline) -> Publish {
 }
 
 /// Writes the summary as text. Writes nothing if the run ended with an error.
+#[doc(alias = "print_summary")]
 pub fn tell(ending: &Ending, out: &mut impl std::io::Write) -> std::io::Result<()> {
     if ending.error.is_none() {
         writeln!(out)?;

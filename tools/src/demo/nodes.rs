@@ -216,9 +216,9 @@ impl Nodes {
             if waited >= EXIT_TIMEOUT {
                 let server = SERVERS[node];
                 return Err(DemoError::Hung {
-                    step: format!("ending {server}"),
+                    step: format!("stopping {server}"),
                     patience: EXIT_TIMEOUT,
-                    how: "the process is still there".into(),
+                    how: "the process has not exited".into(),
                 });
             }
             sleep(EXIT_POLL_INTERVAL).await;

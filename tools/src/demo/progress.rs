@@ -123,7 +123,7 @@ impl ProgressGate {
     pub(super) async fn wait_for_acked(&self, acked: u64) -> Result<(), DemoError> {
         // `self` owns the sender, so the channel cannot close.
         let reached = self.acked.subscribe().wait_for(|now| *now >= acked).await.is_ok();
-        if reached { Ok(()) } else { Err(DemoError::Input("the publisher is gone".into())) }
+        if reached { Ok(()) } else { Err(DemoError::Input("the publisher has stopped".into())) }
     }
 
     /// Waits for the new leader's first acknowledgement, and returns the failover time.

@@ -117,7 +117,7 @@ impl Publishing<'_> {
                 let took = now.since(started);
                 let figures = baseline(acked, took, &mut latencies);
                 self.reporter.line(&format!(
-                    "{} acknowledged, {} each second; half within {:.1} ms, 99 % within {:.1} ms",
+                    "{} acknowledged at {} messages/s, p50/p99 latency {:.1}/{:.1} ms",
                     HumanCount(acked),
                     HumanCount(figures.messages_per_second() as u64),
                     figures.p50_milliseconds,
@@ -141,7 +141,7 @@ impl Publishing<'_> {
             let Some(Outgoing { request, hash, bytes }) = self.messages.next()? else { break };
             // The loop condition has checked the capacity.
             if self.publisher.offer(request).is_err() {
-                return Err(DemoError::Input("the publisher has no room".into()));
+                return Err(DemoError::Input("the publisher's window is full".into()));
             }
             ledger.sent(hash);
             flight.push(now, bytes);
@@ -153,11 +153,11 @@ impl Publishing<'_> {
         match timeout(ACK_TIMEOUT, self.publisher.outcomes(outcomes)).await {
             Ok(done) => done.map_err(|why| DemoError::Client { step: "publishing".into(), why }),
             Err(_) => {
-                let leader = self.publisher.leader().unwrap_or("nobody");
+                let leader = self.publisher.leader().unwrap_or("the cluster");
                 Err(DemoError::Hung {
                     step: "publishing".into(),
                     patience: ACK_TIMEOUT,
-                    how: format!("{leader} took messages and acknowledged none"),
+                    how: format!("{leader} did not acknowledge any pending message"),
                 })
             }
         }

@@ -46,16 +46,15 @@ pub(super) async fn settle(
         if views.iter().all(|view| same(view) && view.last >= highest) {
             let count = HumanCount(views.first().map_or(0, |view| view.messages));
             reporter.line(&format!(
-                "all three replicas of {stream} have settled, with {count} messages each"
+                "all three replicas of {stream} converged, with {count} messages each"
             ));
             return Ok(());
         }
         if views != seen {
             (seen, changed) = (views, clock.now());
         } else if clock.now().since(changed) > TIMEOUT {
-            reporter.line(&format!(
-                "the replicas of {stream} do not come to agree; reading them all the same"
-            ));
+            reporter
+                .line(&format!("the replicas of {stream} did not converge; reading them anyway"));
             return Ok(());
         }
         sleep(POLL_INTERVAL).await;
@@ -73,7 +72,7 @@ async fn connect(nodes: &Nodes) -> Result<Vec<Client>, DemoError> {
 async fn views(clients: &mut [Client], stream: &str) -> Result<Vec<View>, DemoError> {
     let mut views = Vec::new();
     for client in clients {
-        views.push(view(client, stream, "settling").await?);
+        views.push(view(client, stream, "waiting for the replicas to converge").await?);
     }
     Ok(views)
 }
@@ -113,7 +112,7 @@ pub(super) async fn read_all(
                 answered.map_err(|why| DemoError::Client { step: step.clone(), why })?
             }
             Err(_) => {
-                let how = format!("{server} does not answer a read at {first}");
+                let how = format!("{server} did not respond to a read at sequence {first}");
                 return Err(DemoError::Hung { step, patience: TIMEOUT, how });
             }
         };

@@ -103,40 +103,38 @@ impl Summary {
         let memory = SERVERS.iter().zip(&self.memory.peak_bytes_per_node);
         let memory = memory.map(|(server, peak)| match peak {
             Some(bytes) => format!("{server} {}", HumanBytes(*bytes)),
-            None => format!("{server} not known"),
+            None => format!("{server} unknown"),
         });
         let outcome = if self.verified { "verified" } else { "NOT VERIFIED" };
-        let replicas = if self.replicas_identical { "identical" } else { "DIFFERENT" };
+        let replicas =
+            if self.replicas_identical { "3 replicas identical" } else { "replicas DIFFER" };
         let bounded = &self.bounded;
         vec![
             format!(
-                "{outcome}: {} published, {} acknowledged, {} lost, {} doubled; three replicas, \
-                 {replicas}",
+                "{outcome}: {} published, {} acknowledged, {} lost, {} duplicated; {replicas}",
                 HumanCount(self.published),
                 HumanCount(self.acked),
                 HumanCount(self.lost),
                 HumanCount(self.duplicates),
             ),
             format!(
-                "publish:  {} messages/s with three durable replicas, undisturbed (the first \
-                 40 %); half acknowledged within {p50_milliseconds} ms, 99 % within \
-                 {p99_milliseconds} ms",
+                "publish:  {} messages/s, p50/p99 latency {p50_milliseconds}/{p99_milliseconds} ms \
+                 (3 replicas with fsync, before the first fault)",
                 HumanCount(messages_per_second as u64),
             ),
             format!(
-                "catchup:  {} messages and deletes, {}, in {seconds} s: {}/s",
+                "catchup:  {} messages and deletes ({}) in {seconds} s, {}/s",
                 HumanCount(messages),
                 HumanBytes(bytes),
                 HumanBytes(rate as u64),
             ),
             format!(
-                "failover: {} ms from the kill of the leader to the next one's first \
-                 acknowledgement",
+                "failover: {} ms from killing the leader to the new leader's first acknowledgement",
                 self.failover.milliseconds
             ),
             format!(
-                "batches:  {} stored whole, {} abandoned and {} refused without a trace; of their \
-                 messages {} gave way to the limits, {} are purged and {} there",
+                "batches:  {} committed, {} abandoned, {} refused; {} messages evicted by limits, \
+                 {} purged, {} remaining",
                 HumanCount(bounded.batches_committed),
                 HumanCount(bounded.batches_abandoned),
                 HumanCount(bounded.batches_refused),
@@ -144,7 +142,7 @@ impl Summary {
                 HumanCount(bounded.purged),
                 HumanCount(bounded.messages),
             ),
-            format!("memory:   at most {}", memory.collect::<Vec<_>>().join(", ")),
+            format!("memory:   peak RSS {}", memory.collect::<Vec<_>>().join(", ")),
         ]
     }
 }

@@ -88,23 +88,23 @@ impl<'a> ReplicaCheck<'a> {
             self.counts.duplicated += 1;
             let acked = entry.sequence;
             return self.add_example(self.counts.duplicated, || {
-                format!("message {number} is at {sequence}, and was acknowledged at {acked}")
+                format!("message {number} is at {sequence}, but was acknowledged at {acked}")
             });
         }
         if self.mark(number) {
             self.counts.duplicated += 1;
-            self.add_example(self.counts.duplicated, || format!("message {number} comes twice"));
+            self.add_example(self.counts.duplicated, || format!("message {number} appears twice"));
         }
         if entry.hash != hash {
             self.counts.different += 1;
             self.add_example(self.counts.different, || {
-                format!("message {number} at {sequence} has other bytes than were published")
+                format!("message {number} at {sequence} differs from what was published")
             });
         }
         if self.ledger.is_removed(number, sequence) {
             self.counts.undeleted += 1;
             self.add_example(self.counts.undeleted, || {
-                format!("message {number} at {sequence} was deleted, and is there")
+                format!("message {number} at {sequence} was deleted but is still present")
             });
         }
     }
@@ -201,9 +201,9 @@ impl ReplicaFindings {
         let mut fail = |what: String| verdict.failures.push(format!("{server}: {what}"));
         let Counts { messages, duplicated, different, undeleted, unknown, out_of_order } = *counts;
         for (count, what) in [
-            (duplicated, "doubled or elsewhere than acknowledged"),
+            (duplicated, "duplicated or at the wrong sequence"),
             (different, "different from what was published"),
-            (undeleted, "deleted and still there"),
+            (undeleted, "deleted but still present"),
             (unknown, "never published"),
             (out_of_order, "out of order"),
         ] {
@@ -221,14 +221,14 @@ impl ReplicaFindings {
             ("as its last sequence", view.last, last),
         ] {
             if reported != expected {
-                fail(format!("says {reported} {name}, expected {expected}"));
+                fail(format!("reports {reported} {name}, expected {expected}"));
             }
         }
         // Every missing sequence between the first and the last must be reported as deleted.
         let span = if view.messages == 0 { 0 } else { view.last + 1 - view.first.min(view.last) };
         let deleted = span.saturating_sub(messages);
         if view.messages > 0 && view.deleted != deleted {
-            fail(format!("says {} deleted messages, expected {deleted}", view.deleted));
+            fail(format!("reports {} deleted messages, expected {deleted}", view.deleted));
         }
         verdict.duplicates = verdict.duplicates.max(duplicated);
     }
@@ -249,9 +249,9 @@ impl ReplicaFindings {
         differ("messages", one.messages.to_string(), two.messages.to_string());
         differ("bytes", one.bytes.to_string(), two.bytes.to_string());
         differ("deleted messages", one.deleted.to_string(), two.deleted.to_string());
-        differ("digest of the state", one.digest.clone(), two.digest.clone());
+        differ("state digest", one.digest.clone(), two.digest.clone());
         let digest = |digest: u64| format!("{digest:016x}");
-        differ("digest of what was read", digest(self.digest), digest(other.digest));
+        differ("message digest", digest(self.digest), digest(other.digest));
     }
 }
 
@@ -363,14 +363,14 @@ mod tests {
             messages.push(again);
         });
         assert_eq!((verdict.lost, verdict.duplicates, verdict.identical), (0, 1, false));
-        assert!(has(&verdict, "n2: 1 messages doubled"), "{verdict:?}");
+        assert!(has(&verdict, "n2: 1 messages duplicated"), "{verdict:?}");
     }
 
     #[test]
     fn a_message_that_is_given_twice_is_noticed() {
         let verdict = verdict(|messages, _| messages.insert(101, messages[100].clone()));
         assert_eq!(verdict.duplicates, 1);
-        assert!(has(&verdict, "comes twice") && has(&verdict, "out of order"), "{verdict:?}");
+        assert!(has(&verdict, "appears twice") && has(&verdict, "out of order"), "{verdict:?}");
     }
 
     #[test]
@@ -391,7 +391,7 @@ mod tests {
     #[test]
     fn a_changed_time_makes_replicas_differ() {
         let verdict = verdict(|messages, _| messages[100].time = Time::from_nanos(1));
-        assert!(has(&verdict, "digest of what was read"), "{verdict:?}");
+        assert!(has(&verdict, "message digest"), "{verdict:?}");
         assert!(!verdict.is_verified());
     }
 
@@ -405,7 +405,7 @@ mod tests {
             messages.insert(place, all[sequence as usize - 1].clone());
             let replicas = ["n1", "n2", "n3"].map(|server| findings(&ledger, server, &messages));
             let verdict = compare(&ledger, &replicas);
-            assert!(has(&verdict, "n1: 1 messages deleted and still there"), "{verdict:?}");
+            assert!(has(&verdict, "n1: 1 messages deleted but still present"), "{verdict:?}");
             assert!(!verdict.is_verified());
         }
     }

@@ -20,10 +20,13 @@ pub(super) const SUBJECT_FILTER: &str = "demo.>";
 /// Number of subjects that the messages are spread over.
 pub(super) const SUBJECTS: u64 = 100;
 /// Minimum number of messages. With fewer, the steps of the demo would coincide.
+#[doc(alias = "MIN_MESSAGES")]
 pub const FEWEST_MESSAGES: u64 = 100;
 /// Maximum number of messages, at which the client's ledger takes 16 GB of memory.
+#[doc(alias = "MAX_MESSAGES")]
 pub const MOST_MESSAGES: u64 = 1_000_000_000;
 /// Maximum payload size in bytes. It leaves 1 KiB of a 1 MiB message for the subject and header.
+#[doc(alias = "MAX_PAYLOAD")]
 pub const LARGEST_PAYLOAD: usize = 1024 * 1024 - 1024;
 
 /// The bytes before and after the message number in a header.
@@ -172,7 +175,9 @@ impl Payloads {
                 let read = reader.read_until(b'\n', line).map_err(|why| unreadable(file, &why))?;
                 if read == 0 || read > LARGEST_PAYLOAD + 1 {
                     let file = file.display();
-                    return Err(DemoError::Input(format!("{file} was changed meanwhile")));
+                    return Err(DemoError::Input(format!(
+                        "{file} changed while the demo was running"
+                    )));
                 }
                 line.pop_if(|byte| *byte == b'\n');
                 Ok(line.len())
@@ -257,7 +262,7 @@ fn count_lines(file: &Path, max_lines: u64) -> Result<(u64, u64), DemoError> {
         line += taken - usize::from(ends);
         if line > LARGEST_PAYLOAD {
             return Err(DemoError::Input(format!(
-                "{} line {}: longer than the {LARGEST_PAYLOAD} bytes of a payload at most",
+                "{} line {}: longer than the maximum payload of {LARGEST_PAYLOAD} bytes",
                 file.display(),
                 lines + 1
             )));
