@@ -1,7 +1,8 @@
-//! The two databases of a node, and the settings that keep them small.
+//! A wrapper around fjall for a node's two databases, configured to limit memory use.
 //!
-//! The log's is synced at every commit, the store's only when that is asked for; apart, the sync
-//! of one does not carry the bytes of the other. `docs/decisions.md` has the figures.
+//! The log database is fsynced after every batch of writes, and the store only on request. They are
+//! separate so that an fsync of one does not flush the other's data. See
+//! `docs/performance.md#storage-engines` for measurements.
 
 use std::cell::{Cell, RefCell};
 use std::fs;
@@ -22,86 +23,87 @@ use super::failure::{damage, from_engine};
 use super::journal;
 use crate::MAX_OPEN_TABLES;
 
-/// Bytes of a memtable; at most four are in memory while the engine falls behind.
+/// Size of a memtable in bytes. At most four are in memory when flushing falls behind.
 const MEMTABLE: u64 = 16 << 20;
-/// Bytes of small values that wait in memory.
+/// Size of a memtable of the small keyspace, in bytes.
 const SMALL_MEMTABLE: u64 = 4 << 20;
-/// Bytes of blocks read that are kept.
+/// Size of the block cache, in bytes.
 const CACHE: u64 = 8 << 20;
-/// Bytes of journals before the engine writes out what pins the oldest.
+/// Total journal size in bytes at which fjall flushes the memtables that pin the oldest journal.
 const JOURNALS: u64 = 64 << 20;
-/// Values from this size on are written to files of their own once, and not again when the
-/// engine merges its tables.
-const SEPARATE: u32 = 1024;
+/// Values of at least this many bytes go to blob files, so that compaction does not rewrite them.
+const BLOB_THRESHOLD: u32 = 1024;
 
-/// Threads that write tables. One that begins a memtable for a keyspace waits for room in the queue that all of
-/// them read, and commits keep that full under load: one more than there are keyspaces, so that one still reads.
+/// Number of fjall worker threads. A worker that rotates a keyspace's memtable blocks while the
+/// workers' shared queue is full, and under load commits keep it full. With one more worker than
+/// keyspaces, one is always left to drain the queue.
 const THREADS: usize = 3;
 
-/// Memtables that may wait to be written, and runs of tables to be merged, when a commit begins. The engine waits in
-/// the middle of one with four and thirty, and each commit may add two.
-const WAITING: (usize, usize) = (1, 26);
-/// Between two looks whether there is room.
-const ROOM: Duration = Duration::from_millis(5);
-/// Looks after which this thread merges tables itself.
-const LOOKS: u32 = 400;
+/// Maximum sealed memtables and level-0 runs at the start of a commit. fjall stalls inside a commit
+/// at 4 and 30, and each commit can add two.
+const MAX_BACKLOG: (usize, usize) = (1, 26);
+/// Interval at which a commit checks the backlog while it waits.
+const BACKLOG_POLL: Duration = Duration::from_millis(5);
+/// Number of such checks after which the committing thread runs a compaction itself.
+const POLLS_PER_COMPACTION: u32 = 400;
 
-/// Bytes of the file that names the engine's format.
-const VERSION: u64 = 4;
+/// Size of fjall's `version` file, in bytes.
+const VERSION_BYTES: u64 = 4;
 
-/// The key, in the small keyspace, of what a batch says of the syncs before it.
-pub(super) const SYNCS: &[u8] = b"s";
+/// The key of the sync counter, in the small keyspace.
+pub(super) const SYNC_COUNTER: &[u8] = b"s";
 
-/// What every batch says of the syncs before it, see [`journal`].
+/// The sync counter that every batch includes; see [`journal`].
 #[derive(Clone, Copy)]
-pub(super) struct Syncs {
-    /// How many there were.
+pub(super) struct SyncCounter {
+    /// The number of fsyncs before the batch.
     pub(super) number: u64,
-    /// The database's own mark, drawn when it was made; earlier versions wrote none.
-    pub(super) mark: Option<[u8; 8]>,
+    /// A random ID, chosen when the database is created. Older releases wrote none.
+    pub(super) id: Option<[u8; 8]>,
 }
 
 /// Receives the latency of each of a database's fsyncs, once the node is monitored.
 pub(super) type FsyncHook = Arc<OnceLock<Box<dyn Fn(std::time::Duration) + Send + Sync>>>;
 
-/// One database: large values in one keyspace, small ones in another.
+/// A database with one keyspace for large values and one for small values.
 pub(super) struct Engine {
-    folder: PathBuf,
+    dir: PathBuf,
     database: Database,
-    /// Records or blocks.
+    /// Log records or message blocks.
     pub(super) large: Keyspace,
-    /// Bounds, tables and marks.
+    /// Metadata, such as log bounds, block tables and store marks.
     pub(super) small: Keyspace,
     syncs: Cell<u64>,
-    mark: [u8; 8],
+    id: [u8; 8],
     unsynced: Cell<bool>,
     pub(super) fsyncs: FsyncHook,
 }
 
 impl Engine {
-    /// Opens the database in a folder, and makes it if it is not there.
+    /// Opens the database in `dir`, or creates it.
     ///
-    /// What it holds is on disk when this returns: a process that was killed may have left what
-    /// the system had not yet written.
-    pub(super) fn open(folder: &Path) -> Result<Self, Failure> {
-        // The engine writes it last when it makes a database.
-        let version = fs::metadata(folder.join("version"));
-        match version.is_ok_and(|found| found.len() >= VERSION) {
-            true => journal::check(folder)?,
-            false => journal::clear_unfinished(folder)?,
+    /// Its contents are durable when this returns, including writes that a killed process left in
+    /// the page cache.
+    pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
+        // fjall writes this file last when it creates a database.
+        let version = fs::metadata(dir.join("version"));
+        match version.is_ok_and(|found| found.len() >= VERSION_BYTES) {
+            true => journal::check(dir)?,
+            false => journal::clear_unfinished(dir)?,
         }
-        let (database, large, small) = guarded(folder, || {
-            Self::databases(folder).map_err(|error| from_engine(folder, &error))
-        })?;
-        let folder = folder.to_owned();
+        let (database, large, small) =
+            catch_panic(dir, || Self::databases(dir).map_err(|error| from_engine(dir, &error)))?;
+        let dir = dir.to_owned();
         let (syncs, unsynced) = (Cell::new(0), Cell::new(true));
-        let (mark, fsyncs) = ([0; 8], FsyncHook::default());
-        let mut this = Self { folder, database, large, small, syncs, mark, unsynced, fsyncs };
-        let before = this.get(&this.small, SYNCS)?.and_then(|value| read_syncs(SYNCS, value));
+        let (id, fsyncs) = ([0; 8], FsyncHook::default());
+        let mut this = Self { dir, database, large, small, syncs, id, unsynced, fsyncs };
+        let before = this
+            .get(&this.small, SYNC_COUNTER)?
+            .and_then(|value| read_sync_counter(SYNC_COUNTER, value));
         this.syncs.set(before.map_or(0, |before| before.number + 1));
-        let mark = before.and_then(|before| before.mark);
-        this.mark = mark.unwrap_or_else(|| {
-            // A system without randomness still has a clock.
+        let id = before.and_then(|before| before.id);
+        this.id = id.unwrap_or_else(|| {
+            // Fall back to the clock if the system has no source of randomness.
             let nanos = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
             getrandom::u64().unwrap_or(nanos as u64).to_le_bytes()
         });
@@ -109,8 +111,8 @@ impl Engine {
         Ok(this)
     }
 
-    fn databases(folder: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
-        let database = Database::builder(folder)
+    fn databases(dir: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
+        let database = Database::builder(dir)
             .cache_size(CACHE)
             .max_cached_files(Some(MAX_OPEN_TABLES))
             .worker_threads(THREADS)
@@ -120,53 +122,58 @@ impl Engine {
         let large = database.keyspace("large", || {
             let separate = KvSeparationOptions::default()
                 .compression(CompressionType::None)
-                .separation_threshold(SEPARATE);
+                .separation_threshold(BLOB_THRESHOLD);
             options(MEMTABLE).with_kv_separation(Some(separate))
         })?;
         let small = database.keyspace("small", || options(SMALL_MEMTABLE))?;
         Ok((database, large, small))
     }
 
-    /// Syncs, and puts a batch behind all that there is: if anything before it goes bad, that is
-    /// told from a write that a crash cut short.
+    /// Fsyncs, then appends and fsyncs a final batch. That batch lets the next startup distinguish
+    /// corruption of any earlier batch from a torn write.
     pub(super) fn end(&self) -> Result<(), Failure> {
         self.sync()?;
         self.commit(self.batch())?;
         self.sync()
     }
 
-    /// A set of changes that is performed as a whole or not at all.
+    /// Starts an atomic write batch.
     pub(super) fn batch(&self) -> OwnedWriteBatch {
         self.database.batch()
     }
 
-    /// Performs a batch; reads see it, a power cut may take it.
+    /// Commits a batch. Reads see it at once, but it is not durable until the next fsync.
     pub(super) fn commit(&self, mut batch: OwnedWriteBatch) -> Result<(), Failure> {
-        self.await_room()?;
-        batch.insert(&self.small, SYNCS, seal(SYNCS, &self.syncs.get().to_be_bytes(), &self.mark));
+        self.await_backlog()?;
+        batch.insert(
+            &self.small,
+            SYNC_COUNTER,
+            seal(SYNC_COUNTER, &self.syncs.get().to_be_bytes(), &self.id),
+        );
         self.unsynced.set(true);
         batch.commit().map_err(|error| self.failure(&error))
     }
 
-    /// Waits while the engine's threads are behind. In a commit it waits for them itself, and for ever if they have met
-    /// an error, as they do on a full disk.
-    fn await_room(&self) -> Result<(), Failure> {
-        let (memtables, runs) = WAITING;
-        let behind = |keyspace: &Keyspace| {
+    /// Waits until fjall's workers have caught up. Otherwise fjall would wait inside the commit,
+    /// and forever if the workers have failed, as they do on a full disk.
+    fn await_backlog(&self) -> Result<(), Failure> {
+        let (memtables, runs) = MAX_BACKLOG;
+        let is_backlogged = |keyspace: &Keyspace| {
             keyspace.tree.sealed_memtable_count() > memtables || keyspace.tree.l0_run_count() > runs
         };
-        for look in 1_u32.. {
-            let Some(keyspace) = [&self.large, &self.small].into_iter().find(|one| behind(one))
+        for poll in 1_u32.. {
+            let Some(keyspace) =
+                [&self.large, &self.small].into_iter().find(|one| is_backlogged(one))
             else {
                 break;
             };
-            // It says what they met.
+            // This returns an error if a worker has failed.
             let alive = self.database.persist(PersistMode::Buffer);
             alive.map_err(|error| self.failure(&error))?;
-            std::thread::sleep(ROOM);
-            if look.is_multiple_of(LOOKS) {
-                // They merge only when a table was written. Of those that were while they merged others, none may be
-                // left to remind them.
+            std::thread::sleep(BACKLOG_POLL);
+            if poll.is_multiple_of(POLLS_PER_COMPACTION) {
+                // Workers compact only after a flush. Flushes that finished during a compaction may
+                // leave a backlog with nothing to trigger the next one.
                 let merged = keyspace.tree.compact(Arc::new(Leveled::default()), 0);
                 merged.map_err(|error| self.failure(&error.into()))?;
             }
@@ -174,7 +181,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Makes every batch so far survive a power cut.
+    /// Makes all committed batches durable.
     pub(super) fn sync(&self) -> Result<(), Failure> {
         if self.unsynced.get() {
             let timed = self.fsyncs.get().map(|observe| (observe, Instant::now()));
@@ -206,7 +213,7 @@ impl Engine {
         })
     }
 
-    /// The same, with nothing for a value in a file of its own that is not what was written.
+    /// Like [`range`](Self::range), but yields `None` for a corrupt value in a blob file.
     pub(super) fn range_with_gaps<'a>(
         &'a self,
         keyspace: &Keyspace,
@@ -225,17 +232,17 @@ impl Engine {
         })
     }
 
-    /// The total size of the values of a range. Values in files of their own are not read.
+    /// The total size of the values in a range. Does not read blob files.
     pub(super) fn size_of(
         &self,
         keyspace: &Keyspace,
         range: std::ops::RangeInclusive<&[u8]>,
     ) -> Result<u64, Failure> {
         let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
-        guarded(&self.folder, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
+        catch_panic(&self.dir, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
     }
 
-    /// Reads every table of a keyspace, but not the values in files of their own.
+    /// Reads every table of a keyspace to detect corruption. Does not read blob files.
     pub(super) fn check_tables(&self, keyspace: &Keyspace) -> Result<(), Failure> {
         keyspace
             .iter()
@@ -243,24 +250,25 @@ impl Engine {
     }
 
     fn failure(&self, error: &fjall::Error) -> Failure {
-        from_engine(&self.folder, error)
+        from_engine(&self.dir, error)
     }
 
-    /// Where it lies.
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    /// The database's directory.
+    pub(super) fn dir(&self) -> &Path {
+        &self.dir
     }
 }
 
-/// Does something with what lies in a folder: the engine asserts what a damaged file may break.
-pub(super) fn guarded<T>(
-    folder: &Path,
+/// Runs `work` on the database in `dir`, and reports a panic as corruption: a corrupt file can fail
+/// fjall's assertions.
+pub(super) fn catch_panic<T>(
+    dir: &Path,
     work: impl FnOnce() -> Result<T, Failure>,
 ) -> Result<T, Failure> {
-    // Whoever gets the failure relies on nothing that the work may have left half done.
+    // After this failure, the caller does not rely on state that `work` may have left inconsistent.
     catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        let what = "the engine gave up on its files; it says more on standard error";
-        Err(Failure::Damaged(damage(folder, None, what)))
+        let what = "the storage engine panicked on its files; see standard error for details";
+        Err(Failure::Damaged(damage(dir, None, what)))
     })
 }
 
@@ -270,8 +278,8 @@ fn options(memtable: u64) -> KeyspaceCreateOptions {
         .max_memtable_size(memtable)
 }
 
-/// Puts a checksum before a value; it covers the key too, so that a value under a wrong key does
-/// not pass.
+/// Prefixes a value with a checksum. The checksum also covers the key, so that a value under the
+/// wrong key is detected.
 pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
     let sum = crc32c::crc32c_append(crc32c::crc32c(key), head);
     let mut value = BytesMut::with_capacity(4 + head.len() + body.len());
@@ -281,21 +289,21 @@ pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
     value.freeze()
 }
 
-/// Takes the checksum off; none if it is not that of the key and value.
+/// Verifies and strips the checksum. Returns `None` if it does not match the key and value.
 pub(super) fn unseal(key: &[u8], value: &Bytes) -> Option<Bytes> {
     let sum = u32::from_le_bytes(*value.first_chunk()?);
     let body = value.slice(4..);
     (crc32c::crc32c_append(crc32c::crc32c(key), &body) == sum).then_some(body)
 }
 
-/// What a batch says of the syncs before it, if this is the item that does.
-pub(super) fn read_syncs(key: &[u8], value: impl Into<Bytes>) -> Option<Syncs> {
-    if key != SYNCS {
+/// Decodes the sync counter. Returns `None` for any other key, or if the value is corrupt.
+pub(super) fn read_sync_counter(key: &[u8], value: impl Into<Bytes>) -> Option<SyncCounter> {
+    if key != SYNC_COUNTER {
         return None;
     }
     let body = unseal(key, &value.into())?;
-    let (number, mark) = body.split_first_chunk()?;
-    Some(Syncs { number: u64::from_be_bytes(*number), mark: mark.first_chunk().copied() })
+    let (number, id) = body.split_first_chunk()?;
+    Some(SyncCounter { number: u64::from_be_bytes(*number), id: id.first_chunk().copied() })
 }
 
 #[cfg(test)]
@@ -307,8 +315,8 @@ mod tests {
     /// Red when a commit waits for threads that met an error: the engine looks at nothing but their work then.
     #[test]
     fn a_commit_does_not_wait_for_threads_that_are_gone() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = Engine::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path()).unwrap();
         let large = engine.large.clone();
         // As long as it is held no table is written.
         let held = large.tree.get_flush_lock();
@@ -326,7 +334,7 @@ mod tests {
         });
         // It goes on until there is no room left in memory.
         while committed.recv_timeout(Duration::from_secs(2)).is_ok() {}
-        fs::remove_dir_all(folder.path().join("keyspaces")).unwrap();
+        fs::remove_dir_all(dir.path().join("keyspaces")).unwrap();
         drop(held);
         assert_eq!(committed.recv_timeout(Duration::from_secs(30)), Ok(false));
     }
@@ -334,24 +342,24 @@ mod tests {
     /// Red when it counts as damage: the first batch of a start tells of two syncs more than the last before it.
     #[test]
     fn a_torn_first_batch_of_a_start_is_cut_off() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for _ in 0..2 {
-            drop(Engine::open(folder.path()).unwrap());
+            drop(Engine::open(dir.path()).unwrap());
         }
-        let journal = folder.path().join("0.jnl");
+        let journal = dir.path().join("0.jnl");
         let mut bytes = fs::read(&journal).unwrap();
         let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         bytes[end - 5..=end].fill(0);
         fs::write(&journal, bytes).unwrap();
-        Engine::open(folder.path()).unwrap();
+        Engine::open(dir.path()).unwrap();
     }
 
     /// Red when the engine's threads wait for each other: while they write out tables, every commit asks
     /// them for more than they can take.
     #[test]
     fn the_engine_goes_on_writing_tables_under_load() {
-        let folder = tempfile::tempdir().unwrap();
-        let engine = Engine::open(folder.path()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path()).unwrap();
         let large = vec![0xAB; 256 << 10];
         let commit = |key: u32, value: &[u8]| {
             let mut batch = engine.batch();

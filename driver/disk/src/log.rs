@@ -1,8 +1,8 @@
-//! The logs of all groups, in one database.
+//! The Raft logs of all groups, in one database.
 //!
-//! A record lies under its group's number and its index. The bounds of each log are a value of
-//! their own, written with every change; they decide what belongs to the log, so that records
-//! beyond them may go later, in pieces.
+//! A record's key is its group's number and its index. Each log's bounds are a separate value,
+//! written with every change. The bounds define which records belong to the log, so records outside
+//! them can be deleted later, in several batches.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,14 +12,14 @@ use fjall::OwnedWriteBatch;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, GroupName, Index};
 
-use super::engine::{Engine, FsyncHook, guarded, seal, unseal};
+use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
 use super::failure::damage;
 
-/// Keys removed in one batch.
-const REMOVE_AT_ONCE: u64 = 4096;
-/// Damages named for one group; more of them help nobody.
-const DAMAGES: usize = 16;
-/// First byte of the keys of small values.
+/// Maximum keys deleted in one batch.
+const MAX_DELETES_PER_BATCH: u64 = 4096;
+/// The check of a group's log stops after this many findings.
+const MAX_FINDINGS: usize = 16;
+/// Key prefixes in the small keyspace.
 const BOUNDS: u8 = b'b';
 const GROUP: u8 = b'g';
 
@@ -29,38 +29,38 @@ pub(super) struct Logs {
     logs: Vec<Log>,
     /// The groups that the database knew when it was opened.
     numbers: Numbers,
-    /// Changes not yet handed to the engine, and whose bounds go with them.
+    /// Appends that are not yet committed to the engine. The new bounds are added at the commit.
     pending: Option<OwnedWriteBatch>,
     pending_bytes: usize,
 }
 
-/// One group's log: it holds the records behind `before` up to `last`.
+/// One group's log. It holds the records with `before < index <= last`.
 struct Log {
     number: u32,
     name: GroupName,
     before: Index,
     last: Index,
     changed: bool,
-    /// Whether the database has not seen it before.
+    /// Whether the database did not know the group when it was opened.
     new: bool,
 }
 
-/// The groups that a database knows, with their numbers on this disk.
+/// The groups that a database knows: their numbers in this data directory, by name.
 pub(super) type Numbers = BTreeMap<Vec<u8>, u32>;
 
-/// The first and last record of a log, if it has any, and what is wrong with it.
+/// The first and last index of a log, unless it is empty, and the corruption found in it.
 pub(super) type LogFound = (Option<(Index, Index)>, Vec<Damage>);
 
 impl Logs {
-    /// Opens the database, and gives numbers to groups that it has not seen: those `elsewhere`, or
-    /// free ones. They are written by [`register`](Self::register).
+    /// Opens the database. A group that it does not know gets its number from `elsewhere`, or else
+    /// an unused one. [`register`](Self::register) persists these numbers.
     pub(super) fn open(
-        folder: PathBuf,
+        dir: PathBuf,
         groups: &[GroupName],
         elsewhere: &Numbers,
     ) -> Result<Self, Failure> {
-        let engine = Engine::open(&folder)?;
-        let own = guarded(&folder, || read_numbers(&engine))?;
+        let engine = Engine::open(&dir)?;
+        let own = catch_panic(&dir, || read_numbers(&engine))?;
         let known = elsewhere.clone().into_iter().chain(own.clone()).collect();
         let log = |(name, number): (&GroupName, u32)| Log {
             number,
@@ -88,35 +88,35 @@ impl Logs {
         self.engine.fsyncs.clone()
     }
 
-    /// Whether the database had not seen the group before.
+    /// Whether the database did not know the group when it was opened.
     pub(super) fn is_new(&self, group: usize) -> bool {
         self.logs[group].new
     }
 
-    /// Writes the numbers of groups that the database had not seen.
+    /// Persists the numbers of new groups.
     pub(super) fn register(&mut self) -> Result<(), Failure> {
         let new = self.logs.iter().filter(|log| log.new);
         write_numbers(&self.engine, new.map(|log| (&log.name, log.number)))
     }
 
-    /// The number that a group has on this disk.
+    /// The group's number in this data directory.
     pub(super) fn number(&self, group: usize) -> u32 {
         self.logs[group].number
     }
 
-    /// The last place in front of a group's log.
+    /// The index just before the first record of a group's log.
     pub(super) fn before(&self, group: usize) -> Index {
         self.logs[group].before
     }
 
-    /// Reads a group's whole log: its first and last record, and what is wrong with it.
+    /// Reads and verifies a group's entire log.
     ///
     /// # Errors
-    /// If the database itself cannot be relied on.
+    /// The database itself is unusable.
     pub(super) fn check(&mut self, group: usize) -> Result<LogFound, Failure> {
         let mut found = Vec::new();
-        let folder = self.engine.folder().to_owned();
-        guarded(&folder, || self.check_records(group, &mut found))?;
+        let dir = self.engine.dir().to_owned();
+        catch_panic(&dir, || self.check_records(group, &mut found))?;
         let log = &self.logs[group];
         Ok(((log.before < log.last).then(|| (log.before.next(), log.last)), found))
     }
@@ -128,13 +128,13 @@ impl Logs {
         }
         let log = &self.logs[group];
         let (number, first, last) = (log.number, log.before.next(), log.last);
-        let (mut next, mut stray) = (first, Vec::new());
+        let (mut next, mut leftover) = (first, Vec::new());
         let (from, to) = (record_key(number, Index::ZERO), record_key(number, Index::MAX));
         for entry in self.engine.range_with_gaps(&self.engine.large, &from[..]..=&to[..]) {
             let (key, value) = entry?;
             let Some(index) = index_of(&key) else { continue };
             if index < first || index > last {
-                stray.push(index);
+                leftover.push(index);
                 continue;
             }
             if index != next {
@@ -144,18 +144,18 @@ impl Logs {
                 found.push(self.broken(group, index));
             }
             next = index.next();
-            if found.len() >= DAMAGES {
+            if found.len() >= MAX_FINDINGS {
                 return Ok(());
             }
         }
         if next <= last {
             found.push(self.missing(group, next, last));
         }
-        // What a crash left of a removal. A damaged log stays as it is.
-        if found.is_empty() { self.remove_each(number, stray) } else { Ok(()) }
+        // Delete the records that a crash left outside the bounds. A corrupt log is left untouched.
+        if found.is_empty() { self.remove_each(number, leftover) } else { Ok(()) }
     }
 
-    /// Takes on a log's bounds, or says what is wrong with them.
+    /// Loads a log's bounds. Returns the damage if they are corrupt.
     fn read_bounds(&mut self, group: usize) -> Result<Option<Damage>, Failure> {
         let key = bounds_key(self.logs[group].number);
         let Some(value) = self.engine.get(&self.engine.small, &key)? else { return Ok(None) };
@@ -164,16 +164,15 @@ impl Logs {
             Some((u64::from_be_bytes(*before), u64::from_be_bytes(*last.first_chunk()?)))
         });
         let Some((before, last)) = bounds.filter(|(before, last)| before <= last) else {
-            let what =
-                format!("the bounds of the log of {}: wrong checksum", self.logs[group].name);
-            return Ok(Some(damage(self.engine.folder(), None, what)));
+            let what = format!("log bounds of {}: wrong checksum", self.logs[group].name);
+            return Ok(Some(damage(self.engine.dir(), None, what)));
         };
         self.logs[group].before = Index::new(before);
         self.logs[group].last = Index::new(last);
         Ok(None)
     }
 
-    /// Adds a record behind the last.
+    /// Appends a record. `index` must directly follow the last index.
     pub(super) fn append(
         &mut self,
         group: usize,
@@ -182,8 +181,12 @@ impl Logs {
     ) -> Result<(), Failure> {
         let log = &mut self.logs[group];
         if index != log.last.next() || index == log.last {
-            let what = format!("record {index} for {}: expected {}", log.name, log.last.next());
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            let what = format!(
+                "cannot append record {index} to {}: expected {}",
+                log.name,
+                log.last.next()
+            );
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         log.last = index;
         log.changed = true;
@@ -194,25 +197,25 @@ impl Logs {
         Ok(())
     }
 
-    /// Removes every record behind this one.
+    /// Removes all records after `last`.
     pub(super) fn truncate(&mut self, group: usize, last: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
         if last < log.before {
             let what = format!(
-                "truncation of {} to {last}: the log begins behind {}",
+                "cannot truncate {} to {last}: the log starts after {}",
                 log.name, log.before
             );
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
-        let (number, before, behind) = (log.number, log.before, log.last);
-        if last >= behind {
+        let (number, before, old_last) = (log.number, log.before, log.last);
+        if last >= old_last {
             return Ok(());
         }
         self.set_bounds(group, before, last)?;
-        self.remove(number, last.next(), behind)
+        self.remove(number, last.next(), old_last)
     }
 
-    /// Removes every record up to this one, or all if there are fewer.
+    /// Removes all records up to and including `through`, which may be past the end of the log.
     pub(super) fn compact(&mut self, group: usize, through: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
         let (number, before, last) = (log.number, log.before, log.last);
@@ -224,18 +227,18 @@ impl Logs {
         self.remove(number, before.next(), through)
     }
 
-    /// Removes every record; the next one has the place behind `last`.
+    /// Removes all records. The next record will have the index `last + 1`.
     pub(super) fn reset(&mut self, group: usize, last: Index) -> Result<(), Failure> {
         let log = &self.logs[group];
-        let (number, first, behind) = (log.number, log.before.next(), log.last);
+        let (number, first, old_last) = (log.number, log.before.next(), log.last);
         self.set_bounds(group, last, last)?;
-        if first > behind {
+        if first > old_last {
             return Ok(());
         }
-        self.remove(number, first, behind)
+        self.remove(number, first, old_last)
     }
 
-    /// Records `first..=last`, as many as have room in `bytes` but at least one.
+    /// Loads records from `first..=last`: as many as fit in `bytes`, but at least one.
     pub(super) fn load(
         &mut self,
         group: usize,
@@ -244,8 +247,8 @@ impl Logs {
         bytes: ByteCount,
     ) -> Result<Vec<Bytes>, Failure> {
         self.flush()?;
-        let folder = self.engine.folder();
-        guarded(folder, || self.read_records(group, first, last, bytes))
+        let dir = self.engine.dir();
+        catch_panic(dir, || self.read_records(group, first, last, bytes))
     }
 
     fn read_records(
@@ -258,57 +261,58 @@ impl Logs {
         let log = &self.logs[group];
         if first <= log.before || last > log.last || first > last {
             let what = format!(
-                "records {first} to {last} of {}: the log has those behind {} up to {}",
+                "cannot load records {first} to {last} of {}: the log starts after {} and ends at {}",
                 log.name, log.before, log.last
             );
-            return Err(Failure::Io(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         let (from, to) = (record_key(log.number, first), record_key(log.number, last));
-        let (mut records, mut room, mut next) = (Vec::new(), bytes.get(), first);
+        let (mut records, mut budget, mut next) = (Vec::new(), bytes.get(), first);
         for entry in self.engine.range_with_gaps(&self.engine.large, &from[..]..=&to[..]) {
             let (key, value) = entry?;
             if key[..] != record_key(log.number, next) {
                 break;
             }
             let Some(record) = value.and_then(|value| unseal(&key, &value)) else {
-                // Those before it are good: the load that begins with it says that it is not.
+                // Return the valid records. The load that starts at this one reports the
+                // corruption.
                 let broken = Failure::Damaged(self.broken(group, next));
                 return if records.is_empty() { Err(broken) } else { Ok(records) };
             };
             let size = record.len() as u64;
-            if size > room && !records.is_empty() {
+            if size > budget && !records.is_empty() {
                 return Ok(records);
             }
-            room = room.saturating_sub(size);
+            budget = budget.saturating_sub(size);
             records.push(record);
             next = next.next();
         }
         if next <= last && records.is_empty() {
             let what = format!("record {next} of {} is missing", log.name);
-            return Err(Failure::Damaged(damage(self.engine.folder(), None, what)));
+            return Err(Failure::Damaged(damage(self.engine.dir(), None, what)));
         }
         Ok(records)
     }
 
-    /// Bytes that wait for [`sync`](Self::sync).
+    /// Bytes appended since the last [`sync`](Self::sync).
     pub(super) fn pending_bytes(&self) -> usize {
         self.pending_bytes
     }
 
-    /// Puts every change so far on disk.
+    /// Makes all changes durable.
     pub(super) fn sync(&mut self) -> Result<(), Failure> {
         self.flush()?;
         self.pending_bytes = 0;
         self.engine.sync()
     }
 
-    /// Puts every change on disk, and an end behind them.
+    /// Makes all changes durable and appends a final batch; see [`Engine::end`].
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         self.flush()?;
         self.engine.end()
     }
 
-    /// Hands the engine what waits; loads see it then.
+    /// Commits pending appends to the engine, which makes them visible to loads.
     fn flush(&mut self) -> Result<(), Failure> {
         let Some(mut batch) = self.pending.take() else { return Ok(()) };
         for log in self.logs.iter_mut().filter(|log| log.changed) {
@@ -319,7 +323,7 @@ impl Logs {
         self.engine.commit(batch)
     }
 
-    /// Moves the bounds in a batch of their own: a batch must not write one key twice.
+    /// Sets the bounds in a separate batch, because a batch must not write a key twice.
     fn set_bounds(&mut self, group: usize, before: Index, last: Index) -> Result<(), Failure> {
         self.flush()?;
         let log = &mut self.logs[group];
@@ -342,7 +346,7 @@ impl Logs {
         let mut indexes = indexes.into_iter().peekable();
         while indexes.peek().is_some() {
             let mut batch = self.engine.batch();
-            for index in indexes.by_ref().take(REMOVE_AT_ONCE as usize) {
+            for index in indexes.by_ref().take(MAX_DELETES_PER_BATCH as usize) {
                 batch.remove(&self.engine.large, record_key(number, index));
             }
             self.engine.commit(batch)?;
@@ -352,16 +356,16 @@ impl Logs {
 
     fn missing(&self, group: usize, first: Index, last: Index) -> Damage {
         let what = format!("records {first} to {last} of {} are missing", self.logs[group].name);
-        damage(self.engine.folder(), None, what)
+        damage(self.engine.dir(), None, what)
     }
 
     fn broken(&self, group: usize, index: Index) -> Damage {
         let what = format!("record {index} of {}: wrong checksum", self.logs[group].name);
-        damage(self.engine.folder(), None, what)
+        damage(self.engine.dir(), None, what)
     }
 }
 
-/// The groups' numbers on this disk, which stay when the configuration changes.
+/// Reads the groups' numbers. They do not change with the configuration.
 pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
     let mut known = Numbers::new();
     for entry in engine.range(&engine.small, &[GROUP][..]..=&[GROUP + 1][..]) {
@@ -370,14 +374,14 @@ pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
             unseal(&key, &value).and_then(|body| Some(u32::from_be_bytes(*body.first_chunk()?)));
         let Some(number) = number else {
             let what = format!("the number of group {}: wrong checksum", key[1..].escape_ascii());
-            return Err(Failure::Damaged(damage(engine.folder(), None, what)));
+            return Err(Failure::Damaged(damage(engine.dir(), None, what)));
         };
         known.insert(key[1..].to_vec(), number);
     }
     Ok(known)
 }
 
-/// The groups' numbers: those that are known, and free ones.
+/// Returns each group's number: the known one, or else an unused one.
 pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
     let mut free = known.values().map(|number| number + 1).max().unwrap_or(0);
     let number = |name: &GroupName| match known.get(name.as_str().as_bytes()) {
@@ -390,7 +394,7 @@ pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
     groups.iter().map(number).collect()
 }
 
-/// Writes numbers of groups, synced.
+/// Writes group numbers and fsyncs them.
 pub(super) fn write_numbers<'a>(
     engine: &Engine,
     groups: impl Iterator<Item = (&'a GroupName, u32)>,

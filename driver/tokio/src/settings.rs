@@ -1,8 +1,12 @@
-//! A node's settings: a file in TOML, flags, or both. Flags take precedence.
+//! A node's settings, from a TOML file, from flags or from code.
 //!
-//! [`ServerConfig`] reads every option of a file. [`Given`] holds raw settings with the basic stream
-//! options, and [`Settings`] is their validated form. Every error names the file or flag, the field,
-//! what was found and what was expected.
+//! Most applications call [`ServerConfig::read`], which reads and validates every option of a file.
+//! To configure a node in code, fill in a [`RawSettings`], which has the basic stream options, and
+//! validate it with `Settings::try_from`. [`ServerConfig::load`] combines both sources; the file
+//! has the lower precedence.
+//!
+//! Every error names the file or flag, the field, the value found and the value expected.
+//! `docs/configuration.md` lists all keys.
 
 mod error;
 mod file;
@@ -36,87 +40,92 @@ use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, TransportSettings, Way};
 
 pub use error::SettingsError;
-use error::wrong;
+use error::invalid_field;
 #[doc(hidden)]
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;
 use stream::Stream;
-pub use transport::GivenTransport;
+pub use transport::RawTransport;
 
-/// The cluster's name unless one is given.
+#[doc(hidden)]
+pub use self::{RawSettings as Given, RawStream as GivenStream, RawTransport as GivenTransport};
+
+/// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
 
 /// Maximum bytes of a name, address or path.
 const MAX_TEXT_BYTES: usize = 1024;
 
-/// The error for an option that [`Given`] has no field for.
-const NOT_IN_GIVEN: &str =
-    "`Given` cannot hold this option: read the file with `ServerConfig::read`";
+/// The error for an option that [`RawSettings`] has no field for.
+const NOT_IN_RAW_SETTINGS: &str =
+    "`RawSettings` cannot hold this option: read the file with `ServerConfig::read`";
 
-/// Settings as they are given, with gaps.
+/// A node's settings before validation, with one field per TOML key. Convert them with
+/// `Settings::try_from`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-pub struct Given {
-    /// The server's name.
+pub struct RawSettings {
+    /// The server's name, unique in the cluster. Required.
     pub name: Option<String>,
-    /// The cluster's name.
+    /// The cluster's name. The default is [`DEFAULT_CLUSTER`].
     pub cluster: Option<String>,
-    /// Where to listen: host and port.
+    /// The address to listen on, as `HOST:PORT`. Required.
     pub listen: Option<String>,
-    /// Where the data lies.
+    /// The data directory. Required.
     pub dir: Option<PathBuf>,
-    /// Where all randomness comes from; for repeating a run.
+    /// The seed of the node's random choices, for reproducing a run. The default is random.
     pub seed: Option<u64>,
-    /// The other servers: names, and where they listen.
+    /// The other servers' addresses, by name. An entry for this server is ignored.
     pub peers: BTreeMap<String, String>,
-    /// The streams, the same on every server.
+    /// The cluster's streams, which should be the same on every server.
     #[serde(rename = "stream")]
-    pub streams: Vec<GivenStream>,
-    /// How servers reach each other: `tcp`, or `nats` for a NATS server between them.
-    pub transport: Option<GivenTransport>,
-    /// The NATS server.
+    pub streams: Vec<RawStream>,
+    /// The transport between servers. The default is TCP.
+    pub transport: Option<RawTransport>,
+    /// The NATS server that carries peer traffic if `transport` is `nats`.
     #[cfg(feature = "nats")]
     pub nats: Option<NatsAccess>,
-    /// The NATS server whose clients publish to the streams.
+    /// The NATS server through which NATS clients reach the streams.
     #[cfg(feature = "nats")]
     pub nats_clients: Option<NatsAccess>,
-    /// Certificates and key.
+    /// The CA, certificate and key files. Required unless `insecure_plaintext` is set.
     pub tls: Option<TlsFiles>,
-    /// Plain TCP instead of TLS.
+    /// Whether to use plain TCP instead of TLS.
     pub insecure_plaintext: bool,
-    /// Intervals, by the names of [`Timers`]' fields.
+    /// Overrides of the default [`Timers`], by field name.
     pub timers: BTreeMap<String, Span>,
-    /// Bounds, by the names of [`Limits`]' fields.
+    /// Overrides of the default [`Limits`], by field name.
     pub limits: toml::Table,
 }
 
-/// One stream as it is given.
+/// The basic options of one stream, before validation.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct GivenStream {
+pub struct RawStream {
     /// The stream's name.
     pub name: String,
-    /// The subjects that it takes.
+    /// The subjects that the stream captures.
     pub subjects: Vec<String>,
-    /// Under which subjects its messages are stored, if not those that they were published to.
+    /// A transform applied to each message's subject before the message is stored.
     pub subject_transform: Option<SubjectTransform>,
-    /// How long a message id is remembered.
+    /// The time for which message IDs are remembered for deduplication.
     pub duplicate_window: Option<Span>,
-    /// Bytes of one message at most.
+    /// Maximum size of a message, in bytes.
     pub max_msg_size: Option<i32>,
-    /// Messages at most; the oldest give way.
+    /// Maximum number of messages. At the limit, the oldest are removed.
     pub max_msgs: Option<i64>,
-    /// Bytes of all messages at most; the oldest give way.
+    /// Maximum total size of the messages, in bytes. At the limit, the oldest are removed.
     pub max_bytes: Option<i64>,
-    /// Messages of one subject at most; its oldest give way.
+    /// Maximum number of messages per subject. At the limit, that subject's oldest are removed.
     pub max_msgs_per_subject: Option<i64>,
-    /// Whether it takes batches, which are stored whole or not at all.
+    /// Whether the stream accepts atomic batch publishes.
     #[serde(default)]
     pub allow_atomic: bool,
-    /// The servers that keep it from the beginning; all of them if none are named.
+    /// The initial members of the stream's group; all servers if empty.
     #[serde(default)]
     pub servers: Vec<String>,
-    /// Whether this server, which is not among them, waits to be added (`jetwake peer add`).
+    /// Whether this server, which must not be in `servers`, waits to be added to the group
+    /// (`jetwake peer add`).
     #[serde(default)]
     pub joins: bool,
 }
@@ -148,8 +157,8 @@ impl From<Span> for String {
     }
 }
 
-impl Given {
-    /// Reads a file. Relative paths in it start at its directory.
+impl RawSettings {
+    /// Reads a settings file without validating it. Relative paths in it start at its directory.
     ///
     /// # Errors
     /// [`SettingsError`] names the file and the line, or an option that only
@@ -157,14 +166,14 @@ impl Given {
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
         let file = file::File::read(path)?;
         if file.http.is_some() {
-            return wrong("http", NOT_IN_GIVEN);
+            return invalid_field("http", NOT_IN_RAW_SETTINGS);
         }
-        let streams = file.streams.into_iter().map(Stream::into_given).collect::<Result<_, _>>()?;
-        Ok(Self { streams, ..file.given })
+        let streams = file.streams.into_iter().map(Stream::into_raw).collect::<Result<_, _>>()?;
+        Ok(Self { streams, ..file.raw })
     }
 
-    /// Fills the gaps from another source. Peers, timers and limits are joined one by one; streams
-    /// are those of the first source that has any.
+    /// Fills unset fields from `other`. Peers, timers and limits are merged by key, and `self`
+    /// wins. The streams of `other` are used only if `self` has none.
     #[must_use]
     pub fn or(mut self, other: Self) -> Self {
         let mut peers = other.peers;
@@ -173,7 +182,7 @@ impl Given {
         timers.append(&mut self.timers);
         let mut limits = other.limits;
         limits.extend(self.limits);
-        // A kind of security that was chosen here is not mixed with that of the other source.
+        // `tls` and `insecure_plaintext` are one choice, so both come from the same source.
         let chosen = self.tls.is_some() || self.insecure_plaintext;
         let (tls, insecure_plaintext) = if chosen {
             (self.tls, self.insecure_plaintext)
@@ -201,50 +210,50 @@ impl Given {
     }
 }
 
-/// What a node needs to know, complete and checked.
+/// A node's complete and validated settings.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The server's name.
     pub name: String,
     /// The cluster's name.
     pub cluster: String,
-    /// Where to listen: host and port.
+    /// The address to listen on, as `HOST:PORT`.
     pub listen: String,
-    /// Where the data lies.
+    /// The data directory.
     pub dir: PathBuf,
-    /// Where all randomness comes from, if it was given.
+    /// The seed of the node's random choices. If `None`, the server picks one at startup.
     pub seed: Option<u64>,
-    /// The other servers: names, and where they listen.
+    /// The other servers' addresses, by name.
     pub peers: BTreeMap<String, String>,
-    /// The groups, which follow from the streams.
+    /// The Raft groups of the streams that this server stores or joins.
     pub groups: Vec<GroupConfig>,
-    /// Where catchups of a stream are asked for, of groups that others made.
+    /// The subject for stream catchup requests, for each group that a nats-server cluster created.
     pub catchups: BTreeMap<GroupName, Subject>,
-    /// Whether it never asks for votes, in any group.
+    /// Whether the node is an observer in every group, and so never starts an election.
     pub observes: bool,
-    /// How servers reach each other.
+    /// The transport between servers.
     pub way: Way,
-    /// What NATS clients are served, if they are.
+    /// The service for NATS clients, if enabled.
     #[cfg(feature = "nats")]
     pub nats_clients: Option<Service>,
-    /// The files of TLS; none for plain TCP.
+    /// The TLS files, or `None` for plain TCP.
     pub tls: Option<TlsFiles>,
-    /// Every bound of the core.
+    /// The core's limits.
     pub limits: Limits,
-    /// Every interval of the core.
+    /// The core's timers.
     pub timers: Timers,
 }
 
-impl TryFrom<Given> for Settings {
+impl TryFrom<RawSettings> for Settings {
     type Error = SettingsError;
 
-    fn try_from(mut given: Given) -> Result<Self, SettingsError> {
-        let streams = given.take_streams();
-        given.with_streams(&streams)
+    fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
+        let streams = raw.take_streams();
+        raw.with_streams(&streams)
     }
 }
 
-impl Given {
+impl RawSettings {
     /// Validates the settings, with these streams in place of its own.
     fn with_streams(self, streams: &[Stream]) -> Result<Settings, SettingsError> {
         #[cfg(feature = "nats")]
@@ -258,44 +267,45 @@ impl Given {
         Ok(settings)
     }
 
-    /// The settings of a node whose groups are known from elsewhere.
+    /// Validates everything except the streams and `nats_clients`. The result has no groups: the
+    /// caller adds them.
     ///
     /// # Errors
     /// [`SettingsError`] names the field.
     pub fn without_streams(self) -> Result<Settings, SettingsError> {
-        let given = self;
+        let raw = self;
         let missing = |field: &str, what: &str| {
             SettingsError::field(field, format!("missing, expected {what}"))
         };
-        let name = given.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
-        let listen = given
+        let name = raw.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
+        let listen = raw
             .listen
             .clone()
             .ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
-        let dir = given.dir.clone().ok_or_else(|| missing("dir", "the folder for the data"))?;
-        let mut peers = given.peers.clone();
-        // The same list of servers may be given to all of them.
+        let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the data directory"))?;
+        let mut peers = raw.peers.clone();
+        // All servers may share one peer list, which then includes this server.
         peers.remove(&name);
         let servers: Vec<String> = std::iter::once(&name).chain(peers.keys()).cloned().collect();
-        let tls = security(given.tls.clone(), given.insecure_plaintext, &servers)?;
-        let way = transport::settle(&given)?;
+        let tls = security(raw.tls.clone(), raw.insecure_plaintext, &servers)?;
+        let way = transport::select(&raw)?;
         for (peer, address) in &peers {
             check_text("peers", peer)?;
             check_address(&format!("peers.{peer}"), address)?;
         }
         if way == Way::Direct {
-            can_be_dialed(&peers)?;
+            check_dialable(&peers)?;
         }
-        distinct(&servers)?;
-        let cluster = given.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
+        check_distinct(&servers)?;
+        let cluster = raw.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
         check_text("name", &name)?;
         check_text("cluster", &cluster)?;
         check_address("listen", &listen)?;
         Ok(Settings {
             cluster,
-            seed: given.seed,
-            limits: limits::limits(given.limits)?,
-            timers: limits::timers(&given.timers)?,
+            seed: raw.seed,
+            limits: limits::limits(raw.limits)?,
+            timers: limits::timers(&raw.timers)?,
             name,
             listen,
             dir,
@@ -321,7 +331,7 @@ impl Settings {
         ""
     }
 
-    /// What the core is told.
+    /// Builds the core's configuration.
     pub fn config(&self, seed: u64) -> Config {
         Config {
             name: self.name.clone(),
@@ -333,25 +343,26 @@ impl Settings {
         }
     }
 
-    /// What the core is told before its disk.
+    /// The events that the node must handle before [`Event::Opened`]; see
+    /// [`Runtime::new`](crate::runtime::Runtime::new).
     pub fn assigned(&self) -> Vec<Event> {
-        let mut told = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
+        let mut events = vec![Event::ServersNamed(self.peers.keys().cloned().collect())];
         for (group, config) in (0..).map(GroupId).zip(&self.groups) {
             match (self.catchups.get(&config.name), &config.kind) {
-                (Some(sync), _) => told.push(Event::Assigned { group, sync: sync.clone() }),
+                (Some(sync), _) => events.push(Event::Assigned { group, sync: sync.clone() }),
                 // Its members are jetwake nodes, each with its own settings.
-                (None, GroupKind::Stream(_)) => told.push(Event::SelfManaged { group }),
+                (None, GroupKind::Stream(_)) => events.push(Event::SelfManaged { group }),
                 _ => {}
             }
             if self.observes {
                 let request = Request::Observe { observer: true };
-                told.push(Event::Request { id: OWN_REQUEST, group, request });
+                events.push(Event::Request { id: OWN_REQUEST, group, request });
             }
         }
-        told
+        events
     }
 
-    /// What the transport is told.
+    /// Builds the transport's settings, with limits derived from the core's.
     pub fn transport(&self, security: Security, seed: u64) -> TransportSettings {
         let usable = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let defaults = Bounds::default();
@@ -360,7 +371,7 @@ impl Settings {
         let bounds = Bounds {
             peer_message: self.limits.peer_message.get(),
             request: defaults.request.max(message.saturating_mul(2)),
-            // All that the core sends on the strength of its windows finds room.
+            // The queue must hold everything that the core's flow control windows allow in flight.
             peer_queue: catchups.saturating_add(defaults.peer_queue / 3),
             read: usable(self.limits.load.get()),
             ..defaults
@@ -378,49 +389,51 @@ impl Settings {
     }
 }
 
-/// Settles between TLS, which is the rule, and plain TCP, which must be asked for.
+/// Chooses between TLS and plain TCP. Plain TCP must be requested explicitly.
 fn security(
     tls: Option<TlsFiles>,
     plaintext: bool,
     servers: &[String],
 ) -> Result<Option<TlsFiles>, SettingsError> {
     match (tls, plaintext) {
-        (Some(_), true) => wrong("insecure_plaintext", "cannot be combined with tls"),
+        (Some(_), true) => invalid_field("insecure_plaintext", "cannot be combined with tls"),
         (None, true) => Ok(None),
-        (None, false) => wrong(
+        (None, false) => invalid_field(
             "tls",
-            "missing, expected ca, certificate and key (`jetwake certify` makes them), or \
+            "missing, expected ca, certificate and key (`jetwake certify` creates them), or \
              insecure_plaintext = true outside of all sections",
         ),
         (Some(files), false) => match servers.iter().find(|name| !can_be_certified(name)) {
-            Some(name) => wrong("name", format!("{name:?} cannot stand in a certificate")),
+            Some(name) => {
+                invalid_field("name", format!("{name:?} is not a valid name for a certificate"))
+            }
             None => Ok(Some(files)),
         },
     }
 }
 
-/// Each peer has an address.
-fn can_be_dialed(peers: &BTreeMap<String, String>) -> Result<(), SettingsError> {
+/// Checks that every peer has a `HOST:PORT` address.
+fn check_dialable(peers: &BTreeMap<String, String>) -> Result<(), SettingsError> {
     match peers.iter().find(|(_, address)| !has_port(address)) {
         Some((peer, address)) if address.is_empty() => {
-            wrong("peers", format!("found no address for {peer:?}, expected HOST:PORT"))
+            invalid_field("peers", format!("found no address for {peer:?}, expected HOST:PORT"))
         }
         Some((peer, address)) => {
-            wrong(format!("peers.{peer}"), format!("found {address:?}, expected HOST:PORT"))
+            invalid_field(format!("peers.{peer}"), format!("found {address:?}, expected HOST:PORT"))
         }
         None => Ok(()),
     }
 }
 
-/// Every server needs a peer id of its own.
-fn distinct(servers: &[String]) -> Result<(), SettingsError> {
+/// Checks that every server has a name and a distinct peer ID.
+fn check_distinct(servers: &[String]) -> Result<(), SettingsError> {
     let mut ids = BTreeMap::new();
     for name in servers {
         if name.is_empty() {
-            return wrong("peers", "found a server without a name");
+            return invalid_field("peers", "found a server without a name");
         }
         if let Some(other) = ids.insert(PeerId::from_name(name), name) {
-            return wrong("peers", format!("{name:?} and {other:?} have the same peer id"));
+            return invalid_field("peers", format!("{name:?} and {other:?} have the same peer id"));
         }
     }
     Ok(())
@@ -429,9 +442,12 @@ fn distinct(servers: &[String]) -> Result<(), SettingsError> {
 /// Refuses a name, address or path that later errors and log lines could not print safely.
 fn check_text(field: &str, text: &str) -> Result<(), SettingsError> {
     if text.len() > MAX_TEXT_BYTES {
-        wrong(field, format!("found {} bytes, expected at most {MAX_TEXT_BYTES}", text.len()))
+        invalid_field(
+            field,
+            format!("found {} bytes, expected at most {MAX_TEXT_BYTES}", text.len()),
+        )
     } else if text.contains(char::is_control) {
-        wrong(field, format!("found {text:?}, expected no control characters"))
+        invalid_field(field, format!("found {text:?}, expected no control characters"))
     } else {
         Ok(())
     }
@@ -440,7 +456,7 @@ fn check_text(field: &str, text: &str) -> Result<(), SettingsError> {
 /// Like [`check_text`], and refuses a URL with credentials.
 fn check_address(field: &str, address: &str) -> Result<(), SettingsError> {
     if address.contains('@') {
-        return wrong(field, "found a URL with credentials, expected HOST:PORT");
+        return invalid_field(field, "found a URL with credentials, expected HOST:PORT");
     }
     check_text(field, address)
 }
@@ -486,7 +502,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let path = dir.path().join("node.toml");
         std::fs::write(&path, text).expect("a file in it");
-        let settings = Given::read(&path).and_then(Settings::try_from);
+        let settings = RawSettings::read(&path).and_then(Settings::try_from);
         let folder = format!("{}/", dir.path().display());
         settings
             .map(|mut settings| {
@@ -570,18 +586,18 @@ mod tests {
             ("partition(8,1)", "shard(8,1)", "stream[0].subject_transform: "),
             ("\"ORDERS\"", "\"OR.DERS\"", "stream[0].name: group name \"OR.DERS\""),
             ("[tls]", "[tls]\nextra = 1", "config file node.toml: "),
-            ("n2 =", "\"n 2\" =", "name: \"n 2\" cannot stand in a certificate"),
+            ("n2 =", "\"n 2\" =", "name: \"n 2\" is not a valid name for a certificate"),
             ("[[stream]]", "[[stream]]\nservers = [\"n9\"]", "stream[0].servers: \"n9\" is not"),
-            ("[[stream]]", "[[stream]]\njoins = true", "stream[0].joins: the server is among"),
+            ("[[stream]]", "[[stream]]\njoins = true", "stream[0].joins: this server is already"),
             (
                 "\"orders.>\"",
                 "'orders.*', 'orders.new'",
-                "stream[0].subjects: \"orders.new\" meets",
+                "stream[0].subjects: \"orders.new\" overlaps",
             ),
             (
                 "[[stream]]",
                 "[[stream]]\nname = 'ALL'\nsubjects = ['*.new']\n[[stream]]",
-                "stream[1].subjects: \"orders.>\" meets \"*.new\" of stream \"ALL\"",
+                "stream[1].subjects: \"orders.>\" overlaps \"*.new\" of stream \"ALL\"",
             ),
         ];
         for (found, replaced, expected) in cases {
@@ -592,9 +608,9 @@ mod tests {
 
     #[test]
     fn flags_come_before_the_file() {
-        let given = |text| toml::from_str::<Given>(text).expect("sound TOML");
-        let flags = given("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
-        let both = flags.or(given(FILE));
+        let raw = |text| toml::from_str::<RawSettings>(text).expect("sound TOML");
+        let flags = raw("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
+        let both = flags.or(raw(FILE));
         assert_eq!(both.name.as_deref(), Some("n7"));
         assert_eq!(both.listen.as_deref(), Some("127.0.0.1:4101"));
         assert_eq!((both.peers["n2"].as_str(), both.peers.len()), ("here:1", 2));

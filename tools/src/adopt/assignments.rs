@@ -1,9 +1,9 @@
-//! What the meta group has assigned, read from its leader as a member reads it that lacks all.
+//! Reads the meta group's stream assignments by acting as a follower with an empty log.
 //!
-//! A follower whose log does not join answers an append entry with a refusal and an inbox, and the
-//! leader feeds that inbox with its snapshot and its log. Nothing of that is acknowledged here, as
-//! older servers count it towards their quorum: a leader sends two mebibytes without. The refusal
-//! must be in the name of a member, as a leader adds others whom it hears to its group.
+//! A follower whose log does not match rejects an append entry and names an inbox, to which the
+//! leader sends its snapshot and log. This module acknowledges none of it, because older servers
+//! count such acknowledgements towards their quorum; a leader sends 2 MiB without any. The
+//! rejection must carry a member's peer id, because a leader adds unknown senders to its group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -20,55 +20,55 @@ use tokio::time::timeout;
 
 use super::{AdoptError, failed};
 
-/// Where the leader of the meta group is heard.
+/// The subject of the meta leader's append entries.
 const APPENDS: &str = "$NRG.AE._meta_";
-/// How long to wait for the leader, which is heard each second, and for each part of its log.
-const SILENCE: Duration = Duration::from_secs(10);
+/// The timeout for the leader's heartbeat, sent every second, and for each part of its log.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Reads all assignments of streams, in the name of a member that is dead.
+/// Reads all stream assignments, using the peer id of a dead `member`.
 pub(super) async fn read(
     client: &Client,
     member: PeerId,
 ) -> Result<Vec<StreamAssignment>, AdoptError> {
     let mut appends = client.subscribe(APPENDS).await.map_err(failed)?;
-    let (heard, replies) = loop {
-        let message = next(&mut appends, "has no leader that is heard").await?;
+    let (latest, replies) = loop {
+        let message = next(&mut appends, "no heartbeat from a leader").await?;
         let Some(replies) = message.reply else { continue };
-        let heard = AppendEntry::decode(&message.payload)?;
-        if heard.commit > Index::ZERO {
-            break (heard, replies);
+        let latest = AppendEntry::decode(&message.payload)?;
+        if latest.commit > Index::ZERO {
+            break (latest, replies);
         }
     };
     let digits = PeerId::from_name(&client.new_inbox());
     let inbox = format!("$NRG.CR.{digits}");
     let mut log = client.subscribe(inbox.clone()).await.map_err(failed)?;
-    let lacks_all =
+    let rejection =
         AppendResponse { term: Term::ZERO, index: Index::ZERO, peer: member, success: false };
-    let asked = client.publish_with_reply(replies, inbox, lacks_all.to_bytes());
-    asked.await.map_err(failed)?;
-    let mut read = Read::default();
-    while read.through < heard.commit {
-        let message = next(&mut log, "does not hand out its log").await?;
-        read.take(&AppendEntry::decode(&message.payload)?, heard.commit)?;
+    let sent = client.publish_with_reply(replies, inbox, rejection.to_bytes());
+    sent.await.map_err(failed)?;
+    let mut read = Assignments::default();
+    while read.through < latest.commit {
+        let message = next(&mut log, "the leader did not send its log").await?;
+        read.take(&AppendEntry::decode(&message.payload)?, latest.commit)?;
     }
     Ok(read.streams.into_values().collect())
 }
 
 async fn next(from: &mut Subscriber, otherwise: &str) -> Result<async_nats::Message, AdoptError> {
-    let silent = || AdoptError::Meta(format!("{otherwise} within {SILENCE:?}"));
-    timeout(SILENCE, from.next()).await.map_err(|_| silent())?.ok_or_else(silent)
+    let silent = || AdoptError::Meta(format!("{otherwise} within {TIMEOUT:?}"));
+    timeout(TIMEOUT, from.next()).await.map_err(|_| silent())?.ok_or_else(silent)
 }
 
-/// What was read so far.
+/// The assignments read so far.
 #[derive(Default)]
-struct Read {
+struct Assignments {
     through: Index,
-    /// By account and name.
+    /// Keyed by account and stream name.
     streams: BTreeMap<(String, String), StreamAssignment>,
 }
 
-impl Read {
-    /// Takes a part of the log; what is not committed does not count.
+impl Assignments {
+    /// Applies one catchup message, ignoring entries after `commit`.
     fn take(&mut self, part: &AppendEntry, commit: Index) -> Result<(), WireError> {
         let limits = Limits::default();
         for entry in part.entries.iter() {
@@ -140,7 +140,7 @@ mod tests {
         let snapshot = MetaSnapshot { streams: vec![held("A"), held("B")] };
         let snapshot = snapshot.encode().expect("small");
         let commit = Index::new(8);
-        let mut read = Read::default();
+        let mut read = Assignments::default();
         read.take(&part(5, &[(EntryKind::Snapshot, snapshot)]), commit).expect("a snapshot");
         assert_eq!(read.through, Index::new(5));
         let more = [

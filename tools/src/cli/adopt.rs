@@ -1,4 +1,4 @@
-//! `jetwake adopt`: takes over the role of a dead replica of a nats-server's stream.
+//! `jetwake adopt`: stands in for a dead nats-server as a replica of one stream.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,13 +16,13 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::access::TlsArguments;
 use super::nats_access::NatsArguments;
 use super::node::{announce, flag_path, reload_on, stop_signal, timer};
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
-/// Take over the role of a dead replica of a stream of nats-servers, until its server is back.
+/// Stand in for a dead nats-server as a replica of one stream, until that server returns.
 ///
-/// The node runs under the dead server's name: it follows, acknowledges and votes in its place, for
-/// one stream. It begins with an empty folder, is brought up to date by the others, and
-/// promises nothing before. It stops as soon as the server is heard again. On SIGHUP it reloads
+/// The node runs under the dead server's name, and replicates, acknowledges and votes in its place.
+/// It starts with an empty data directory, and neither votes nor acknowledges until it has
+/// recovered from the other replicas. It stops as soon as the server is back. On SIGHUP it reloads
 /// its certificates.
 #[derive(Args)]
 #[command(after_help = AFTER)]
@@ -31,7 +31,7 @@ pub(super) struct AdoptArguments {
     #[arg(long)]
     stream: String,
 
-    /// The account that the stream is in; not needed if no other has a stream of this name.
+    /// The stream's account. Needed only if several accounts have a stream of this name.
     #[arg(long)]
     account: Option<String>,
 
@@ -43,26 +43,27 @@ pub(super) struct AdoptArguments {
     #[arg(long = "other", value_name = "SERVER", requires = "resume")]
     others: Vec<String>,
 
-    /// The folder for the data; made if it is not there.
+    /// The data directory. It is created if it is missing.
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
 
-    /// Go on with the folder of an adoption before: the dead server must not have run since then,
-    /// as it would have made promises that the folder does not know.
+    /// Continue with the data directory of an earlier adoption. The dead server must not have run
+    /// since then, because the directory would be missing its votes and acknowledgements.
     #[arg(long)]
     resume: bool,
 
-    /// Lead, too, when the others want it to. A leader takes its stream's messages: those of `jetwake
-    /// pub`, and of NATS clients if a user of their account is given. Otherwise they wait until a server
-    /// leads again.
+    /// Allow this node to become the leader. As the leader it accepts messages from `jetwake pub`,
+    /// and from NATS clients if a user of the stream's account is given. Without such a user, NATS
+    /// clients must wait until a nats-server is the leader again.
     #[arg(long)]
     may_lead: bool,
 
-    /// A file of credentials of a user of the stream's account, who may subscribe to its subjects.
+    /// The credentials file of a user in the stream's account that may subscribe to the stream's
+    /// subjects.
     #[arg(long, value_name = "FILE", requires = "may_lead")]
     clients_creds: Option<PathBuf>,
 
-    /// The name of a user of the stream's account, likewise.
+    /// The name of such a user, as an alternative to --clients-creds.
     #[arg(long, value_name = "USER", requires_all = ["may_lead", "clients_password"])]
     clients_user: Option<String>,
 
@@ -75,7 +76,7 @@ pub(super) struct AdoptArguments {
     )]
     clients_password: Option<String>,
 
-    /// Where to listen for `jetwake get` and `jetwake info`; port 0 lets the system choose.
+    /// The address to listen on for `jetwake get` and `jetwake info`; port 0 selects a free port.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:0")]
     listen: String,
 
@@ -83,7 +84,7 @@ pub(super) struct AdoptArguments {
     #[arg(long, value_name = "HOST:PORT")]
     http: Option<String>,
 
-    /// An interval, as for `jetwake node`; the servers have the same unless they were changed.
+    /// A timer, as for `jetwake node`. The defaults match those of nats-server.
     #[arg(long = "timer", value_name = "NAME=DURATION", value_parser = timer)]
     timers: Vec<(String, Span)>,
 
@@ -93,30 +94,31 @@ pub(super) struct AdoptArguments {
     #[command(flatten)]
     tls: TlsArguments,
 
-    /// Stop as well when stdin ends.
+    /// Also stop when stdin closes.
     #[arg(long, help_heading = "For tests and tools")]
     until_stdin_closes: bool,
 }
 
 const AFTER: &str = "\
-At first it only follows: it has forgotten what the dead server promised. From the group's next election on \
-it acknowledges and votes as the dead server would (nats stream cluster step-down STREAM makes one happen).
+At first the node only replicates, because it does not know the dead server's votes and \
+acknowledgements. It acknowledges and votes from the group's next election on. To trigger one, run \
+`nats stream cluster step-down STREAM`.
 
-It refuses, and says why, if the server is alive; if the stream is not there, not kept by that server, \
-or not one that can be kept here; and if another replica is down: what the dead one has promised is only \
-known when all others tell what they have.
+The command refuses to start if the server is alive; if the stream does not exist, has no replica \
+on that server, or has a configuration that jetwake does not support; or if another replica is \
+down, because recovering what the dead server acknowledged requires all other replicas.
 
 Permissions in the system account: publish $SYS.REQ.SERVER.PING, $NRG.>, $JSC.> and _INBOX.>; \
 subscribe $SYS.SERVER.*.STATSZ, $NRG.>, $JSC.> and _INBOX.>.
 
-What was acknowledged with this node in the quorum is on its disk and on the other's, not on that of the \
-dead server. Let that server come back while the other replicas run, and before they have to do without \
-each other.";
+Messages that were acknowledged with this node in the quorum are on its disk, but not on the dead \
+server's. Bring that server back while the other replicas are running, and let it catch up before \
+you stop any of them.";
 
 pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     arguments.dir = flag_path("dir", &arguments.dir)?;
     let (may_lead, until_stdin_closes) = (arguments.may_lead, arguments.until_stdin_closes);
-    let mut wish = Wish {
+    let mut target = Wish {
         stream: arguments.stream,
         account: arguments.account,
         server: arguments.server,
@@ -124,12 +126,13 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         resumes: arguments.resume,
     };
     let used = is_used(&arguments.dir)?;
-    if used && !wish.resumes {
-        let why = "expected an empty folder: what is in it may be older than what the server has \
-                   promised since; --resume if the server has not run since then";
+    if used && !target.resumes {
+        let why = "expected an empty directory: its data may predate the server's latest votes and \
+                   acknowledgements; use --resume if the server has not run since the last \
+                   adoption";
         return Err(anyhow!("{}: {why}", arguments.dir.display()).into());
     }
-    wish.resumes &= used;
+    target.resumes &= used;
     let access = arguments.nats.access();
     let insecure_plaintext = arguments.tls.insecure_plaintext;
     let mut access = access.ok_or_else(|| Failure::Usage("expected --server URL".into()))?;
@@ -146,8 +149,8 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
                 ..access.clone()
             }
         });
-    let given = Given {
-        name: Some(wish.server.clone()),
+    let raw = Given {
+        name: Some(target.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
         tls: arguments.tls.files()?,
@@ -158,14 +161,14 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
         let client = access.connect("jetwake adopt", |_| {}).await?;
-        let role = adopt::role(&client, &wish).await?;
+        let role = adopt::role(&client, &target).await?;
         let members = role.group.members.join(", ");
-        tell(&format!(
-            "{}: {} of {members}, in place of {}",
-            wish.stream, role.group.name, wish.server
+        print_stderr(&format!(
+            "{}: group {} with members {members}, in place of {}",
+            target.stream, role.group.name, target.server
         ));
         let service = clients.map(|access| service(access, &role));
-        let mut settings = settings(given, role, access)?;
+        let mut settings = settings(raw, role, access)?;
         settings.nats_clients = service;
         settings.observes = !may_lead;
         let stop = stop_signal(until_stdin_closes)?;
@@ -178,9 +181,9 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         let ended = async {
             tokio::select! {
                 () = stop => {}
-                heard = adopt::returned(&client, &wish.server, reads_binary) => {
-                    returned = heard;
-                    tell(&format!("{} is back: stopping", wish.server));
+                result = adopt::returned(&client, &target.server, reads_binary) => {
+                    returned = result;
+                    print_stderr(&format!("{} is back: stopping", target.server));
                 }
             }
         };
@@ -189,7 +192,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     })
 }
 
-/// Whether there is anything in the folder.
+/// Whether the directory exists and is not empty.
 fn is_used(dir: &Path) -> std::io::Result<bool> {
     match std::fs::read_dir(dir) {
         Ok(mut entries) => Ok(entries.next().is_some()),
@@ -198,19 +201,19 @@ fn is_used(dir: &Path) -> std::io::Result<bool> {
     }
 }
 
-/// NATS clients of the stream alone: JetStream's API is answered by the servers.
+/// Serves publishes to this stream only. The nats-servers answer JetStream API requests.
 fn service(access: NatsAccess, role: &Role) -> Service {
     let stream = match &role.group.kind {
         GroupKind::Stream(stream) => stream,
-        other => unreachable!("the role of a stream has its group, found {other:?}"),
+        other => unreachable!("expected a stream group, found {other:?}"),
     };
     let (name, subjects) = (stream.name.clone(), stream.subjects.clone());
     let streams = vec![ServedStream { name, subjects, kept: true }];
     Service { access, streams, api: false }
 }
 
-fn settings(given: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
-    let mut settings = given.without_streams()?;
+fn settings(raw: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
+    let mut settings = raw.without_streams()?;
     let members = role.group.members.iter().filter(|member| **member != settings.name);
     settings.peers = members.map(|member| (member.clone(), String::new())).collect();
     settings.way = Way::Nats(Box::new(access));

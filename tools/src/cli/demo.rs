@@ -1,4 +1,4 @@
-//! `jetwake demo`: three nodes, and all that may happen to them in a minute.
+//! `jetwake demo`: runs three local nodes under load, kills some, and verifies the replicas.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,28 +9,29 @@ use crate::settings::GivenTransport;
 use anyhow::{Context, anyhow};
 use clap::Args;
 
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
-/// Messages, unless told otherwise.
-const MESSAGES: u64 = 200_000;
+/// Default number of messages.
+const DEFAULT_MESSAGES: u64 = 200_000;
 
-/// See it all at work: three nodes of their own on this machine, and what may happen to them.
+/// Run a local three-node cluster through crashes and verify that no message is lost.
 ///
-/// Starts three nodes with mutual TLS on ports that the system chooses, with one stream replicated
-/// three times, and publishes. At 40 % a follower is killed; messages are deleted, a subject is
-/// purged, and the leader compacts its log. The follower comes back and catches up by the stream's
-/// own catchup. At 75 % the leader is killed; the client goes on with the next one. At the end
-/// everything is read back from each replica and compared with what was acknowledged.
+/// Starts three nodes on free ports, with mutual TLS, and publishes to a stream with three
+/// replicas. At 40% of the messages a follower is killed. While it is down, messages are deleted, a
+/// subject is purged and the leader compacts its log, so the follower needs a stream catchup when
+/// it restarts. At 75% the leader is killed, and the client continues with the new leader. Finally,
+/// every replica is read back and compared with the acknowledged messages.
 ///
-/// Exits 0 if nothing was lost, doubled or different. Else it exits 1 and says where the data is.
+/// Exits with 0 if no message was lost, duplicated or changed. Otherwise it exits with 1 and prints
+/// where the data is kept.
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct DemoArguments {
-    /// How many messages [default: 200000, or all lines of --input]
+    /// Number of messages [default: 200000, or all lines of --input]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(FEWEST_MESSAGES..=MOST_MESSAGES))]
     messages: Option<u64>,
 
-    /// Bytes of each payload.
+    /// Size of each payload in bytes.
     #[arg(
         long,
         value_name = "BYTES",
@@ -40,20 +41,20 @@ pub(super) struct DemoArguments {
     )]
     size: u64,
 
-    /// Publish the lines of this file, each as one message.
+    /// Publish each line of this file as one message.
     #[arg(long, value_name = "FILE")]
     input: Option<PathBuf>,
 
-    /// Where to make the folder for the data [default: the system's temporary folder]
+    /// Parent directory for the demo's data [default: the system's temporary directory]
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 
-    /// Leave the data there.
+    /// Keep the data when the demo ends.
     #[arg(long)]
     keep: bool,
 
-    /// How the nodes reach each other: tcp, or nats for a NATS server between them.
-    #[arg(long, value_name = "WAY", default_value = "tcp")]
+    /// Transport between the nodes: tcp, or nats to go through a NATS server.
+    #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
     transport: GivenTransport,
 
     /// The URL of a plain NATS server, such as nats://127.0.0.1:4222.
@@ -61,32 +62,32 @@ pub(super) struct DemoArguments {
     #[arg(long, value_name = "URL", required_if_eq("transport", "nats"))]
     server: Option<String>,
 
-    /// Print the result on stdout as one JSON object, and all else on stderr.
+    /// Print the result on stdout as one JSON object, and everything else on stderr.
     #[arg(long)]
     json: bool,
 }
 
 const AFTER: &str = "\
-What the figures of --json mean:
-  publish   messages acknowledged per second over the first 40 %, before anything is disturbed,
-            each synced to disk by two of three nodes; and how long an acknowledgement took, from
-            handing the message to the client
-  catchup   the stream's catchup of the follower, from its request to its end: messages received
-            and deletes told, bytes received
-  failover  from SIGKILL of the leader to the first acknowledgement of the next
-  memory    the most memory that each node's process had at any time";
+The figures in the summary and in --json:
+  publish   throughput and p50/p99 latency over the first 40% of the messages, before any fault.
+            A message is acknowledged after an fsync on two of the three nodes. Latency runs from
+            passing a message to the client until its acknowledgement
+  catchup   messages, deletes and bytes that the restarted follower received in its stream catchup,
+            and the time from its request to its completion
+  failover  time from the SIGKILL of the leader to the new leader's first acknowledgement
+  memory    peak resident memory of each node";
 
 pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
-    let between = between(&arguments)?;
+    let between = nats_url(&arguments)?;
     let DemoArguments { messages, size, input, dir, keep, json, .. } = arguments;
     let source = match input {
         Some(file) => Source::Lines { file, most: messages },
         None => Source::Made {
-            messages: messages.unwrap_or(MESSAGES),
+            messages: messages.unwrap_or(DEFAULT_MESSAGES),
             size: usize::try_from(size).context("--size")?,
         },
     };
-    let program = std::env::current_exe().context("finding this program's own file")?;
+    let program = std::env::current_exe().context("cannot locate the jetwake executable")?;
     let options = Options { source, dir, between, keep, quiet_stdout: json, program };
     let ending = block_on(async { Ok(demo::run(options, Clock::start()).await) })?;
     print(&ending, json)?;
@@ -95,7 +96,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     match (error, kept) {
         (None, kept) if summary.verified => {
             if let Some(kept) = kept {
-                tell(&kept);
+                print_stderr(&kept);
             }
             Ok(())
         }
@@ -103,25 +104,26 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
         (Some(error), Some(kept)) => Err(anyhow!("{error}\n{kept}").into()),
         (None, kept) => {
             let kept = kept.unwrap_or_default();
-            Err(anyhow!("something was lost, doubled or different; {kept}").into())
+            Err(anyhow!("verification failed: messages were lost, duplicated or changed; {kept}")
+                .into())
         }
     }
 }
 
-/// The NATS server between the nodes, if they are not to dial each other.
+/// Returns the URL of the NATS server that carries the nodes' traffic, or `None` for TCP.
 #[cfg(feature = "nats")]
-fn between(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
+fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
     match (arguments.transport, &arguments.server) {
         (GivenTransport::Tcp, Some(_)) => {
-            Err(Failure::Usage("--server is for --transport nats".into()))
+            Err(Failure::Usage("--server requires --transport nats".into()))
         }
         (_, server) => Ok(server.clone()),
     }
 }
 
 #[cfg(not(feature = "nats"))]
-#[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
-fn between(_: &DemoArguments) -> Result<Option<String>, Failure> {
+#[allow(clippy::unnecessary_wraps, reason = "it can fail with the nats feature")]
+fn nats_url(_: &DemoArguments) -> Result<Option<String>, Failure> {
     Ok(None)
 }
 

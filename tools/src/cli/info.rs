@@ -1,4 +1,4 @@
-//! `jetwake info`: what each node knows of a stream.
+//! `jetwake info`: shows each node's view of a stream.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -14,10 +14,10 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
-/// How long a node may take to answer.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Time limit for one request to a node.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of further requests, `APPLY_WAIT` apart, within which a replica must apply its backlog.
 const APPLY_PROBES: u32 = 10;
 const APPLY_WAIT: Duration = Duration::from_millis(50);
@@ -33,7 +33,7 @@ pub(super) struct InfoArguments {
     /// The stream. Without it, all streams of the given nodes are listed.
     stream: Option<String>,
 
-    /// Print each node's whole answer, one JSON object a line.
+    /// Print each node's full response, one JSON object per line.
     #[arg(long)]
     json: bool,
 
@@ -66,7 +66,7 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
     if named == Some("") {
         return Err(Failure::Usage("the stream's name is empty".into()));
     }
-    let (replicas, failed) = block_on(survey(&addresses, &access, named, check))?;
+    let (replicas, failed) = block_on(query_nodes(&addresses, &access, named, check))?;
     let out = &mut std::io::stdout();
     let printed = match json {
         true => print_json(out, &replicas),
@@ -76,7 +76,10 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
     for replica in replicas.iter().filter(|_| check) {
         if let Some(problem) = replica.problem(&replicas) {
             unhealthy += 1;
-            tell(&printable(&format!("{} on {}: {problem}", replica.stream, replica.server)));
+            print_stderr(&printable(&format!(
+                "{} on {}: {problem}",
+                replica.stream, replica.server
+            )));
         }
     }
     // The verdict comes first: a closed pipe counts as success.
@@ -87,14 +90,14 @@ pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
         (0, ..) => Err(anyhow!("{unhealthy} replicas are not healthy").into()),
         (.., None) => Err(anyhow!("{failed} of {nodes} nodes did not answer").into()),
         (.., Some(stream)) => {
-            Err(anyhow!("{failed} of {nodes} nodes told nothing of {stream:?}").into())
+            Err(anyhow!("{failed} of {nodes} nodes returned no info for {stream:?}").into())
         }
     }
 }
 
-/// Asks each node about the named stream, or about all streams that any of the nodes keeps. Returns
-/// the answers, sorted by stream, and the number of nodes that failed.
-async fn survey(
+/// Queries each node for the named stream, or for all streams that any of the nodes keeps. Returns
+/// the responses, sorted by stream, and the number of nodes that failed.
+async fn query_nodes(
     addresses: &[NodeAddress],
     access: &Access,
     named: Option<&str>,
@@ -103,13 +106,13 @@ async fn survey(
     let mut failed = 0;
     let mut fail = |error: anyhow::Error| {
         failed += 1;
-        tell(&format!("error: {}", printable(&error.to_string())));
+        print_stderr(&format!("error: {}", printable(&error.to_string())));
     };
     let mut nodes = Vec::new();
     let mut streams: Option<BTreeSet<String>> = named.map(|name| [name.to_owned()].into());
     for address in addresses {
         let connected = async {
-            let client = patiently(address, Client::connect(address, access)).await?;
+            let client = with_timeout(address, Client::connect(address, access)).await?;
             let mut node = Node { address, client };
             if named.is_none()
                 && let Some(listed) = node.streams().await?
@@ -129,9 +132,9 @@ async fn survey(
     let mut replicas = Vec::new();
     for mut node in nodes {
         for stream in streams.iter().flatten() {
-            let asked =
+            let request =
                 if check { node.settled_info(stream).await } else { node.info(stream).await };
-            match asked {
+            match request {
                 Ok(None) if named.is_some() => {
                     fail(anyhow!("node {}: {}", node.address, ApiError::STREAM_NOT_FOUND));
                 }
@@ -150,14 +153,14 @@ async fn survey(
     Ok((replicas, failed))
 }
 
-/// Waits for a node's answer, and names the node in an error.
-async fn patiently<T>(
+/// Waits up to [`REQUEST_TIMEOUT`] for a response. An error names the node.
+async fn with_timeout<T>(
     node: &NodeAddress,
-    asked: impl Future<Output = Result<T, ClientError>>,
+    request: impl Future<Output = Result<T, ClientError>>,
 ) -> anyhow::Result<T> {
-    timeout(PATIENCE, asked)
+    timeout(REQUEST_TIMEOUT, request)
         .await
-        .map_err(|_| anyhow!("node {node}: no answer within {PATIENCE:?}"))?
+        .map_err(|_| anyhow!("node {node}: no response within {REQUEST_TIMEOUT:?}"))?
         .map_err(|error| match error {
             ClientError::Refused(error) => anyhow!("node {node}: {error}"),
             error => error.into(),
@@ -165,9 +168,9 @@ async fn patiently<T>(
 }
 
 impl Node<'_> {
-    /// The node's info on a stream; none if it does not keep the stream.
+    /// Returns the node's info on a stream, or `None` if it does not keep the stream.
     async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
-        let asked = async {
+        let request = async {
             match self.client.info(stream).await {
                 Err(ClientError::Refused(error)) if error.is(&ApiError::STREAM_NOT_FOUND) => {
                     Ok(None)
@@ -175,11 +178,11 @@ impl Node<'_> {
                 answer => answer.map(Some),
             }
         };
-        patiently(self.address, asked).await
+        with_timeout(self.address, request).await
     }
 
-    /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left to
-    /// apply, as it nearly always has under load, and applies them promptly.
+    /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left
+    /// to apply, as it nearly always has under load, and applies them promptly.
     async fn settled_info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
         let is_applying = |info: &Value| health(info).starts_with("applying");
         let index = |info: &Value, name| info["jetwake"][name].as_u64();
@@ -200,11 +203,11 @@ impl Node<'_> {
         Ok(Some(info))
     }
 
-    /// The streams that the node keeps; none if its version cannot list them.
+    /// Returns the streams that the node keeps, or `None` if its version cannot list them.
     async fn streams(&mut self) -> anyhow::Result<Option<Vec<String>>> {
         let address = self.address;
         let Some(listed) = self.info("").await? else {
-            tell(&format!("warning: node {address} is too old to list its streams"));
+            print_stderr(&format!("warning: node {address} is too old to list its streams"));
             return Ok(None);
         };
         let names = serde_json::from_value(listed["streams"].clone());
@@ -296,14 +299,14 @@ fn columns(leader: &str, numbers: [impl std::fmt::Display; 6], health: &str) -> 
 /// The lines below a replica's line, from the `jetwake` object of its info.
 fn remarks(own: &Value) -> Vec<String> {
     let mut remarks: Vec<_> = texts(&own["settings_differ"]).map(str::to_owned).collect();
-    remarks.extend(own["aside"].as_str().map(|why| format!("stands aside: {why}")));
+    remarks.extend(own["aside"].as_str().map(|why| format!("halted: {why}")));
     if own["new"] == true {
-        remarks.push("is new here: it waits to be added, or for what it lacks".into());
+        remarks.push("joining: waiting to be added or to catch up".into());
         return remarks;
     }
-    remarks.extend(texts(&own["found"]).map(|found| format!("found at its start: {found}")));
+    remarks.extend(texts(&own["found"]).map(|found| format!("found at startup: {found}")));
     if let Some(lost) = own["impaired"]["lost"].as_str() {
-        remarks.push(format!("is impaired and promises nothing: its disk lost {lost}"));
+        remarks.push(format!("impaired (not voting or acknowledging): the disk lost {lost}"));
         remarks.extend(own["impaired"]["waits"].as_str().map(|waits| format!("repair: {waits}")));
     }
     remarks

@@ -1,7 +1,7 @@
-//! The command line: one file a command.
+//! The command line, with one file per command.
 //!
-//! What is wrong with the command line itself exits 2, with what was expected; everything else
-//! that fails exits 1. Results go to stdout, all else to stderr.
+//! A usage error exits with 2 and says what was expected. Any other failure exits with 1. Results
+//! go to stdout, everything else to stderr.
 
 mod access;
 #[cfg(feature = "nats")]
@@ -42,8 +42,7 @@ use log::{LogArguments, LogFormat};
 /// Maximum bytes of the error that ends the program; it can quote input of any length.
 const MAX_ERROR_BYTES: usize = 16 * 1024;
 
-/// Replicated streams of messages, by the protocols that NATS JetStream clusters use among
-/// themselves.
+/// Replicated message streams, using the cluster protocols of NATS JetStream.
 #[derive(Parser)]
 #[command(name = "jetwake", version, max_term_width = 100, after_help = FIRST_STEPS)]
 struct CommandLine {
@@ -55,15 +54,15 @@ struct CommandLine {
 }
 
 const FIRST_STEPS: &str = "\
-Three nodes by hand, on one machine:
+Start a three-node cluster on one machine:
   jetwake certify --dir certs n1 n2 n3 --client me
   jetwake node --name n1 --listen 127.0.0.1:4101 --dir data/n1 --stream 'ORDERS=orders.>' \\
       --peer n2=127.0.0.1:4102 --peer n3=127.0.0.1:4103 \\
       --ca certs/ca.pem --certificate certs/n1.pem --key certs/n1.key
-  (n2 and n3 likewise)
+  (start n2 and n3 in the same way)
   export JETWAKE_NODES=n1=127.0.0.1:4101,n2=127.0.0.1:4102,n3=127.0.0.1:4103
   export JETWAKE_CA=certs/ca.pem JETWAKE_CERTIFICATE=certs/me.pem JETWAKE_KEY=certs/me.key
-  jetwake pub  ORDERS orders.new 'two of the blue ones'
+  jetwake pub  ORDERS orders.new 'first order'
   jetwake get  ORDERS
   jetwake info ORDERS";
 
@@ -88,11 +87,11 @@ enum Command {
     Completions(completions::CompletionsArguments),
 }
 
-/// Why a command did not succeed.
+/// The reason why a command failed.
 enum Failure {
-    /// The command line is wrong: exits 2.
+    /// A usage error: exit code 2.
     Usage(String),
-    /// Anything else: exits 1.
+    /// Any other error: exit code 1.
     Other(anyhow::Error),
 }
 
@@ -109,11 +108,11 @@ pub fn main() -> ExitCode {
         Err(help) if !help.use_stderr() => help.exit(),
         // The error quotes the argument, which may be a URL with a password.
         Err(error) => {
-            tell(error.to_string().trim_end());
+            print_stderr(error.to_string().trim_end());
             return ExitCode::from(2);
         }
     };
-    let (usual, stores_payloads) = match command {
+    let (default_level, stores_payloads) = match command {
         Command::Node(_) => (LevelFilter::INFO, true),
         #[cfg(feature = "nats")]
         Command::Adopt(_) => (LevelFilter::INFO, true),
@@ -125,7 +124,7 @@ pub fn main() -> ExitCode {
         // The storage engine creates its files with the default mode.
         rustix::process::umask(Mode::from_raw_mode(0o077));
     }
-    let format = match log.install(usual) {
+    let format = match log.install(default_level) {
         Ok(format) => format,
         Err(failure) => return report(failure, LogFormat::Text),
     };
@@ -158,7 +157,7 @@ fn run(command: Command) -> Result<(), Failure> {
 fn report(failure: Failure, format: LogFormat) -> ExitCode {
     let (error, hint, code) = match failure {
         Failure::Usage(why) => (why, "\n\nFor more information, try '--help'.", 2),
-        // The reader of the output has read enough, which is not a failure.
+        // The reader closed the pipe, as `head` does. That is not a failure.
         Failure::Other(error) if error.downcast_ref().is_some_and(is_closed_pipe) => {
             return ExitCode::SUCCESS;
         }
@@ -169,7 +168,7 @@ fn report(failure: Failure, format: LogFormat) -> ExitCode {
     if format == LogFormat::Json && LevelFilter::current() != LevelFilter::OFF {
         tracing::error!("{error}");
     } else {
-        tell(&format!("error: {error}{hint}"));
+        print_stderr(&format!("error: {error}{hint}"));
     }
     ExitCode::from(code)
 }
@@ -180,7 +179,7 @@ fn is_closed_pipe(error: &std::io::Error) -> bool {
 
 /// Prints lines on stderr, without control characters or credentials in URLs. A write error is
 /// ignored, because there is nowhere to report it.
-fn tell(text: &str) {
+fn print_stderr(text: &str) {
     let text = redact_urls(text);
     let lines: Vec<_> = text.split('\n').map(printable).collect();
     let _ = writeln!(std::io::stderr(), "{}", lines.join("\n"));
@@ -207,7 +206,7 @@ fn flag_or_variable<T, E: Display>(
     parse(text.trim()).map(Some).map_err(|why| invalid(&why))
 }
 
-/// Runs a future on a runtime of one thread.
+/// Runs a future on a single-threaded runtime.
 fn block_on<T>(future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(future)
 }

@@ -1,4 +1,4 @@
-//! `jetwake peer`: adds a server to those that keep a stream, or removes one.
+//! `jetwake peer`: adds a server to the members of a stream, or removes one.
 
 use std::io::Write;
 use std::time::Duration;
@@ -12,27 +12,42 @@ use jetwake::wire::ApiError;
 use tokio::time::timeout;
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
-/// How long a change may take: a new server gets all that it lacks first.
-const PATIENCE: Duration = Duration::from_secs(600);
+/// Time limit for a membership change. A new server must first receive all of the stream's data.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Change which servers keep a stream, one at a time.
+/// Add or remove a member of a stream, one server at a time.
 #[derive(Args)]
 pub(super) struct PeerArguments {
     #[command(subcommand)]
-    what: What,
+    action: Action,
 }
 
 #[derive(Subcommand)]
-enum What {
-    /// Add a server. Its node runs with `joins = true` in the stream's settings and the others in
-    /// `servers`; the other nodes need it among their peers: add it to their settings first, and
-    /// send them SIGHUP.
+enum Action {
+    /// Add a server to a stream.
+    #[command(long_about = ADD_HELP)]
     Add(ServerArguments),
-    /// Remove a server, be it dead or alive.
+    /// Remove a server from a stream, whether it is running or not.
+    ///
+    /// The leader refuses if a quorum of the remaining members is not reachable. Afterwards you can
+    /// delete the server from the settings of the other nodes, and send them SIGHUP.
     Remove(ServerArguments),
 }
+
+const ADD_HELP: &str = r#"Add a server to a stream. The other nodes do not restart.
+
+To add n4 to the stream ORDERS, whose members are n1, n2 and n3:
+  1. Create its certificate: jetwake certify --dir certs n4
+  2. Add n4 to [peers] in the settings of the other nodes, and send each of them SIGHUP.
+  3. Start n4 with all servers in [peers], and with these lines in the stream's section:
+       servers = ["n1", "n2", "n3"]    # the current members
+       joins = true
+  4. Run: jetwake peer add ORDERS n4
+
+The leader sends n4 the log and all messages, and then makes it a member. The command returns when
+that change is committed. If n4 stops making progress, it fails and the members stay as they are."#;
 
 #[derive(Args)]
 struct ServerArguments {
@@ -47,9 +62,9 @@ struct ServerArguments {
 }
 
 pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
-    let (server, done) = match arguments.what {
-        What::Add(server) => (server, "added"),
-        What::Remove(server) => (server, "removed"),
+    let (server, done) = match arguments.action {
+        Action::Add(server) => (server, "added"),
+        Action::Remove(server) => (server, "removed"),
     };
     let ServerArguments { stream, server, access } = server;
     let peer = PeerId::from_name(&server);
@@ -59,37 +74,40 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
         let mut refused = false;
         let mut names: Vec<String> = nodes.iter().filter_map(|node| node.name.clone()).collect();
         names.push(server.clone());
-        // Whoever leads does it; the others say that they do not lead, or hand it on.
+        // Only the leader makes the change. A follower forwards it or replies that it is not the
+        // leader.
         for node in &nodes {
             let mut name = node.to_string();
-            let asked = async {
+            let request = async {
                 let mut client = Client::connect(node, &access).await?;
                 name = printable(client.server()).into_owned();
                 names.push(name.clone());
                 client.change_members(&stream, change).await
             };
-            match timeout(PATIENCE, asked).await {
+            match timeout(CHANGE_TIMEOUT, request).await {
                 Ok(Ok(_)) => {
-                    writeln!(std::io::stdout(), "{server} is {done}")?;
+                    writeln!(std::io::stdout(), "{server} was {done}")?;
                     return Ok(());
                 }
                 Ok(Err(ClientError::Refused(error))) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
                 }
                 Ok(Err(error @ ClientError::Refused(_))) => {
                     refused = true;
-                    // Nodes know servers by their ids.
+                    // Errors from nodes contain peer ids. Replace them with the names.
                     let why = names.iter().fold(error.to_string(), |why, name| {
                         why.replace(&PeerId::from_name(name).to_string(), name)
                     });
-                    tell(&format!("node {name}: {why}"));
+                    print_stderr(&format!("node {name}: {why}"));
                 }
-                Ok(Err(error)) => tell(&format!("warning: {error}")),
-                Err(_) => tell(&format!("node {name}: no answer within {PATIENCE:?}")),
+                Ok(Err(error)) => print_stderr(&format!("warning: {error}")),
+                Err(_) => {
+                    print_stderr(&format!("node {name}: no response within {CHANGE_TIMEOUT:?}"))
+                }
             }
         }
         Err(match refused {
-            true => anyhow::anyhow!("{server} is not {done}"),
-            false => anyhow::anyhow!("none of these nodes leads {stream}"),
+            true => anyhow::anyhow!("{server} was not {done}"),
+            false => anyhow::anyhow!("none of these nodes is the leader of {stream}"),
         }
         .into())
     })

@@ -1,4 +1,4 @@
-//! `jetwake pub`: publishes messages and waits until they are safe.
+//! `jetwake pub`: publishes messages and waits for their acknowledgements.
 
 use std::collections::VecDeque;
 use std::io::{Stdin, Write};
@@ -20,43 +20,43 @@ use jetwake::wire::ApiError;
 use tokio::sync::mpsc;
 
 use super::access::AccessArguments;
-use super::{Failure, block_on, tell};
+use super::{Failure, block_on, print_stderr};
 
-/// Lines that are read ahead in one piece.
-const LINES: usize = 1024;
+/// Maximum lines in one batch of read-ahead input.
+const BATCH_LINES: usize = 1024;
 /// Maximum bytes of a line. No node can be configured to store a larger message.
 const MAX_LINE_BYTES: usize = 64 << 20;
-/// Refusals that are told one by one.
-const TOLD: u64 = 10;
+/// Maximum number of refused messages that are reported individually.
+const MAX_REPORTED_REFUSALS: u64 = 10;
 
 /// Publish messages to a stream.
 ///
-/// Each message is acknowledged when a majority of the stream's servers has it on disk. If the leader
-/// is lost meanwhile, what it did not acknowledge is sent again to the next one. Every message
-/// carries an id, by which the stream knows it again, so that it is stored once.
+/// A message is acknowledged once a quorum of the stream's servers has it on disk. If the leader
+/// fails, unacknowledged messages are resent to the new leader. Every message carries an id, which
+/// the stream uses to discard duplicates.
 ///
-/// Name all nodes: only the stream's leader takes messages.
+/// List all nodes, because only the stream's leader accepts messages.
 #[derive(Args)]
 pub(super) struct PublishArguments {
     /// The stream.
     stream: String,
 
-    /// The subject, which the stream must take.
+    /// The subject. It must match one of the stream's subjects.
     subject: String,
 
-    /// The message; without it, every line of stdin is one.
+    /// The payload. Without it, each line of stdin is published as one message.
     message: Option<String>,
 
-    /// The id of the message [default: drawn by chance]
+    /// The message id [default: generated]
     #[arg(long, requires = "message", conflicts_with_all = ["ids", "no_ids"])]
     id: Option<String>,
 
-    /// Every line of stdin begins with an id, up to a tab. Spaces around the id and blank lines are
-    /// ignored.
+    /// Each line of stdin starts with a message id and a tab. Spaces around the id and blank lines
+    /// are ignored.
     #[arg(long, conflicts_with_all = ["message", "no_ids"])]
     ids: bool,
 
-    /// No ids: a message may be stored twice if the leader is lost.
+    /// Send no message ids. A message may then be stored twice if the leader fails.
     #[arg(long)]
     no_ids: bool,
 
@@ -72,16 +72,16 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
     let PublishArguments { stream, subject, message, id, ids, no_ids, patience, access } =
         arguments;
     if !is_valid_publish(subject.as_bytes()) {
-        let expected = "expected one without wildcards, spaces and empty parts, such as orders.new";
+        let expected = "expected no wildcards, spaces or empty tokens, as in orders.new";
         return Err(Failure::Usage(format!("subject {subject:?}: {expected}")));
     }
     let (nodes, access) = access.load()?;
     let clock = Clock::start();
     let ids = match id {
         _ if no_ids => Ids::None,
-        Some(id) => Ids::Given(check_id(id.as_bytes())?.to_owned()),
-        None if ids => Ids::OfLines,
-        None => Ids::Drawn {
+        Some(id) => Ids::Fixed(check_id(id.as_bytes())?.to_owned()),
+        None if ids => Ids::FromLines,
+        None => Ids::Generated {
             prefix: format!("{:x}-{:x}-", clock.now().as_nanos(), std::process::id()),
             next: 0,
         },
@@ -102,19 +102,19 @@ pub(super) fn run(arguments: PublishArguments) -> Result<(), Failure> {
             Some(message) => publishing.one(message).await,
             None => publishing.lines(read_lines()?).await,
         };
-        // Whatever came between: what is stored stays stored.
-        let told = publishing.summary.conclude(clock.now().since(started));
+        // Print the summary even after an error: the acknowledged messages remain stored.
+        let printed = publishing.summary.print(clock.now().since(started));
         published?;
-        told
+        printed
     })
 }
 
-/// Where messages get their ids from.
+/// The source of message ids.
 enum Ids {
     None,
-    Given(String),
-    OfLines,
-    Drawn { prefix: String, next: u64 },
+    Fixed(String),
+    FromLines,
+    Generated { prefix: String, next: u64 },
 }
 
 struct Publishing {
@@ -136,12 +136,13 @@ impl Publishing {
         self.await_outcomes().await
     }
 
-    /// Publishes lines until they end or one is wrong, and awaits what became of those before it.
+    /// Publishes lines until the input ends or a line is invalid, then waits for the outcomes of
+    /// all messages sent.
     async fn lines(&mut self, mut lines: mpsc::Receiver<LineBatch>) -> anyhow::Result<()> {
-        let (mut number, mut wrong) = (0_u64, Ok(()));
-        while wrong.is_ok() {
-            // What came is offered as the window allows; more is read only then. Nor while a leader is looked
-            // for: each line would begin the search anew.
+        let (mut number, mut input_result) = (0_u64, Ok(()));
+        while input_result.is_ok() {
+            // Read more input only after the last batch has been offered. Do not read while the
+            // publisher looks for a leader, because each line would restart the search.
             let reads = self.publisher.is_done() || self.publisher.leader().is_some();
             let batch = tokio::select! {
                 batch = lines.recv(), if reads => batch,
@@ -166,7 +167,7 @@ impl Publishing {
                 let request = match request {
                     Ok(request) => request,
                     Err(why) => {
-                        wrong = Err(why.context(format!("line {number}")));
+                        input_result = Err(why.context(format!("line {number}")));
                         break;
                     }
                 };
@@ -177,17 +178,17 @@ impl Publishing {
             }
         }
         self.await_outcomes().await?;
-        wrong
+        input_result
     }
 
     /// Whether a line has neither id nor payload. Without `--ids` every line is a payload.
     fn is_blank(&self, line: &[u8]) -> bool {
-        matches!(self.ids, Ids::OfLines) && without_bom(line).trim_ascii().is_empty()
+        matches!(self.ids, Ids::FromLines) && without_bom(line).trim_ascii().is_empty()
     }
 
     fn offer(&mut self, number: u64, request: Request) {
         self.numbers.push_back(number);
-        // There is room: callers wait for it.
+        // Callers wait until the window has capacity.
         let offered = self.publisher.offer(request);
         debug_assert!(offered.is_ok());
     }
@@ -199,7 +200,7 @@ impl Publishing {
         Ok(())
     }
 
-    /// Waits until something became of some messages. Cancelling loses nothing.
+    /// Waits for the outcomes of one or more messages. Cancel-safe.
     async fn outcomes(&mut self) -> anyhow::Result<()> {
         let mut outcomes = Vec::new();
         let done = self.publisher.outcomes(&mut outcomes).await;
@@ -214,19 +215,19 @@ impl Publishing {
             ClientError::Refused(_) => anyhow::anyhow!("stream {:?}: {error}", self.stream),
             error => error.into(),
         })
-        .with_context(|| format!("message {line} is not acknowledged"))
+        .with_context(|| format!("message {line} was not acknowledged"))
     }
 
     fn request(&mut self, line: Bytes) -> anyhow::Result<Request> {
         let mut payload = line;
         let header = match &mut self.ids {
             Ids::None => Bytes::new(),
-            Ids::Given(id) => message_id_header(id),
-            Ids::Drawn { prefix, next } => {
+            Ids::Fixed(id) => message_id_header(id),
+            Ids::Generated { prefix, next } => {
                 *next += 1;
                 message_id_header(&format!("{prefix}{next}"))
             }
-            Ids::OfLines => {
+            Ids::FromLines => {
                 let tab = payload.iter().position(|byte| *byte == b'\t');
                 let tab = tab.ok_or_else(|| anyhow::anyhow!("found a line without a tab"))?;
                 let id = payload.split_to(tab);
@@ -247,7 +248,7 @@ fn without_bom(id: &[u8]) -> &[u8] {
     id.strip_prefix(BOM).unwrap_or(id)
 }
 
-/// An id must not end the header that it stands in.
+/// Rejects ids that are empty or that could break out of their header line.
 fn check_id(id: &[u8]) -> anyhow::Result<&str> {
     match std::str::from_utf8(id) {
         Ok(text) if !text.is_empty() && !text.contains(char::is_control) => Ok(text),
@@ -267,7 +268,7 @@ enum Input {
 
 type LineBatch = Vec<Input>;
 
-/// Reads lines ahead on a thread of its own.
+/// Reads lines ahead on a separate thread.
 fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
     let (sender, receiver) = mpsc::channel(4);
     std::thread::Builder::new().name("stdin".into()).spawn(move || {
@@ -282,18 +283,20 @@ fn read_lines() -> Result<mpsc::Receiver<LineBatch>, Failure> {
     Ok(receiver)
 }
 
-/// The lines that are there, at least one, and whether they are the last. They do not wait for one that is
-/// still being written.
+/// Blocks for one line, then adds the complete lines that are already buffered. Also returns
+/// whether the input has ended.
 fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     let mut lines = Vec::new();
-    while lines.len() < LINES && (lines.is_empty() || stdin.has_line()) {
+    while lines.len() < BATCH_LINES && (lines.is_empty() || stdin.has_line()) {
         let mut line = Vec::new();
         match stdin.read(&mut line, MAX_LINE_BYTES) {
             Ok(Line::Complete) => lines.push(Input::Line(line.into())),
             Ok(Line::Unterminated) => {
                 // Input whose lines end in CR alone arrives here as one line.
                 if line.contains(&b'\r') {
-                    tell("warning: a CR in the last line is stored; only LF and CRLF end a line");
+                    print_stderr(
+                        "warning: a CR in the last line is stored; only LF and CRLF end a line",
+                    );
                 }
                 lines.push(Input::Line(line.into()));
             }
@@ -308,7 +311,7 @@ fn read_batch(stdin: &mut LineReader<Stdin>) -> (LineBatch, bool) {
     (lines, false)
 }
 
-/// What became of the messages so far.
+/// The outcomes of the messages so far.
 #[derive(Default)]
 struct Summary {
     stored: u64,
@@ -332,28 +335,28 @@ impl Summary {
 
     fn refuse(&mut self, number: u64, why: &str) {
         self.refused += 1;
-        if self.refused <= TOLD {
-            tell(&format!("message {number} refused: {}", printable(why)));
+        if self.refused <= MAX_REPORTED_REFUSALS {
+            print_stderr(&format!("message {number} refused: {}", printable(why)));
         }
     }
 
-    fn conclude(&self, took: Duration) -> Result<(), Failure> {
+    fn print(&self, took: Duration) -> Result<(), Failure> {
         let mut out = std::io::stdout();
         if let Some((first, last)) = self.sequences {
             let Self { stored, duplicates, .. } = self;
             let sequences =
                 if first == last { format!("{first}") } else { format!("{first} to {last}") };
-            let told = match duplicates {
+            let line = match duplicates {
                 0 => format!("stored {stored} at sequence {sequences}"),
                 _ => format!(
-                    "{stored} acknowledged at sequence {sequences}, {duplicates} of them stored before"
+                    "{stored} acknowledged at sequence {sequences}, {duplicates} already stored"
                 ),
             };
             match stored {
-                1 => writeln!(out, "{told}")?,
+                1 => writeln!(out, "{line}")?,
                 _ => {
                     let rate = *stored as f64 / took.as_secs_f64().max(1e-9);
-                    writeln!(out, "{told} ({rate:.0} a second)")?;
+                    writeln!(out, "{line} ({rate:.0} messages/s)")?;
                 }
             }
         }
@@ -365,11 +368,11 @@ impl Summary {
     }
 }
 
-/// Why a message was refused. Upstream has one text for what is published to another stream by its name and by its
-/// subject; no name of a stream is sent here.
+/// Describes why a message was refused. nats-server uses one error for a wrong stream name and for
+/// a wrong subject; this command sends no expected stream name, so the subject is the cause.
 fn refusal(error: &ApiError) -> String {
     match error.is(&ApiError::STREAM_NOT_MATCH) {
-        true => format!("the stream does not take this subject ({})", error.err_code),
+        true => format!("the subject does not match the stream's subjects ({})", error.err_code),
         false => error.to_string(),
     }
 }

@@ -1,4 +1,4 @@
-//! `jetwake sim`: simulated clusters, one a seed, on all cores.
+//! `jetwake sim`: runs one simulated cluster per seed, on all cores.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -23,73 +23,73 @@ use jetwake_sim::story::Detail;
 use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
 
 use super::node::stop_signal;
-use super::{Failure, tell};
+use super::{Failure, print_stderr};
 
-/// Seeds, unless told otherwise.
-const SEEDS: u64 = 64;
-/// Runs that the search for a smaller one may take.
-const TRIES: usize = 200;
-/// Where there is no terminal, a line comes after the first seed, and then this often.
-const LINE_EVERY: Duration = Duration::from_secs(10);
+/// Default number of seeds.
+const DEFAULT_SEEDS: u64 = 64;
+/// Maximum number of runs spent on shrinking a failing run.
+const MAX_SHRINK_ATTEMPTS: usize = 200;
+/// Interval between progress lines without a terminal. The first line follows the first seed.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Play simulated clusters through every kind of failure, and hold them against every rule.
+/// Run deterministic cluster simulations with fault injection and check the safety invariants.
 ///
-/// Each seed is one cluster: the nodes that `jetwake node` runs, on a simulated network, simulated
-/// disks and simulated clocks, with clients at work. The seed decides what fails, when, and how
-/// often. All the while, and at the end, when the faults are over and the cluster has come to rest,
-/// it is held against the rules: one leader a term, nothing acknowledged that is not on the disks of
-/// a quorum, nothing committed ever lost, replicas identical, and so on. The same seed does the same,
-/// on every machine.
+/// Each seed is one cluster under client load: the same core that `jetwake node` runs, with a
+/// simulated network, disks and clocks. The seed determines which faults occur, and when. The
+/// invariants are checked throughout the run, and again after the faults have ended and the cluster
+/// has settled: one leader per term, no acknowledgement before a quorum has the data on disk, no
+/// loss of committed data, identical replicas, and so on. A seed gives the same result on every
+/// machine.
 ///
-/// Exits 1 if a rule was broken, with the command that plays it again, and the story of the smallest
-/// run that was found to break it. SIGINT ends it after the seeds that are being played, with what came
-/// of all so far.
+/// Exits with 1 if an invariant is violated, and prints the command that reproduces the failure and
+/// the event log of the smallest failing run found. On SIGINT it finishes the running seeds and
+/// prints the results so far.
 #[derive(Args)]
 pub(super) struct SimArguments {
     /// The first seed [default: 1]
     #[arg(long, value_name = "NUMBER")]
     seed: Option<u64>,
 
-    /// How many seeds to play [default: 64, or one with --seed]
+    /// Number of seeds to run [default: 64, or 1 with --seed]
     #[arg(long, value_name = "NUMBER")]
     seeds: Option<NonZeroU64>,
 
-    /// How many nodes each cluster has [default: 1 to 5, as the seed draws]
+    /// Number of nodes in each cluster [default: 1 to 5, chosen by the seed]
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u8).range(1..=9))]
     nodes: Option<u8>,
 
-    /// How many simulated minutes the faults go on in each run. In runs of more than one the clients
-    /// publish less, and what reads a whole log or stream takes larger steps.
+    /// Simulated minutes of fault injection per run. In runs longer than one minute, clients
+    /// publish less often, and scans of a whole log or stream use larger steps.
     #[arg(long, value_name = "NUMBER", default_value = "10", value_parser = minutes)]
     minutes: Duration,
 
-    /// Which kinds of fault may come: all, or some of them with commas between, such as
-    /// crash,partition.
+    /// The kinds of fault to inject: all, or a comma-separated list such as crash,partition.
     #[arg(long, value_name = "LIST", default_value = "all", value_parser = fault_list)]
     faults: FaultList,
 
-    /// Which groups each cluster has.
+    /// The kind of groups in each cluster.
     #[arg(long, value_name = "KIND", default_value = "mixed")]
     groups: Kind,
 
-    /// Which of the run's faults happen, by their numbers; a shrunk run is told so [default: all]
+    /// Inject only the faults with these numbers, to reproduce a shrunk run [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     strikes: Option<Vec<usize>>,
 
-    /// Tell the story of the last run, whatever came of it.
+    /// Print the event log of the last run, whether it passed or failed.
     #[arg(long)]
     story: bool,
 
-    /// Draw the run that broke a rule, made small, as a page of HTML; the last run if none did.
+    /// Write an HTML timeline of the first failing run after shrinking it, or of the last run if
+    /// all passed.
     #[arg(long, value_name = "FILE.html")]
     report: Option<PathBuf>,
 
-    /// Print the result on stdout as one JSON object, and all else on stderr.
+    /// Print the result on stdout as one JSON object, and everything else on stderr.
     #[arg(long)]
     json: bool,
 
-    /// Plant defects that others had, one at a time, and see how soon each is found: all, or those of
-    /// some numbers, such as 37,45; needs a program that was built with the feature `canaries`.
+    /// Inject known bugs one at a time and report how quickly each is found: all of them, or a list
+    /// of numbers such as 37,45. Requires a build with the `canaries` feature.
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     canaries: Option<Vec<u8>>,
 }
@@ -107,16 +107,17 @@ impl SimArguments {
     }
 }
 
-/// Which groups each cluster has.
+/// The kind of groups in each cluster.
 #[derive(Clone, Copy, ValueEnum)]
 enum Kind {
     /// One plain group.
     Plain,
     /// One stream.
     Stream,
-    /// One to four of either kind, as the seed draws; in one of twenty clusters a meta group.
+    /// One to four plain groups or streams, chosen by the seed; one cluster in twenty has a meta
+    /// group.
     Mixed,
-    /// A meta group, and streams and consumers that come and go.
+    /// A meta group that creates and deletes streams and consumers.
     Meta,
 }
 
@@ -149,7 +150,7 @@ impl Kind {
     }
 }
 
-/// The kinds of fault that may come.
+/// The kinds of fault to inject.
 #[derive(Clone)]
 struct FaultList(Vec<Fault>);
 
@@ -162,18 +163,18 @@ fn fault_list(text: &str) -> Result<FaultList, String> {
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {
-    let wrong = || format!("found {text:?}, expected minutes, such as 10 or 0.5");
-    let number: f64 = text.parse().map_err(|_| wrong())?;
+    let invalid = || format!("found {text:?}, expected minutes, such as 10 or 0.5");
+    let number: f64 = text.parse().map_err(|_| invalid())?;
     let millis = (number * 60_000.0).round();
-    // A week is more than anybody waits for, and far from any bound of the arithmetic.
+    // One week is longer than any practical run, and far from overflowing the time arithmetic.
     if (1.0..=7.0 * 86_400_000.0).contains(&millis) {
         Ok(Duration::from_millis(millis as u64))
     } else {
-        Err(wrong())
+        Err(invalid())
     }
 }
 
-/// What came of all runs.
+/// The combined results of all runs.
 #[derive(Default)]
 struct Total {
     seeds: u64,
@@ -181,7 +182,7 @@ struct Total {
     simulated: Duration,
     events: u64,
     coverage: Coverage,
-    /// The runs that broke a rule, in the order of their seeds.
+    /// The runs that violated an invariant, sorted by seed.
     failing: Vec<Outcome>,
 }
 
@@ -219,32 +220,32 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     if let Some(numbers) = &arguments.canaries {
         return canaries::run(numbers, (first, seeds.map(NonZeroU64::get)), &options, json);
     }
-    let usual = if seed.is_some() { 1 } else { SEEDS };
-    let count = seeds.map_or(usual, NonZeroU64::get);
+    let default_count = if seed.is_some() { 1 } else { DEFAULT_SEEDS };
+    let count = seeds.map_or(default_count, NonZeroU64::get);
     if let Some(file) = &arguments.report {
-        // Before hours of work that it would be told too late after.
+        // Fail now if the file is not writable, not after hours of simulation.
         let opened = File::options().create(true).append(true).open(file);
         opened.with_context(|| format!("--report {}", file.display()))?;
     }
     let interrupt = Interrupt::watch()?;
-    // A panic of a node is a broken rule like any other, and is told with the others.
+    // A panic in a node counts as a violation, and is reported with the others.
     std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
-    let begun = clock.now();
-    let total = play(first, count, &options, clock, &interrupt);
+    let started = clock.now();
+    let total = run_seeds(first, count, &options, clock, &interrupt);
     let _ = std::panic::take_hook();
-    print(&total, clock.now().since(begun), json)?;
+    print(&total, clock.now().since(started), json)?;
     let last = first.saturating_add(count - 1);
     if arguments.story {
         let detail = Detail::from_environment(Detail::Events);
-        aside(json, &attempt(last, &options, detail).record)?;
+        print_text(json, &attempt(last, &options, detail).record)?;
     }
-    let (drawn_seed, drawn) = match total.failing.first() {
+    let (report_seed, report_options) = match total.failing.first() {
         Some(outcome) => (outcome.seed, explain(outcome, &options, json)?),
         None => (last, options),
     };
     if let Some(file) = &arguments.report {
-        draw(drawn_seed, &drawn, file)?;
+        write_report(report_seed, &report_options, file)?;
     }
     if json {
         writeln!(std::io::stdout(), "{}", total.json())?;
@@ -254,54 +255,59 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
             Err(anyhow!("stopped by a signal after {} of {count} seeds", total.seeds).into())
         }
         0 => Ok(()),
-        broken => Err(anyhow!("{broken} of {} seeds broke a rule", total.seeds).into()),
+        failed => Err(anyhow!("{failed} of {} seeds violated an invariant", total.seeds).into()),
     }
 }
 
-/// Plays a run once more, with every message, and draws it.
-fn draw(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
+/// Repeats a run with every message recorded, and writes its HTML report.
+fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
     let outcome = attempt(seed, options, Detail::Messages);
     let _ = std::panic::take_hook();
-    let again = command(seed, outcome.machines, options);
+    let rerun = command(seed, outcome.machines, options);
     let title = format!("jetwake sim, seed {seed}");
-    let report = Report { title: &title, command: &again, record: &outcome.record };
+    let report = Report { title: &title, command: &rerun, record: &outcome.record };
     std::fs::write(file, report.to_html()).with_context(|| file.display().to_string())?;
-    tell(&format!("drawn in {}", file.display()));
+    print_stderr(&format!("report written to {}", file.display()));
     Ok(())
 }
 
-/// Whether SIGINT or SIGTERM came: no further seed is begun then. A second one ends the program at
-/// once.
+/// Set by SIGINT or SIGTERM, after which no new seed starts. A second signal exits immediately.
 #[derive(Clone, Default)]
 struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {
     fn watch() -> Result<Self, Failure> {
         let interrupt = Self::default();
-        let came = interrupt.clone();
+        let flag = interrupt.clone();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
         thread::Builder::new().name("signals".into()).spawn(move || {
             runtime.block_on(async {
                 while let Ok(stop) = stop_signal(false) {
                     stop.await;
-                    if came.0.swap(true, Ordering::Relaxed) {
+                    if flag.0.swap(true, Ordering::Relaxed) {
                         std::process::exit(130);
                     }
-                    tell("stopping after the seeds that are being played");
+                    print_stderr("stopping after the running seeds finish");
                 }
             });
         })?;
         Ok(interrupt)
     }
 
-    fn came(&self) -> bool {
+    fn is_set(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 }
 
-/// Plays the seeds on all cores.
-fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Interrupt) -> Total {
+/// Runs the seeds on all cores.
+fn run_seeds(
+    first: u64,
+    count: u64,
+    options: &Options,
+    clock: Clock,
+    interrupt: &Interrupt,
+) -> Total {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(0);
     let mut total = Total::default();
@@ -312,9 +318,9 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
             let (sender, next) = (sender.clone(), &next);
             scope.spawn(move || {
                 loop {
-                    let place = next.fetch_add(1, Ordering::Relaxed);
-                    let more = place < count && !interrupt.came();
-                    let Some(seed) = first.checked_add(place).filter(|_| more) else {
+                    let offset = next.fetch_add(1, Ordering::Relaxed);
+                    let more = offset < count && !interrupt.is_set();
+                    let Some(seed) = first.checked_add(offset).filter(|_| more) else {
                         return;
                     };
                     let outcome = attempt(seed, options, Detail::None);
@@ -328,8 +334,8 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
         for outcome in outcomes {
             if let Some(violation) = outcome.violations.first() {
                 let command = command(outcome.seed, outcome.machines, options);
-                progress.tell(&format!(
-                    "seed {} breaks a rule: {violation}\n  again: {command}",
+                progress.println(&format!(
+                    "seed {} violates an invariant: {violation}\n  reproduce: {command}",
                     outcome.seed
                 ));
             }
@@ -341,10 +347,10 @@ fn play(first: u64, count: u64, options: &Options, clock: Clock, interrupt: &Int
     total
 }
 
-/// How far the runs have come, on stderr.
+/// The progress display on stderr.
 struct Progress {
     clock: Clock,
-    begun: Time,
+    started: Time,
     count: u64,
     bar: Option<ProgressBar>,
     next_line: Time,
@@ -355,37 +361,37 @@ impl Progress {
         let bar = std::io::stderr().is_terminal().then(|| {
             let target = ProgressDrawTarget::stderr_with_hz(10);
             let bar = ProgressBar::with_draw_target(Some(count), target);
-            // The template is a constant, and a wrong one is merely not used.
+            // The template is a constant. If it were invalid, the default style would do.
             let style = ProgressStyle::with_template("  [{bar:30}] {msg}")
                 .unwrap_or_else(|_| ProgressStyle::default_bar());
             bar.set_style(style.progress_chars("=> "));
-            bar.set_message(format!("playing {count} seeds"));
+            bar.set_message(format!("running {count} seeds"));
             bar.tick();
             bar
         });
-        let begun = clock.now();
-        Self { clock, begun, count, bar, next_line: begun }
+        let started = clock.now();
+        Self { clock, started, count, bar, next_line: started }
     }
 
     fn show(&mut self, total: &Total) {
-        let line = stand(total, self.count, self.clock.now().since(self.begun));
+        let line = progress_line(total, self.count, self.clock.now().since(self.started));
         match &self.bar {
             Some(bar) => {
                 bar.set_message(line);
                 bar.set_position(total.seeds);
             }
             None if self.clock.now() >= self.next_line => {
-                self.next_line = self.clock.now() + LINE_EVERY;
-                tell(&line);
+                self.next_line = self.clock.now() + LINE_INTERVAL;
+                print_stderr(&line);
             }
             None => {}
         }
     }
 
-    fn tell(&self, line: &str) {
+    fn println(&self, line: &str) {
         match &self.bar {
-            Some(bar) => bar.suspend(|| tell(line)),
-            None => tell(line),
+            Some(bar) => bar.suspend(|| print_stderr(line)),
+            None => print_stderr(line),
         }
     }
 
@@ -396,11 +402,11 @@ impl Progress {
     }
 }
 
-fn stand(total: &Total, count: u64, elapsed: Duration) -> String {
-    let struck = total.coverage.faults().filter(|(_, times)| *times > 0).count();
+fn progress_line(total: &Total, count: u64, elapsed: Duration) -> String {
+    let injected = total.coverage.faults().filter(|(_, times)| *times > 0).count();
     let reached = STATES.len() - total.coverage.missing().count();
     format!(
-        "{} of {count} seeds, {} simulated seconds a second, {struck} of {} kinds of fault, \
+        "{} of {count} seeds, {} simulated seconds per second, {injected} of {} kinds of fault, \
          {reached} of {} states, {} violations",
         total.seeds,
         HumanCount(rate(total, elapsed)),
@@ -414,8 +420,8 @@ fn rate(total: &Total, elapsed: Duration) -> u64 {
     (total.simulated.as_secs_f64() / elapsed.as_secs_f64().max(1e-3)) as u64
 }
 
-/// Prints on stdout, or on stderr if stdout is kept for the result.
-fn aside(json: bool, what: &dyn std::fmt::Display) -> std::io::Result<()> {
+/// Prints on stdout, or on stderr if stdout is reserved for the JSON result.
+fn print_text(json: bool, what: &dyn std::fmt::Display) -> std::io::Result<()> {
     if json { write!(std::io::stderr(), "{what}") } else { write!(std::io::stdout(), "{what}") }
 }
 
@@ -426,28 +432,28 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     // Writing to a string does not fail.
     let _ = writeln!(
         text,
-        "{} seeds, {hours:.1} simulated hours, {} events in {seconds:.1} s: {} simulated seconds a \
-         second",
+        "{} seeds, {hours:.1} simulated hours, {} events in {seconds:.1} s: {} simulated seconds \
+         per second",
         HumanCount(total.seeds),
         HumanCount(total.events),
         HumanCount(rate(total, elapsed)),
     );
     let faults = total.coverage.faults().map(|(fault, times)| (fault.name(), times));
-    let _ = writeln!(text, "\nfaults that struck:\n{}", columns(faults.collect()));
+    let _ = writeln!(text, "\nfaults injected:\n{}", columns(faults.collect()));
     let states = STATES.iter().map(|state| (*state, total.coverage.get(state)));
-    let _ = writeln!(text, "states that were reached:\n{}", columns(states.collect()));
+    let _ = writeln!(text, "states reached:\n{}", columns(states.collect()));
     let missing: Vec<_> = total.coverage.missing().collect();
     if !missing.is_empty() {
-        let _ = writeln!(text, "never reached, and so not tested: {}", missing.join(", "));
+        let _ = writeln!(text, "states not reached (untested): {}", missing.join(", "));
     }
     let _ = match total.failing.len() {
-        0 => writeln!(text, "no rule was broken"),
-        broken => writeln!(text, "{broken} seeds broke a rule"),
+        0 => writeln!(text, "no invariant was violated"),
+        failed => writeln!(text, "{failed} seeds violated an invariant"),
     };
-    aside(json, &text)
+    print_text(json, &text)
 }
 
-/// Names and counts, two a line.
+/// Formats names and counts in two columns.
 fn columns(counts: Vec<(&str, u64)>) -> String {
     let cell =
         |(name, times): &(&str, u64)| format!("{:>12}  {name:<38}", HumanCount(*times).to_string());
@@ -455,7 +461,7 @@ fn columns(counts: Vec<(&str, u64)>) -> String {
     counts.chunks(2).map(|pair| format!("{}\n", line(pair).trim_end())).collect()
 }
 
-/// The command that plays a run again.
+/// Returns the command that reproduces a run.
 fn command(seed: u64, machines: usize, options: &Options) -> String {
     let mut command = format!("jetwake sim --seed {seed} --nodes {machines}");
     let minutes = options.time.as_secs_f64() / 60.0;
@@ -472,29 +478,28 @@ fn command(seed: u64, machines: usize, options: &Options) -> String {
     command
 }
 
-/// Tells the story of a run that broke a rule, after it was made as small as can be; what the small
-/// one is made of.
+/// Shrinks a failing run and prints its event log. Returns the options of the shrunk run.
 fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<Options> {
     std::panic::set_hook(Box::new(|_| {}));
-    // What was shrunk before is only told.
-    let tries = if options.strikes.is_some() { 0 } else { TRIES };
-    let small = shrink(outcome, options, tries);
+    // A run with --strikes has been shrunk already.
+    let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
+    let shrunk = shrink(outcome, options, tries);
     let _ = std::panic::take_hook();
     let mut text = String::new();
     let _ = writeln!(
         text,
-        "\nthe story of seed {}, in {} tries to make it small:\n",
-        outcome.seed, small.tries
+        "\nevent log of seed {}, after {} shrinking attempts:\n",
+        outcome.seed, shrunk.tries
     );
-    let _ = writeln!(text, "{}", small.outcome.story);
-    let again = command(outcome.seed, small.options.machines, &small.options);
-    let _ = writeln!(text, "this run again:  {again}");
-    let _ = writeln!(text, "the whole run:   {}", command(outcome.seed, outcome.machines, options));
-    aside(json, &text)?;
-    Ok(small.options)
+    let _ = writeln!(text, "{}", shrunk.outcome.story);
+    let rerun = command(outcome.seed, shrunk.options.machines, &shrunk.options);
+    let _ = writeln!(text, "shrunk run:   {rerun}");
+    let _ = writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, options));
+    print_text(json, &text)?;
+    Ok(shrunk.options)
 }
 
-/// Built without planted defects.
+/// The fallback for builds without the `canaries` feature.
 #[cfg(not(feature = "canaries"))]
 mod canaries {
     use jetwake_sim::workload::Options;
@@ -507,8 +512,8 @@ mod canaries {
         _: &Options,
         _: bool,
     ) -> Result<(), Failure> {
-        let why = "--canaries: this program was built without planted defects; expected one built \
-                   with them: cargo run --release --features canaries -- sim --canaries";
+        let why = "--canaries: this binary was built without the canaries feature; use \
+                   `cargo run --release --features canaries -- sim --canaries`";
         Err(Failure::Usage(why.into()))
     }
 }

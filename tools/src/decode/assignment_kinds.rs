@@ -1,4 +1,4 @@
-//! Assignments of streams and consumers.
+//! Decoders for stream and consumer assignments.
 
 use bytes::Bytes;
 use jetwake::wire::{
@@ -27,7 +27,7 @@ pub(super) fn stream(message: &Message) -> Outcome {
             ("action", action.into()),
             ("stream", assignment.config.name.into()),
             ("sync", assignment.sync.into()),
-            ("json", json_of(&message.bytes)),
+            ("json", json_document(&message.bytes)),
         ],
         reencoded,
     );
@@ -50,7 +50,7 @@ pub(super) fn consumer(message: &Message) -> Outcome {
             let document = decode_stream(&message.bytes.slice(1..), limits.decompressed.get())?;
             text(document.trim_ascii())
         }
-        _ => json_of(&message.bytes),
+        _ => json_document(&message.bytes),
     };
     let mut decoded = Decoded::new(
         [
@@ -65,7 +65,7 @@ pub(super) fn consumer(message: &Message) -> Outcome {
     Ok(decoded)
 }
 
-/// What a server tells of a stream or consumer; a compressed one is encoded as it is before that.
+/// A server's report on a stream or consumer. A compressed report is re-encoded uncompressed.
 pub(super) fn report(message: &Message) -> Outcome {
     let report = AssignmentReport::decode(&message.bytes, &limits())?;
     let document = report.to_bytes();
@@ -91,7 +91,7 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
             "consumers": list(consumers),
         })
     });
-    // As it came: newer servers may write what ours pass over.
+    // Show the original document: newer servers may write fields that jetwake ignores.
     let document = match message.bytes.len() {
         0 => Value::Null,
         _ => text(&s2::decode_block(&message.bytes, limits().decompressed.get())?),
@@ -99,8 +99,8 @@ pub(super) fn meta_snapshot(message: &Message) -> Outcome {
     Ok(Decoded::new([("streams", list(streams)), ("json", document)], snapshot.encode()?))
 }
 
-/// The document behind the op byte.
-fn json_of(bytes: &Bytes) -> Value {
+/// The JSON document after the op byte.
+fn json_document(bytes: &Bytes) -> Value {
     text(bytes.get(1..).unwrap_or_default().trim_ascii())
 }
 

@@ -1,26 +1,26 @@
-//! A map of bounded size: at the bound whatever came first goes.
+//! A map of limited size that evicts its oldest entry when it is full.
 
 use std::borrow::Borrow;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Entries at most. Far more than a cluster has groups, or inboxes that are in use.
-const MOST: usize = 16 * 1024;
+/// Far more than the number of groups or active inboxes in a cluster.
+const MAX_ENTRIES: usize = 16 * 1024;
 
-/// The map. What was forgotten and is heard of again is known again.
+/// A map with FIFO eviction. An evicted key can be inserted again.
 #[derive(Clone, Debug)]
-pub(crate) struct Bounded<K, V> {
+pub(crate) struct BoundedMap<K, V> {
     entries: BTreeMap<K, V>,
-    /// In the order in which they came.
+    /// The keys in insertion order.
     order: VecDeque<K>,
 }
 
-impl<K, V> Default for Bounded<K, V> {
+impl<K, V> Default for BoundedMap<K, V> {
     fn default() -> Self {
         Self { entries: BTreeMap::new(), order: VecDeque::new() }
     }
 }
 
-impl<K: Ord + Clone, V> Bounded<K, V> {
+impl<K: Ord + Clone, V> BoundedMap<K, V> {
     pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
     where
         K: Borrow<Q>,
@@ -35,11 +35,11 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
         self.entries.get_mut(key)
     }
 
-    /// Adds an entry, or puts another in its place.
+    /// Adds or replaces an entry. A replaced entry keeps its place in the eviction order.
     pub(crate) fn insert(&mut self, key: K, value: V) {
         if self.entries.insert(key.clone(), value).is_none() {
             self.order.push_back(key);
-            if self.order.len() > MOST
+            if self.order.len() > MAX_ENTRIES
                 && let Some(first) = self.order.pop_front()
             {
                 self.entries.remove(&first);
@@ -47,7 +47,7 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
         }
     }
 
-    /// The entry, which is made if it is not there.
+    /// Returns the value for `key`, inserting it first if it is absent.
     pub(crate) fn get_or_insert_with<Q>(&mut self, key: &Q, make: impl FnOnce() -> V) -> &mut V
     where
         K: Borrow<Q>,
@@ -56,15 +56,15 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
         if !self.entries.contains_key(key) {
             self.insert(key.to_owned(), make());
         }
-        self.entries.get_mut(key).expect("it was there, or was added and another went for it")
+        self.entries.get_mut(key).expect("an insert never evicts its own key")
     }
 
-    /// In the order of the keys.
+    /// Iterates in key order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&K, &V)> {
         self.entries.iter()
     }
 
-    /// Keeps what `keep` says.
+    /// Removes the entries for which `keep` returns false.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&K, &mut V) -> bool) {
         self.entries.retain(&mut keep);
         self.order.retain(|key| self.entries.contains_key(key));
@@ -73,18 +73,18 @@ impl<K: Ord + Clone, V> Bounded<K, V> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Bounded, MOST};
+    use super::{BoundedMap, MAX_ENTRIES};
 
     #[test]
     fn what_came_first_goes_at_the_bound() {
-        let mut map = Bounded::default();
-        for key in 0..=MOST {
+        let mut map = BoundedMap::default();
+        for key in 0..=MAX_ENTRIES {
             map.insert(key, key);
             map.insert(key, key + 1);
         }
         assert_eq!(map.get(&0), None);
         assert_eq!(map.get(&1), Some(&2));
-        assert_eq!(map.iter().count(), MOST);
+        assert_eq!(map.iter().count(), MAX_ENTRIES);
         *map.get_or_insert_with(&0, || 0) += 7;
         assert_eq!((map.get(&0), map.get(&1)), (Some(&7), None));
         map.retain(|key, _| *key == 0);

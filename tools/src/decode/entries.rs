@@ -1,35 +1,35 @@
-//! Entries of logs in a few words.
+//! Short descriptions of log entries.
 
 use bytes::Bytes;
 use jetwake::wire::{
     ConsumerAssignment, ConsumerOp, Entry, EntryKind, Op, PeerState, StreamAssignment, StreamOp,
 };
 
-use super::bounded::Bounded;
+use super::bounded::BoundedMap;
 use super::limits::limits;
-use super::words::{consumer_assignment, consumer_step, operation, printable};
+use super::summary::{consumer_assignment, consumer_step, operation, printable};
 
-/// Who puts entries into words, and remembers what they assign.
+/// Describes entries, and remembers the stream assignments among them.
 #[derive(Debug, Default)]
-pub(super) struct Entries {
-    /// The groups of streams, by the subject where they serve catchups.
-    syncs: Bounded<String, String>,
+pub(super) struct EntryDescriber {
+    /// The group of each stream, keyed by the stream's sync subject.
+    syncs: BoundedMap<String, String>,
 }
 
-impl Entries {
-    /// The first of many entries.
-    pub(super) fn several(&mut self, entries: &[Entry]) -> String {
+impl EntryDescriber {
+    /// Describes the first few entries and counts the rest.
+    pub(super) fn describe_all(&mut self, entries: &[Entry]) -> String {
         const SHOWN: usize = 3;
-        let mut words: Vec<String> =
-            entries.iter().take(SHOWN).map(|entry| self.one(entry)).collect();
+        let mut descriptions: Vec<String> =
+            entries.iter().take(SHOWN).map(|entry| self.describe(entry)).collect();
         if entries.len() > SHOWN {
-            words.push(format!("{} more", entries.len() - SHOWN));
+            descriptions.push(format!("{} more", entries.len() - SHOWN));
         }
-        words.join(", ")
+        descriptions.join(", ")
     }
 
-    /// An entry: what it asks for, who the members are, or how large a snapshot is.
-    pub(super) fn one(&mut self, entry: &Entry) -> String {
+    /// Describes one entry: its operation, the membership, or the size of a snapshot.
+    pub(super) fn describe(&mut self, entry: &Entry) -> String {
         match entry.kind {
             EntryKind::Normal => self.data(&entry.data),
             EntryKind::PeerState => match PeerState::decode(&entry.data, &limits()) {
@@ -38,7 +38,9 @@ impl Entries {
             },
             EntryKind::AddPeer => format!("add {}", entry.data.escape_ascii()),
             EntryKind::RemovePeer => format!("remove {}", entry.data.escape_ascii()),
-            EntryKind::LeaderTransfer => format!("leadership to {}", entry.data.escape_ascii()),
+            EntryKind::LeaderTransfer => {
+                format!("leadership transfer to {}", entry.data.escape_ascii())
+            }
             EntryKind::Snapshot | EntryKind::OldSnapshot => {
                 format!("snapshot of {} bytes", entry.data.len())
             }
@@ -46,7 +48,7 @@ impl Entries {
         }
     }
 
-    /// The data of a normal entry.
+    /// Describes the data of a normal entry.
     pub(super) fn data(&mut self, data: &Bytes) -> String {
         let limits = limits();
         match Op::of(data) {
@@ -55,7 +57,7 @@ impl Entries {
             ) => {
                 match StreamAssignment::decode(data, &limits) {
                     Ok(assignment) => self.stream_assignment(op, assignment),
-                    // Other groups than those of JetStream have entries of their own.
+                    // Groups outside JetStream have their own entry formats.
                     Err(_) => format!("{} bytes", data.len()),
                 }
             }
@@ -83,7 +85,7 @@ impl Entries {
                 Ok(op) => operation(&op),
                 Err(_) => format!("{} bytes", data.len()),
             },
-            Err(_) => "nothing".to_owned(),
+            Err(_) => "empty entry".to_owned(),
         }
     }
 
@@ -92,16 +94,17 @@ impl Entries {
         let what = match op {
             Op::UpdateStream => "update",
             Op::RemoveStream => "removal",
-            Op::StreamResized => "finished resizing",
+            Op::StreamResized => "resize completion",
             _ => "assignment",
         };
-        let words = format!("{what} of stream {name} to {}", printable(&assignment.group.name));
+        let descriptions =
+            format!("{what} of stream {name} to {}", printable(&assignment.group.name));
         self.syncs.insert(assignment.sync, assignment.group.name);
-        words
+        descriptions
     }
 
-    /// The group of the stream that serves catchups on this subject.
-    pub(super) fn group_at(&self, subject: &str) -> Option<&String> {
+    /// The group of the stream that serves catchups on `subject`.
+    pub(super) fn group_for_sync_subject(&self, subject: &str) -> Option<&String> {
         self.syncs.get(subject)
     }
 }

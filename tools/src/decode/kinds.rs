@@ -1,4 +1,4 @@
-//! The kinds of messages, by name.
+//! The table of message kinds.
 
 use bytes::Bytes;
 
@@ -8,18 +8,18 @@ use super::{DecodeError, account_kinds, assignment_kinds, json_kinds, raft_kinds
 /// A message to decode.
 #[derive(Clone, Debug)]
 pub struct Message {
-    /// Its bytes.
+    /// The payload.
     pub bytes: Bytes,
-    /// The group that it belongs to; the hash of a snapshot rests on it.
+    /// The message's group. Needed for a snapshot, whose checksum is keyed by the group name.
     pub group: Option<String>,
 }
 
 /// A kind of message.
 #[derive(Clone, Copy, Debug)]
 pub struct Kind {
-    /// Its name, as in the vectors.
+    /// The name, as in the golden vectors.
     pub name: &'static str,
-    /// What it is, in a line.
+    /// A one-line description.
     pub about: &'static str,
     decode: fn(&Message) -> Result<Decoded, DecodeError>,
 }
@@ -30,99 +30,115 @@ const fn kind(name: &'static str, about: &'static str, decode: Decode) -> Kind {
     Kind { name, about, decode }
 }
 
-/// Every kind.
+/// All supported kinds.
 pub const KINDS: &[Kind] = &[
-    kind("append_entry", "$NRG.AE.*, $NRG.CR.*: what a leader sends", raft_kinds::append_entry),
-    kind("append_entry_response", "$NRG.R.*: what a follower answers", raft_kinds::append_response),
+    kind(
+        "append_entry",
+        "$NRG.AE.*, $NRG.CR.*: a leader's entries or heartbeat",
+        raft_kinds::append_entry,
+    ),
+    kind("append_entry_response", "$NRG.R.*: a follower's response", raft_kinds::append_response),
     kind(
         "snapshot_request",
-        "$NRG.R.*: a follower wants a newer snapshot",
+        "$NRG.R.*: a follower requests a newer snapshot",
         raft_kinds::snapshot_request,
     ),
     kind(
         "snapshot_transfer",
-        "$NRG.CR.*.P, $NRG.CP.*: ours send a large snapshot in parts",
+        "$NRG.CR.*.P, $NRG.CP.*: a large snapshot in chunks (jetwake only)",
         raft_kinds::snapshot_transfer,
     ),
-    kind("vote_request", "$NRG.V.*: a candidate asks", raft_kinds::vote_request),
+    kind("vote_request", "$NRG.V.*: a candidate requests votes", raft_kinds::vote_request),
     kind("vote_response", "$NRG.R.*: a vote", raft_kinds::vote_response),
-    kind("remove_peer", "$NRG.RP.*: the id of a peer that should go", raft_kinds::remove_peer),
+    kind("remove_peer", "$NRG.RP.*: the id of a peer to remove", raft_kinds::remove_peer),
     kind("peer_state", "a group's members, in entries and in peers.idx", raft_kinds::peer_state),
     kind("raft_snapshot", "a group's snapshot file; needs its group", raft_kinds::snapshot),
     kind("term_and_vote", "a group's tav.idx", raft_kinds::term_and_vote),
     kind("raft_file", "a group's tav.idx or peers.idx, by its size", raft_kinds::raft_file),
     kind("entry", "$NRG.P.*: the data of a normal entry, by its op byte", stream_kinds::entry),
     kind("stream_msg", "ops 4, 14, 16 and 17: a message", stream_kinds::message),
-    kind("stream_msg_body", "a message, behind its op byte 4", stream_kinds::message_body),
-    kind("batch_msg_body", "a batch's message, behind its op byte 16", stream_kinds::batch_body),
+    kind("stream_msg_body", "a message without its op byte 4", stream_kinds::message_body),
+    kind("batch_msg_body", "a batch message without its op byte 16", stream_kinds::batch_body),
     kind("delete_range", "op 15: deleted messages, in a catchup", stream_kinds::delete_range),
     kind("msg_delete", "op 6: a message to delete", stream_kinds::message_delete),
     kind("stream_purge", "op 5: a stream to purge", stream_kinds::purge),
     kind(
         "configure_stream",
-        "op 253: how a stream is from here on, of ours alone",
+        "op 253: a stream's new configuration (jetwake only)",
         stream_kinds::configure_stream,
     ),
     kind(
         "consumer_op",
-        "ops 7, 8, 10, 12, 13 and 18: a consumer's step",
+        "ops 7, 8, 10, 12, 13 and 18: a consumer state update",
         stream_kinds::consumer_op,
     ),
-    kind("consumer_state", "how far a consumer is, binary", stream_kinds::consumer_state),
-    kind("stream_state", "what a stream holds, binary", stream_kinds::stream_state),
+    kind("consumer_state", "a consumer's state, binary", stream_kinds::consumer_state),
+    kind("stream_state", "a stream's state, binary", stream_kinds::stream_state),
     kind(
         "catchup_state",
-        "op 255: ours end a catchup with their state",
+        "op 255: the stream state that ends a catchup (jetwake only)",
         stream_kinds::catchup_state,
     ),
-    kind("stream_snapshot_legacy", "the same before 2.10, JSON", json_kinds::legacy_stream_state),
+    kind(
+        "stream_snapshot_legacy",
+        "a stream's state before 2.10, JSON",
+        json_kinds::legacy_stream_state,
+    ),
     kind("sequence_set", "a set of sequences", stream_kinds::sequence_set),
     kind("assign_stream", "ops 0, 2, 11 and 252: a stream's assignment", assignment_kinds::stream),
     kind("assign_consumer", "ops 1, 3 and 9: a consumer's assignment", assignment_kinds::consumer),
     kind(
         "assignment_report",
-        "$SYS.JSC.*.ASSIGNMENT.*: a server tells the meta leader of a stream or consumer",
+        "$SYS.JSC.*.ASSIGNMENT.*: a stream or consumer report to the meta leader",
         assignment_kinds::report,
     ),
-    kind("meta_snapshot", "all that is assigned, in _meta_", assignment_kinds::meta_snapshot),
-    kind("sync_request", "$JSC.SYNC.*: a follower asks for messages", json_kinds::sync_request),
-    kind("catchup_message", "$JSC.R.*: what it gets", stream_kinds::catchup_message),
-    kind("catchup_ack", "$JSC.ACK.*: that it got it, or why it stops", stream_kinds::catchup_ack),
+    kind("meta_snapshot", "all assignments of the meta group", assignment_kinds::meta_snapshot),
+    kind("sync_request", "$JSC.SYNC.*: a stream catchup request", json_kinds::sync_request),
+    kind("catchup_message", "$JSC.R.*: a stream catchup message", stream_kinds::catchup_message),
+    kind(
+        "catchup_ack",
+        "$JSC.ACK.*: a catchup acknowledgement or cancellation",
+        stream_kinds::catchup_ack,
+    ),
     kind(
         "comparison",
-        "$JSC.DIGEST.*: members of our own kind compare their messages",
+        "$JSC.DIGEST.*: scrubbing between replicas (jetwake only)",
         stream_kinds::comparison,
     ),
     kind(
         "info_request",
-        "$JSC.SI.*, $JSC.CI.*: how is a stream, or a consumer?",
+        "$JSC.SI.*, $JSC.CI.*: a stream or consumer info request",
         account_kinds::info_request,
     ),
     kind(
         "account_usage",
-        "$JSC.ARU.*: what an account uses of a server",
+        "$JSC.ARU.*: an account's resource usage on a server",
         account_kinds::account_usage,
     ),
-    kind("pub_ack", "what a publisher is answered, JSON", json_kinds::publish_ack),
-    kind("api_response", "what a client is answered, JSON", json_kinds::api_response),
-    kind("cluster_info", "who leads and who follows, JSON", json_kinds::cluster_info),
-    kind("stream_alternates", "streams to read instead, JSON", json_kinds::stream_alternates),
-    kind("stream_config", "how a stream is meant to be, JSON", json_kinds::stream_config),
-    kind("stream_info", "a stream, JSON", json_kinds::stream_info),
-    kind("stream_info_response", "an answer about a stream, JSON", json_kinds::stream_response),
-    kind("consumer_config", "how a consumer is meant to be, JSON", json_kinds::consumer_config),
-    kind("consumer_info", "a consumer, JSON", json_kinds::consumer_info),
-    kind("consumer_info_response", "an answer about a consumer", json_kinds::consumer_response),
+    kind("pub_ack", "a publish acknowledgement, JSON", json_kinds::publish_ack),
+    kind("api_response", "a JetStream API response, JSON", json_kinds::api_response),
+    kind("cluster_info", "a group's leader and replicas, JSON", json_kinds::cluster_info),
+    kind(
+        "stream_alternates",
+        "alternate streams to read from, JSON",
+        json_kinds::stream_alternates,
+    ),
+    kind("stream_config", "a stream's configuration, JSON", json_kinds::stream_config),
+    kind("stream_info", "stream info, JSON", json_kinds::stream_info),
+    kind("stream_info_response", "a stream API response, JSON", json_kinds::stream_response),
+    kind("consumer_config", "a consumer's configuration, JSON", json_kinds::consumer_config),
+    kind("consumer_info", "consumer info, JSON", json_kinds::consumer_info),
+    kind("consumer_info_response", "a consumer API response, JSON", json_kinds::consumer_response),
     kind("s2_block", "compressed bytes, one block", stream_kinds::s2_block),
     kind("s2_stream", "compressed bytes, in chunks", stream_kinds::s2_stream),
-    kind("subject", "the bytes are a subject between peers", raft_kinds::subject),
+    kind("subject", "a subject that peers use, given as the payload", raft_kinds::subject),
 ];
 
-/// The kind of this name, or of a name that vectors have for cases of it: bytes that must be
-/// refused (`_bad`), and what other levels of compression made (`_better`, `_best`).
+/// Looks up a kind by name. Also accepts the suffixes that the golden vectors use for invalid input
+/// (`_bad`) and for other compression levels (`_better`, `_best`).
 pub(super) fn find(name: &str) -> Option<&'static Kind> {
     let name = match name {
-        // These begin behind the op byte.
+        // These vectors start after the op byte.
         "stream_msg_bad" => "stream_msg_body",
         "batch_msg_bad" => "batch_msg_body",
         "s2_block_better" | "s2_block_best" => "s2_block",
@@ -131,7 +147,7 @@ pub(super) fn find(name: &str) -> Option<&'static Kind> {
     KINDS.iter().find(|kind| kind.name == name)
 }
 
-/// Decodes a message of the kind of this name.
+/// Decodes a message as the kind `name`.
 pub(super) fn decode(name: &str, message: &Message) -> Result<Decoded, DecodeError> {
     match find(name) {
         Some(kind) => (kind.decode)(message),

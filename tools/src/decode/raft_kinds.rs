@@ -1,15 +1,15 @@
-//! What the members of a group say to each other and keep.
+//! Decoders for Raft messages, Raft files and peer subjects.
 
 use jetwake::ids::GroupName;
 use jetwake::subject::{self, Subject};
 use jetwake::wire::{
     AppendEntry, AppendResponse, Entry, EntryKind, NamedPeer, PeerState, RaftSnapshot,
-    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferSays, VoteRequest, VoteResponse,
+    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest, VoteResponse,
 };
 use serde_json::{Value, json};
 
 use super::DecodeError;
-use super::entries::Entries;
+use super::entries::EntryDescriber;
 use super::fields::{Decoded, binary, list, number, peer, text};
 use super::kinds::Message;
 use super::limits::limits;
@@ -27,7 +27,7 @@ pub(super) fn append_entry(message: &Message) -> Outcome {
             ("pterm", number(entry.previous_term.get())),
             ("pindex", number(entry.previous_index.get())),
             ("entries", entries.into()),
-            // Servers before 2.11 leave it out.
+            // Servers before 2.11 omit this field.
             (
                 "lterm",
                 if entry.has_leader_term { number(entry.leader_term.get()) } else { Value::Null },
@@ -42,20 +42,20 @@ fn entry_fields(entry: &Entry) -> Value {
     json!({ "type": number, "type_name": name, "data": binary(&entry.data) })
 }
 
-/// For people: what the entries say, where programs get their bytes.
-pub(super) fn put_entries_into_words(
+/// Replaces the hex data of the entries with descriptions, for human-readable output.
+pub(super) fn describe_entries(
     decoded: &mut Decoded,
     message: &Message,
 ) -> Result<(), DecodeError> {
-    let mut entries = Entries::default();
+    let mut entries = EntryDescriber::default();
     let message = AppendEntry::decode(&message.bytes)?;
-    let words: Vec<Value> =
-        message.entries.iter().map(|entry| entries.one(&entry).into()).collect();
-    decoded.fields.insert("entries".into(), words.into());
+    let descriptions: Vec<Value> =
+        message.entries.iter().map(|entry| entries.describe(&entry).into()).collect();
+    decoded.fields.insert("entries".into(), descriptions.into());
     Ok(())
 }
 
-/// A type of entries, as upstream names it.
+/// nats-server's name for an entry type.
 fn entry_type(kind: EntryKind) -> String {
     let name = match kind {
         EntryKind::Normal => "Normal",
@@ -109,11 +109,11 @@ pub(super) fn snapshot_transfer(message: &Message) -> Outcome {
         transfer.to_bytes(),
     );
     let says = match &transfer.says {
-        TransferSays::Offer { part } => vec![("says", "offers".into()), ("part", number(*part))],
-        TransferSays::Ask { offset, bytes } => {
+        TransferMessage::Offer { part } => vec![("says", "offers".into()), ("part", number(*part))],
+        TransferMessage::Ask { offset, bytes } => {
             vec![("says", "asks".into()), ("offset", number(*offset)), ("bytes", number(*bytes))]
         }
-        TransferSays::Part { offset, bytes } => {
+        TransferMessage::Part { offset, bytes } => {
             vec![("says", "sends".into()), ("offset", number(*offset)), ("data", binary(bytes))]
         }
     };
@@ -166,7 +166,7 @@ pub(super) fn peer_state(message: &Message) -> Outcome {
 
 pub(super) fn snapshot(message: &Message) -> Outcome {
     let Some(name) = &message.group else {
-        return Err(DecodeError::Input("raft_snapshot: expected its group".into()));
+        return Err(DecodeError::Input("raft_snapshot: the group name is required".into()));
     };
     let group = GroupName::new(name.as_str())
         .map_err(|error| DecodeError::Input(format!("raft_snapshot: {error}")))?;
@@ -193,18 +193,24 @@ pub(super) fn term_and_vote(message: &Message) -> Outcome {
 }
 
 pub(super) fn raft_file(message: &Message) -> Outcome {
-    // A peer state is never as long: its peers have eight bytes each, and ten besides.
-    if message.bytes.len() == TERM_AND_VOTE { term_and_vote(message) } else { peer_state(message) }
+    // A peer state has 10 + 8 * peers bytes, so it never has this length.
+    if message.bytes.len() == TERM_AND_VOTE_LEN {
+        term_and_vote(message)
+    } else {
+        peer_state(message)
+    }
 }
 
-/// Bytes of a term and a vote.
-const TERM_AND_VOTE: usize = 16;
+/// The encoded length of a term and vote.
+const TERM_AND_VOTE_LEN: usize = 16;
 
 pub(super) fn subject(message: &Message) -> Outcome {
     let text_of = |token: subject::Token| text(&token);
     let subject = Subject::from_bytes(message.bytes.clone());
     let Some(kind) = subject::Kind::parse(&subject) else {
-        return Err(DecodeError::Input(format!("subject: {subject} is not one between peers")));
+        return Err(DecodeError::Input(format!(
+            "subject: {subject} is not a subject that peers use"
+        )));
     };
     use subject::Kind;
     let (role, part, value) = match kind {
@@ -257,7 +263,7 @@ pub(super) fn subject(message: &Message) -> Outcome {
     Ok(Decoded::new([("role", role.into()), (part, value)], message.bytes.clone()))
 }
 
-/// A subject that names an account.
+/// The fields of a subject that names an account.
 fn of_account<const N: usize>(role: &str, parts: [(&str, Value); N], message: &Message) -> Decoded {
     let mut decoded = Decoded::new(parts, message.bytes.clone());
     decoded.fields.insert("role".into(), role.into());

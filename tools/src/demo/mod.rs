@@ -1,22 +1,24 @@
-//! Three nodes on this machine, and all that may happen to them in a minute.
+//! The demo: three local nodes under load, with crashes, followed by a check of every replica.
 //!
-//! The nodes are processes of their own, with real sockets and disks. A client publishes and
-//! keeps its own record of what was acknowledged; meanwhile a follower is killed and comes back, then
-//! the leader. Another client sends batches to a second stream, which has limits. At the end everything
-//! is read back from each replica and compared with the records of both. One file a subject: `nodes` are
-//! the processes, `workload` what is published, `course` how far it may go, `publishing` the client,
-//! `bounded` the second stream, `trouble` the kills, `readback` and `verify` the comparison.
+//! Each node is a separate process with real sockets and files. A client publishes and keeps a
+//! ledger of the acknowledgements, while first a follower and then the leader is killed and
+//! restarted. A second client sends atomic batches to a stream with limits. Finally, every replica
+//! is read back and compared with what the two clients expect.
+//!
+//! `nodes` manages the processes, `workload` generates the messages, `progress` paces them,
+//! `publishing` is the first client, `bounded` the second, and `faults` injects the failures.
+//! `readback` and `verify` check the replicas.
 
 mod bounded;
 mod faults;
-mod folder;
+mod ledger;
 mod nodes;
 mod progress;
 mod publishing;
 mod readback;
-mod record;
 mod replica;
-mod story;
+mod reporter;
+mod run_dir;
 mod summary;
 mod verify;
 mod workload;
@@ -37,14 +39,14 @@ use crate::clock::Clock;
 use crate::transport::certificates::CertificateError;
 use crate::transport::tls::TlsError;
 
-use bounded::{Bounded, Held};
-use faults::{Measured, Trouble, ready};
-use folder::Folder;
+use bounded::{Bounded, ExpectedState};
+use faults::{FaultInjector, FaultMetrics, ready};
+use ledger::Ledger;
 use nodes::{ELECTION_MAX, Nodes, SERVERS};
-use progress::Course;
-use publishing::{Publishing, Undisturbed, WINDOW};
-use record::Record;
-use story::{Story, spoken};
+use progress::ProgressGate;
+use publishing::{Baseline, Publishing, WINDOW};
+use reporter::{Reporter, format_duration};
+use run_dir::RunDir;
 use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};
@@ -52,139 +54,140 @@ use workload::{STREAM, SUBJECTS, Workload};
 pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Summary};
 pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
-/// How often all nodes are started, on other ports each time, before it is given up.
-const STARTS: usize = 5;
-/// How long the first leader may take.
-const FIRST_LEADER: Duration = Duration::from_secs(30);
+/// Maximum attempts to start the cluster, each on different ports.
+const MAX_STARTS: usize = 5;
+/// Time limit for electing the first leader.
+const FIRST_LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a demo is run.
+/// The settings of a demo run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// What is published.
+    /// The messages to publish.
     pub source: Source,
-    /// Where the demo's folder is made; the system's temporary folder if none is given.
+    /// The parent of the demo's directory. Defaults to the system's temporary directory.
     pub dir: Option<PathBuf>,
-    /// The URL of a NATS server through which the nodes are to reach each other; they dial each
-    /// other if there is none.
+    /// The URL of a NATS server that carries the traffic between the nodes. With `None`, they
+    /// connect directly over TCP.
     pub between: Option<String>,
-    /// Leave the folder there.
+    /// Whether to keep the demo's directory after a successful run.
     pub keep: bool,
-    /// Keep stdout free: tell the story on stderr.
+    /// Whether to print progress on stderr instead of stdout.
     pub quiet_stdout: bool,
-    /// The `jetwake` program, which the nodes run.
+    /// The path of the `jetwake` binary that runs the nodes.
     pub program: PathBuf,
 }
 
-/// How a demo ended.
+/// The outcome of a demo run.
 #[derive(Debug)]
 pub struct Ending {
-    /// What came of it, as far as it came.
+    /// The results, which are partial if the run ended early.
     pub summary: Summary,
-    /// The folder, if it was kept.
+    /// The demo's directory, if it was kept.
     pub folder: Option<PathBuf>,
-    /// Why it did not come to its end.
+    /// The error that ended the run early, if any.
     pub error: Option<DemoError>,
 }
 
-/// Why a demo did not come to its end.
+/// An error that ends a demo run early.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum DemoError {
-    /// The messages cannot be published as they are.
+    /// The messages to publish are invalid or unreadable.
     #[error("{0}")]
     Input(String),
-    /// A file, folder or program that cannot be used.
+    /// A file, directory or executable cannot be used.
     #[error("{}: {why}", .path.display())]
     File {
-        /// Which.
+        /// The path.
         path: PathBuf,
-        /// What the operating system said.
+        /// The operating system's error.
         why: std::io::Error,
     },
-    /// Certificates cannot be made.
+    /// The certificates cannot be created.
     #[error(transparent)]
     Certificates(#[from] CertificateError),
-    /// Certificates cannot be used.
+    /// The certificates cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),
-    /// A node ended that nobody killed.
-    #[error("node {server} ended by itself, {status}; its log ends with:\n{log}")]
+    /// A node exited unexpectedly.
+    #[error("node {server} exited unexpectedly, {status}; its log ends with:\n{log}")]
     Ended {
-        /// The server.
+        /// The node's name.
         server: &'static str,
-        /// How it ended.
+        /// Its exit status.
         status: ExitStatus,
         /// The last lines of its log.
         log: String,
     },
-    /// A node cannot be spoken to.
+    /// A connection or request to a node failed.
     #[error("{step}: {why}")]
     Client {
-        /// The step that this ends.
+        /// The step that failed.
         step: String,
-        /// What happened.
+        /// The client's error.
         why: ClientError,
     },
-    /// A node refused what it should do.
+    /// A node refused a request that should have succeeded.
     #[error("{what} was refused: {why}")]
     Refused {
-        /// What.
+        /// A description of the request.
         what: String,
         /// The node's error.
         why: ApiError,
     },
     /// A step made no progress.
-    #[error("{step}: nothing happened for {patience:?}: {how}")]
+    #[error("{step}: no progress for {patience:?}: {how}")]
     Hung {
         /// The step.
         step: String,
-        /// How long it was waited for.
+        /// The time limit that expired.
         patience: Duration,
-        /// Who hangs, and how.
+        /// A description of the node that stalled, and of its state.
         how: String,
     },
-    /// The demo was told to end.
+    /// The demo received the named signal.
     #[error("interrupted by {0}")]
     Interrupted(&'static str),
 }
 
-/// Plays the demo. When it returns no node runs any more, and the folder is gone unless it is
-/// asked to stay or something is wrong.
+/// Runs the demo. All nodes have stopped when it returns. The demo's directory is removed, unless
+/// [`Options::keep`] is set or the run failed for a reason other than a signal or invalid input.
 ///
-/// Must be called inside a tokio runtime with I/O and time; one of a single thread is best.
+/// Must be called inside a tokio runtime with I/O and time enabled, preferably a single-threaded
+/// one.
 pub async fn run(options: Options, clock: Clock) -> Ending {
     let mut summary = Summary::default();
-    let story = Story::begin(clock, options.quiet_stdout);
-    let folder = match Folder::make(options.dir.as_deref()) {
-        Ok(folder) => folder,
+    let reporter = Reporter::new(clock, options.quiet_stdout);
+    let dir = match RunDir::create(options.dir.as_deref()) {
+        Ok(dir) => dir,
         Err(error) => return Ending { summary, folder: None, error: Some(error) },
     };
-    let play = Play { clock, story: &story, options: &options, folder: &folder };
-    let played = tokio::select! {
-        played = play.play(&mut summary) => played,
+    let demo = Demo { clock, reporter: &reporter, options: &options, dir: &dir };
+    let result = tokio::select! {
+        result = demo.run(&mut summary) => result,
         error = interrupted() => Err(error),
     };
-    let (sound, mut error) = match played {
-        Ok(verdict) => (verdict.is_sound(), None),
+    let (verified, mut error) = match result {
+        Ok(verdict) => (verdict.is_verified(), None),
         Err(error) => (false, Some(error)),
     };
-    summary.verified = sound;
+    summary.verified = verified;
     let interrupted = matches!(error, Some(DemoError::Interrupted(_) | DemoError::Input(_)));
-    if options.keep || !sound && !interrupted {
-        return Ending { summary, folder: Some(folder.keep()), error };
+    if options.keep || !verified && !interrupted {
+        return Ending { summary, folder: Some(dir.keep()), error };
     }
-    if let Err(why) = folder.remove() {
+    if let Err(why) = dir.remove() {
         summary.verified = false;
         error = error.or(Some(why));
     }
     Ending { summary, folder: None, error }
 }
 
-/// Comes true when the demo is told to end.
+/// Completes on SIGINT, SIGTERM or SIGHUP.
 async fn interrupted() -> DemoError {
     let wait = async |kind| match signal(kind) {
         Ok(mut signal) => drop(signal.recv().await),
-        // A signal that cannot be caught ends the process, and its nodes with it.
+        // Without a handler the signal terminates the process, and the nodes exit with it.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {
@@ -194,34 +197,34 @@ async fn interrupted() -> DemoError {
     }
 }
 
-/// What every act needs.
+/// The context that all phases of a run share.
 #[derive(Clone, Copy)]
-struct Play<'a> {
+struct Demo<'a> {
     clock: Clock,
-    story: &'a Story,
+    reporter: &'a Reporter,
     options: &'a Options,
-    folder: &'a Folder,
+    dir: &'a RunDir,
 }
 
-impl Play<'_> {
-    async fn play(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
-        let workload = Workload::survey(self.options.source.clone())?;
+impl Demo<'_> {
+    async fn run(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
+        let workload = Workload::new(self.options.source.clone())?;
         let now = self.clock.now();
         let nodes = Nodes::prepare(
-            self.folder.path(),
+            self.dir.path(),
             &self.options.program,
             self.options.between.clone(),
             now,
         )?;
         self.start(&nodes).await?;
-        let record = RefCell::new(Record::new(workload.messages()));
-        let held = tokio::select! {
-            published = self.publish(&nodes, &workload, &record, summary) => published?,
+        let ledger = RefCell::new(Ledger::new(workload.messages()));
+        let expected = tokio::select! {
+            published = self.publish(&nodes, &workload, &ledger, summary) => published?,
             error = nodes.watch() => return Err(error),
         };
-        let record = record.into_inner();
+        let ledger = ledger.into_inner();
         let verdict = tokio::select! {
-            compared = self.compare(&nodes, &record, &held) => compared?,
+            compared = self.compare(&nodes, &ledger, &expected) => compared?,
             error = nodes.watch() => return Err(error),
         };
         nodes.stop_all().await?;
@@ -243,36 +246,36 @@ impl Play<'_> {
             }
             match ready_all {
                 Ok(()) => break,
-                Err(error) if starts < STARTS && Nodes::port_taken(&error) => nodes.clear()?,
+                Err(error) if starts < MAX_STARTS && Nodes::port_taken(&error) => nodes.clear()?,
                 Err(error) => return Err(error),
             }
             starts += 1;
         }
         let addresses: Vec<_> = nodes.addresses().iter().map(ToString::to_string).collect();
-        let folder = self.folder.path().display();
-        self.story.line(&format!("started {}; data in {folder}", addresses.join(", ")));
+        let dir = self.dir.path().display();
+        self.reporter.line(&format!("started {}; data in {dir}", addresses.join(", ")));
         let (addresses, access) = (nodes.addresses(), nodes.access());
         let leader = tokio::select! {
-            found = Client::connect_to_leader(&addresses, access, STREAM, FIRST_LEADER) => {
+            found = Client::connect_to_leader(&addresses, access, STREAM, FIRST_LEADER_TIMEOUT) => {
                 found.map_err(|why| DemoError::Client { step: "electing a leader".into(), why })?
             }
             error = nodes.watch() => return Err(error),
         };
-        self.story.line(&format!("{} leads", leader.server()));
+        self.reporter.line(&format!("{} is the leader", leader.server()));
         Ok(())
     }
 
-    /// Publishes everything, with all that happens meanwhile.
+    /// Publishes to both streams while the faults are injected.
     async fn publish(
         &self,
         nodes: &Nodes,
         workload: &Workload,
-        record: &RefCell<Record>,
+        ledger: &RefCell<Ledger>,
         summary: &mut Summary,
-    ) -> Result<Held, DemoError> {
+    ) -> Result<ExpectedState, DemoError> {
         let (what, window) = (workload.describe(), HumanCount(WINDOW as u64));
-        self.story.line(&format!(
-            "publishing {what} to {SUBJECTS} subjects, at most {window} of them unacknowledged"
+        self.reporter.line(&format!(
+            "publishing {what} to {SUBJECTS} subjects, with up to {window} in flight"
         ));
         let settings = PublisherSettings {
             window: WINDOW,
@@ -280,91 +283,95 @@ impl Play<'_> {
             ..PublisherSettings::default()
         };
         let publisher = Publisher::new(nodes.addresses(), nodes.access().clone(), STREAM, settings);
-        let (clock, story) = (self.clock, self.story);
-        let course = &Course::new(workload.messages());
-        let undisturbed = &RefCell::new(None);
+        let (clock, reporter) = (self.clock, self.reporter);
+        let gate = &ProgressGate::new(workload.messages());
+        let baseline = &RefCell::new(None);
         let messages = workload.begin()?;
         let publishing =
-            Publishing { clock, course, record, undisturbed, publisher, messages, story };
-        let trouble = Trouble { clock, story, nodes, course, record };
-        let bar = story.bar("published", workload.messages());
-        let bounded = Bounded { story, nodes, course };
-        let played = tokio::try_join!(publishing.run(bar), trouble.run(), bounded.run());
-        let record = record.borrow();
-        (summary.published, summary.acked) = (record.sent_count(), record.acked());
-        if let Some(undisturbed) = &*undisturbed.borrow() {
-            summary.publish = publish_figures(undisturbed);
+            Publishing { clock, gate, ledger, baseline, publisher, messages, reporter };
+        let injector = FaultInjector { clock, reporter, nodes, gate, ledger };
+        let bar = reporter.bar("published", workload.messages());
+        let bounded = Bounded { reporter, nodes, gate };
+        let result = tokio::try_join!(publishing.run(bar), injector.run(), bounded.run());
+        let ledger = ledger.borrow();
+        (summary.published, summary.acked) = (ledger.sent_count(), ledger.acked());
+        if let Some(baseline) = &*baseline.borrow() {
+            summary.publish = publish_figures(baseline);
         }
-        let ((), Measured { catchup, failover }, held) = played?;
-        summary.bounded = bounded_figures(&held);
+        let ((), FaultMetrics { catchup, failover }, expected) = result?;
+        summary.bounded = bounded_figures(&expected);
         summary.catchup = CatchupFigures {
             messages: catchup.done,
             bytes: catchup.bytes,
             seconds: catchup.milliseconds as f64 / 1e3,
         };
         summary.failover = Failover { milliseconds: rounded(failover.as_secs_f64() * 1e3) };
-        let (acked, repeated) = (HumanCount(record.acked()), HumanCount(record.repeated()));
-        story.line(&format!(
-            "all {acked} messages are acknowledged; {repeated} were sent twice and stored once"
+        let (acked, repeated) = (HumanCount(ledger.acked()), HumanCount(ledger.repeated()));
+        reporter.line(&format!(
+            "all {acked} messages acknowledged; {repeated} were resent and deduplicated"
         ));
-        bounded.tell(&held);
-        Ok(held)
+        bounded.report(&expected);
+        Ok(expected)
     }
 
-    /// Reads every replica and compares.
+    /// Reads every replica and compares it with the expected contents.
     async fn compare(
         &self,
         nodes: &Nodes,
-        record: &Record,
-        held: &Held,
+        ledger: &Ledger,
+        expected: &ExpectedState,
     ) -> Result<Verdict, DemoError> {
-        let begun = self.clock.now();
-        for (stream, last) in [(STREAM, record.highest_sequence()), (bounded::STREAM, held.last())]
+        let started = self.clock.now();
+        for (stream, last) in
+            [(STREAM, ledger.highest_sequence()), (bounded::STREAM, expected.last())]
         {
-            readback::settle(self.clock, self.story, nodes, stream, last).await?;
+            readback::settle(self.clock, self.reporter, nodes, stream, last).await?;
         }
         let mut replicas = Vec::new();
         for node in 0..SERVERS.len() {
-            replicas.push(readback::read_replica(self.story, nodes, node, record).await?);
+            replicas.push(readback::read_replica(self.reporter, nodes, node, ledger).await?);
         }
-        let mut verdict = verify::compare(record, &replicas);
+        let mut verdict = verify::compare(ledger, &replicas);
         let mut bounded = Vec::new();
         for node in 0..SERVERS.len() {
             let mut messages = Vec::new();
             let take = |message| messages.push(message);
-            let view = readback::read_all(self.story, nodes, node, bounded::STREAM, take).await?;
+            let view =
+                readback::read_all(self.reporter, nodes, node, bounded::STREAM, take).await?;
             bounded.push((view, messages));
         }
-        verdict.failures.append(&mut held.compare(&bounded));
-        let took = spoken(self.clock.now().since(begun));
-        self.story.line(&format!("read and compared all three replicas of both streams in {took}"));
+        verdict.failures.append(&mut expected.compare(&bounded));
+        let took = format_duration(self.clock.now().since(started));
+        self.reporter
+            .line(&format!("read and compared all three replicas of both streams in {took}"));
         for failure in &verdict.failures {
-            self.story.line(&format!("WRONG: {failure}"));
+            self.reporter.line(&format!("FAILED: {failure}"));
         }
         Ok(verdict)
     }
 }
 
-fn bounded_figures(held: &Held) -> BoundedFigures {
+fn bounded_figures(expected: &ExpectedState) -> BoundedFigures {
     BoundedFigures {
-        batches_committed: held.committed,
-        batches_abandoned: held.abandoned,
-        batches_refused: held.refused,
-        evicted: held.evicted,
-        purged: held.purged,
-        messages: held.count(),
+        batches_committed: expected.committed,
+        batches_abandoned: expected.abandoned,
+        batches_refused: expected.refused,
+        evicted: expected.evicted,
+        purged: expected.purged,
+        messages: expected.count(),
     }
 }
 
-fn publish_figures(undisturbed: &Undisturbed) -> Publish {
+fn publish_figures(baseline: &Baseline) -> Publish {
     Publish {
-        messages_per_second: undisturbed.messages_per_second().round(),
-        p50_milliseconds: rounded(undisturbed.p50_milliseconds),
-        p99_milliseconds: rounded(undisturbed.p99_milliseconds),
+        messages_per_second: baseline.messages_per_second().round(),
+        p50_milliseconds: rounded(baseline.p50_milliseconds),
+        p99_milliseconds: rounded(baseline.p99_milliseconds),
     }
 }
 
-/// Tells the ending as a person would like to read it.
+/// Writes the summary as text. Writes nothing if the run ended with an error.
+#[doc(alias = "print_summary")]
 pub fn tell(ending: &Ending, out: &mut impl std::io::Write) -> std::io::Result<()> {
     if ending.error.is_none() {
         writeln!(out)?;

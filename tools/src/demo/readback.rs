@@ -1,4 +1,4 @@
-//! Reads everything back from every replica, once they have settled.
+//! Reads all messages back from every replica, once the replicas have converged.
 
 use std::time::Duration;
 
@@ -9,29 +9,29 @@ use tokio::time::{sleep, timeout};
 
 use super::DemoError;
 use super::faults::{ready, view};
+use super::ledger::Ledger;
 use super::nodes::{Nodes, SERVERS};
-use super::record::Record;
 use super::replica::View;
-use super::story::Story;
+use super::reporter::Reporter;
 use super::verify::{ReplicaCheck, ReplicaFindings};
 use super::workload::STREAM;
 use crate::client::Client;
 use crate::clock::Clock;
 
-/// How long replicas may differ with nothing happening, and how long a read may take.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// How often they are asked.
-const LOOK: Duration = Duration::from_millis(50);
-/// Messages of one read.
-const MESSAGES: usize = 4096;
-/// Bytes of one read.
-const BYTES: ByteCount = ByteCount::new(1024 * 1024);
+/// Time limit for a read, and for replicas that differ without making progress.
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// Interval between polls of the replicas.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Maximum messages per read.
+const READ_MESSAGES: usize = 4096;
+/// Maximum bytes per read.
+const READ_BYTES: ByteCount = ByteCount::new(1024 * 1024);
 
-/// Waits until all replicas say that they hold the same; if that does not come, the comparison
-/// will tell what is different.
+/// Waits until all replicas report the same state. Also returns `Ok` if they stall, so that the
+/// comparison can show the differences.
 pub(super) async fn settle(
     clock: Clock,
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     stream: &str,
     highest: u64,
@@ -45,20 +45,19 @@ pub(super) async fn settle(
         };
         if views.iter().all(|view| same(view) && view.last >= highest) {
             let count = HumanCount(views.first().map_or(0, |view| view.messages));
-            story.line(&format!(
-                "all three replicas of {stream} have settled, with {count} messages each"
+            reporter.line(&format!(
+                "all three replicas of {stream} converged, with {count} messages each"
             ));
             return Ok(());
         }
         if views != seen {
             (seen, changed) = (views, clock.now());
-        } else if clock.now().since(changed) > PATIENCE {
-            story.line(&format!(
-                "the replicas of {stream} do not come to agree; reading them all the same"
-            ));
+        } else if clock.now().since(changed) > TIMEOUT {
+            reporter
+                .line(&format!("the replicas of {stream} did not converge; reading them anyway"));
             return Ok(());
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -73,26 +72,27 @@ async fn connect(nodes: &Nodes) -> Result<Vec<Client>, DemoError> {
 async fn views(clients: &mut [Client], stream: &str) -> Result<Vec<View>, DemoError> {
     let mut views = Vec::new();
     for client in clients {
-        views.push(view(client, stream, "settling").await?);
+        views.push(view(client, stream, "waiting for the replicas to converge").await?);
     }
     Ok(views)
 }
 
-/// Reads one replica of the stream from its first message to its last, against the record.
+/// Reads one replica of the main stream, and checks each message against the ledger.
 pub(super) async fn read_replica(
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     node: usize,
-    record: &Record,
+    ledger: &Ledger,
 ) -> Result<ReplicaFindings, DemoError> {
-    let mut check = ReplicaCheck::new(record);
-    let view = read_all(story, nodes, node, STREAM, |message| check.take(&message)).await?;
+    let mut check = ReplicaCheck::new(ledger);
+    let view = read_all(reporter, nodes, node, STREAM, |message| check.take(&message)).await?;
     Ok(check.finish(SERVERS[node], view))
 }
 
-/// Hands on every message of a node's replica, in order; what the node says of it.
+/// Passes every message of a node's replica to `take`, in order. Returns the state that the node
+/// reports.
 pub(super) async fn read_all(
-    story: &Story,
+    reporter: &Reporter,
     nodes: &Nodes,
     node: usize,
     stream: &str,
@@ -102,23 +102,24 @@ pub(super) async fn read_all(
     let step = format!("reading {server}");
     let mut client = ready(nodes, node).await?;
     let view = view(&mut client, stream, &step).await?;
-    let bar = story.bar(&format!("reading {server}"), view.messages);
+    let bar = reporter.bar(&format!("reading {server}"), view.messages);
     let (mut from, mut read) = (Some(Sequence::new(1)), 0);
     while let Some(first) = from {
-        let asked = timeout(PATIENCE, client.read(stream, first, MESSAGES, BYTES)).await;
-        let (messages, next) = match asked {
+        let response =
+            timeout(TIMEOUT, client.read(stream, first, READ_MESSAGES, READ_BYTES)).await;
+        let (messages, next) = match response {
             Ok(answered) => {
                 answered.map_err(|why| DemoError::Client { step: step.clone(), why })?
             }
             Err(_) => {
-                let how = format!("{server} does not answer a read at {first}");
-                return Err(DemoError::Hung { step, patience: PATIENCE, how });
+                let how = format!("{server} did not respond to a read at sequence {first}");
+                return Err(DemoError::Hung { step, patience: TIMEOUT, how });
             }
         };
         read += messages.len() as u64;
         messages.into_iter().for_each(&mut take);
         bar.set(read);
-        // An answer that leads nowhere must not be asked for again and again.
+        // Stop if a response makes no progress, instead of repeating the request forever.
         from = next.filter(|next| *next > first);
     }
     Ok(view)

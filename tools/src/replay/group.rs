@@ -1,4 +1,4 @@
-//! One group of a recording: what its observer and the rules make of each message.
+//! Replays one group: passes each message to the group's observer and to the safety rules.
 
 use bytes::Bytes;
 use jetwake::ids::{GroupName, Index, PeerId, Term};
@@ -7,48 +7,48 @@ use jetwake::wire::{AppendEntry, VoteResponse, WireError};
 use serde::Serialize;
 
 use super::observer::{Observer, Verdict};
-use super::rules::{Broken, Rules};
-use crate::decode::{Heard, Said};
+use super::rules::{Rules, Violation};
+use crate::decode::{Envelope, Observation};
 
-/// What a message brought to light.
+/// A fact revealed by a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Finding {
-    /// Its sender leads from now on.
-    Leads,
-    /// Records from the first to the last of these were not recorded.
-    Lacks(Index, Index),
-    /// A rule was broken.
-    Broken(Broken),
+    /// The sender is the new leader.
+    NewLeader,
+    /// The records in this inclusive range are missing from the recording.
+    Gap(Index, Index),
+    /// A safety rule was violated.
+    Violation(Violation),
 }
 
-/// How a group stands, and what became of it.
+/// The state and statistics of a group.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Stands {
-    /// Who leads, if somebody does who is heard.
+pub(super) struct GroupState {
+    /// The leader, unless it timed out or an election is in progress.
     pub(super) leader: Option<String>,
     pub(super) term: u64,
-    /// How often somebody was elected.
+    /// The number of completed elections.
     pub(super) elections: u64,
-    /// The first record that could be heard: what came before was there when the recording began.
+    /// The first index that the recording can contain; earlier records predate it.
     pub(super) first: u64,
     pub(super) last: u64,
     pub(super) commit: u64,
-    /// How many records from the first to the last were not recorded.
+    /// The number of records between `first` and `last` that are missing from the recording.
     pub(super) lacks: u64,
-    /// How often a rule was broken.
+    /// The number of rule violations.
     pub(super) broken: u64,
 }
 
-/// The group.
+/// The replay state of one group.
 pub(super) struct Group {
     name: GroupName,
-    /// None until its leader is heard, who says where the log is.
+    /// `None` until the first append entry from a leader gives the log position.
     observer: Option<Observer>,
     rules: Rules,
-    leads: Option<(Term, PeerId)>,
-    /// The newest term in which somebody asked for votes since a leader was heard.
-    asked: Option<Term>,
-    stands: Stands,
+    leadership: Option<(Term, PeerId)>,
+    /// The highest term of a vote request since the last append entry from a leader.
+    candidate_term: Option<Term>,
+    state: GroupState,
 }
 
 impl Group {
@@ -57,112 +57,114 @@ impl Group {
             name,
             observer: None,
             rules: Rules::default(),
-            leads: None,
-            asked: None,
-            stands: Stands::default(),
+            leadership: None,
+            candidate_term: None,
+            state: GroupState::default(),
         }
     }
 
-    /// How often a rule was broken.
+    /// The number of rule violations.
     pub(super) const fn broken(&self) -> u64 {
-        self.stands.broken
+        self.state.broken
     }
 
-    /// How it stands after this time.
-    pub(super) fn stands(&mut self, now: Time) -> Stands {
-        let mut stands = self.stands.clone();
-        let led = self.leads.map(|(term, _)| term);
-        stands.term = self.asked.max(led).unwrap_or_default().get();
+    /// The group's state at `now`.
+    pub(super) fn state(&mut self, now: Time) -> GroupState {
+        let mut state = self.state.clone();
+        let led = self.leadership.map(|(term, _)| term);
+        state.term = self.candidate_term.max(led).unwrap_or_default().get();
         if let Some(observer) = &mut self.observer {
             observer.pass_time(now);
             let status = observer.status();
-            let leader = status.leader.filter(|_| self.asked.is_none());
-            stands.leader = leader.map(|leader| leader.to_string());
-            stands.last = status.last.index.get();
-            // It takes for committed what it began with.
-            stands.commit = status.commit.min(self.rules.commit()).get();
+            let leader = status.leader.filter(|_| self.candidate_term.is_none());
+            state.leader = leader.map(|leader| leader.to_string());
+            state.last = status.last.index.get();
+            // The observer treats its starting point as committed, which it may not be.
+            state.commit = status.commit.min(self.rules.commit()).get();
         }
-        stands
+        state
     }
 
-    /// A message of the group, and what it says.
-    pub(super) fn hear(
+    /// Handles a message of this group.
+    pub(super) fn observe(
         &mut self,
         now: Time,
-        heard: Heard<'_>,
-        said: &Said,
+        envelope: Envelope<'_>,
+        observed: &Observation,
         bytes: &Bytes,
     ) -> Result<Vec<Finding>, WireError> {
-        let findings = match said.kind {
-            _ if said.malformed => Vec::new(),
+        let findings = match observed.kind {
+            _ if observed.malformed => Vec::new(),
             "append_entry" => {
                 let entry = AppendEntry::decode(bytes)?;
-                match said.to.as_deref() {
-                    Some("all") => self.live(now, heard, &entry, bytes),
-                    _ => self.rules.catchup(&entry).into_iter().map(Finding::Broken).collect(),
+                match observed.to.as_deref() {
+                    Some("all") => self.live(now, envelope, &entry, bytes),
+                    _ => self.rules.catchup(&entry).into_iter().map(Finding::Violation).collect(),
                 }
             }
             "vote_request" => {
-                self.asked = self.asked.max(said.term.map(Term::new));
-                self.vote(said, said.from.as_deref())
+                self.candidate_term = self.candidate_term.max(observed.term.map(Term::new));
+                self.vote(observed, observed.from.as_deref())
             }
             "vote_response" if VoteResponse::decode(bytes)?.granted => {
-                self.vote(said, said.to.as_deref())
+                self.vote(observed, observed.to.as_deref())
             }
             _ => Vec::new(),
         };
-        let broken = findings.iter().filter(|finding| matches!(finding, Finding::Broken(_)));
-        self.stands.broken += broken.count() as u64;
+        let broken = findings.iter().filter(|finding| matches!(finding, Finding::Violation(_)));
+        self.state.broken += broken.count() as u64;
         Ok(findings)
     }
 
-    fn vote(&mut self, said: &Said, candidate: Option<&str>) -> Vec<Finding> {
-        let (Some(term), Some(voter), Some(candidate)) = (said.term, &said.from, candidate) else {
+    fn vote(&mut self, observed: &Observation, candidate: Option<&str>) -> Vec<Finding> {
+        let (Some(term), Some(voter), Some(candidate)) = (observed.term, &observed.from, candidate)
+        else {
             return Vec::new();
         };
         let broken = self.rules.vote(Term::new(term), voter, candidate);
-        broken.into_iter().map(Finding::Broken).collect()
+        broken.into_iter().map(Finding::Violation).collect()
     }
 
-    /// An append entry that a leader sends to all.
+    /// Handles an append entry that a leader broadcast.
     fn live(
         &mut self,
         now: Time,
-        heard: Heard<'_>,
+        envelope: Envelope<'_>,
         entry: &AppendEntry,
         bytes: &Bytes,
     ) -> Vec<Finding> {
         let committed = self.rules.commit();
         let mut findings: Vec<_> =
-            self.rules.live(entry).into_iter().map(Finding::Broken).collect();
+            self.rules.live(entry).into_iter().map(Finding::Violation).collect();
         let observer = self.observer.get_or_insert_with(|| {
-            self.stands.first = entry.previous_index.next().get();
+            self.state.first = entry.previous_index.next().get();
             Observer::begin(now, &self.name, entry)
         });
-        match observer.hear(now, heard, bytes) {
-            Verdict::Fine => {}
+        match observer.observe(now, envelope, bytes) {
+            Verdict::Accepted => {}
             Verdict::Refused(what) => {
-                findings.push(Finding::Broken(Broken { rule: "refused", what }));
+                findings.push(Finding::Violation(Violation { rule: "refused", what }));
             }
-            Verdict::Lacks => {
+            Verdict::Gap => {
                 let (first, last) = (observer.status().last.index.next(), entry.previous_index);
                 if first <= last {
-                    self.stands.lacks += last.since(first) + 1;
-                    findings.push(Finding::Lacks(first, last));
+                    self.state.lacks += last.since(first) + 1;
+                    findings.push(Finding::Gap(first, last));
                 }
-                self.rules.forget_behind(committed);
+                self.rules.forget_after(committed);
                 *observer = Observer::begin(now, &self.name, entry);
-                observer.hear(now, heard, bytes);
+                observer.observe(now, envelope, bytes);
             }
         }
         let status = observer.status();
-        let leads = status.leader.map(|leader| (status.term, leader));
-        if leads.is_some() && leads != self.leads {
-            self.stands.elections += u64::from(self.leads.is_some() || self.asked.is_some());
-            self.leads = leads;
-            findings.push(Finding::Leads);
+        let leadership = status.leader.map(|leader| (status.term, leader));
+        if leadership.is_some() && leadership != self.leadership {
+            self.state.elections +=
+                u64::from(self.leadership.is_some() || self.candidate_term.is_some());
+            self.leadership = leadership;
+            findings.push(Finding::NewLeader);
         }
-        self.asked = None;
+        self.candidate_term = None;
         findings
     }
 }

@@ -1,13 +1,14 @@
-//! A member that only observes: a node of ours in one group, to which a recording is played.
+//! A jetwake node that follows one recorded group in observer mode.
 //!
-//! It has a disk and a machine that do at once what they are asked to, and nobody hears what it says.
+//! Its simulated disk and state machine complete every command immediately, and its outgoing
+//! messages are discarded.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, Report};
 use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{Event, Opened, Request, SnapshotFound, Standing, TermAndVote};
+use jetwake::event::{Event, Opened, RecoveryStatus, Request, SnapshotFound, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, RequestId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
@@ -16,45 +17,45 @@ use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{AppendEntry, DomainState, PeerState, RaftSnapshot};
 
-use crate::decode::Heard;
+use crate::decode::Envelope;
 
 /// The only group of an observer.
 const GROUP: GroupId = GroupId(0);
-/// Bytes of records that the core keeps; what it applies later lies on the disk.
+/// Bytes of records that the core caches. It loads older records from the simulated disk.
 const CACHE: ByteCount = ByteCount::new(64 * 1024);
 
-/// The node, and its disk.
+/// The node and its simulated disk.
 pub(super) struct Observer {
     node: Node,
-    /// Records that are not applied yet: nobody asks for others.
+    /// The records that are not applied yet. The node never loads any others.
     log: BTreeMap<Index, Bytes>,
-    /// Why it refused what it heard last.
+    /// The reason why the node rejected the last message, if it did.
     refused: Option<String>,
 }
 
-/// What an observer makes of a message.
+/// An observer's verdict on a message.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// It knows all that it needs to.
-    Fine,
-    /// It cannot go on from what it has.
-    Lacks,
-    /// No member would take this, for this reason.
+    /// The observer is up to date.
+    Accepted,
+    /// The observer cannot continue from its current log.
+    Gap,
+    /// Any member would reject the message, for this reason.
     Refused(String),
 }
 
 impl Observer {
-    /// One that has everything before `entry`, as if it had been there.
+    /// Creates an observer whose log already covers everything before `entry`.
     ///
     /// # Panics
-    /// Never: a group without members is one that a node may wait to be added to.
+    /// Never: a group without members is valid for a node that is waiting to be added.
     pub(super) fn begin(now: Time, group: &GroupName, entry: &AppendEntry) -> Self {
-        // A leader is taken for gone when everybody would.
+        // Time out the leader only when every member would have: at the maximum election timeout.
         let usual = Timers::default();
         let election_min = usual.election_max.saturating_sub(Duration::from_millis(1));
         let timers = Timers { election_min, ..usual };
         let limits = Limits { log_cache: CACHE, ..Limits::default() };
-        // Who belongs to the group its log tells, if the recording reaches back to that.
+        // The members come from the log, if the recording includes them.
         let kind = GroupKind::Plain;
         let config = Config {
             name: "observer".into(),
@@ -64,7 +65,7 @@ impl Observer {
             timers,
             groups: vec![GroupConfig { name: group.clone(), members: Vec::new(), kind }],
         };
-        let node = Node::new(config).expect("a plain group of a sound name");
+        let node = Node::new(config).expect("a plain group with a valid name");
         let mut observer = Self { node, log: BTreeMap::new(), refused: None };
         let disk = disk_before(group, entry);
         observer.handle(now, Event::Opened { group: GROUP, disk });
@@ -73,32 +74,37 @@ impl Observer {
         observer
     }
 
-    /// A message on one of the group's subjects.
-    pub(super) fn hear(&mut self, now: Time, heard: Heard<'_>, payload: &Bytes) -> Verdict {
+    /// Handles a message on one of the group's subjects.
+    pub(super) fn observe(
+        &mut self,
+        now: Time,
+        envelope: Envelope<'_>,
+        payload: &Bytes,
+    ) -> Verdict {
         self.pass_time(now);
         self.refused = None;
-        let subject = Subject::from(heard.subject.to_owned());
-        let reply = (!heard.reply.is_empty()).then(|| Subject::from(heard.reply.to_owned()));
+        let subject = Subject::from(envelope.subject.to_owned());
+        let reply = (!envelope.reply.is_empty()).then(|| Subject::from(envelope.reply.to_owned()));
         let payload = payload.clone();
         self.handle(now, Event::Received { from: None, subject, reply, payload });
         let status = self.status();
         match self.refused.take() {
             Some(why) => Verdict::Refused(why),
-            // It stands aside if a leader contradicts what it took for committed, such as the record that
-            // it began with. Whether that was committed is for the rules to say.
-            None if status.catching_up || status.aside.is_some() => Verdict::Lacks,
-            None => Verdict::Fine,
+            // The node halts if a leader contradicts a record that it assumed to be committed, such
+            // as its starting point. The rules decide whether that record really was committed.
+            None if status.catching_up || status.aside.is_some() => Verdict::Gap,
+            None => Verdict::Accepted,
         }
     }
 
-    /// Nothing was heard until now: a leader that is silent for too long leads no more.
+    /// Advances the clock to `now`, so that a silent leader times out.
     pub(super) fn pass_time(&mut self, now: Time) {
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
         }
     }
 
-    /// How the group stands.
+    /// The group's status as the observer sees it.
     pub(super) fn status(&self) -> Status {
         self.node.status(GROUP).unwrap_or_default()
     }
@@ -140,9 +146,9 @@ impl Observer {
     }
 }
 
-/// The disk of a member that has all before this entry, and has applied it.
+/// The disk state of a member that has stored and applied everything before `entry`.
 fn disk_before(group: &GroupName, entry: &AppendEntry) -> Opened {
-    let standing = Standing::Whole;
+    let standing = RecoveryStatus::Whole;
     if entry.previous_index == Index::ZERO {
         return Opened { standing, ..Opened::default() };
     }

@@ -1,7 +1,7 @@
-//! The copy of a stream on our own disk: what a majority of the servers had at each sequence.
+//! The local copy of a stream: for each sequence, the message that a majority of the servers had.
 //!
-//! It is a store as nodes have it, with its checksums, of a stream that never lets a message go. Beside
-//! the messages stands whose they are, and how far each server was compared.
+//! The copy uses a node's checksummed message store, and never deletes a message. A manifest stored
+//! with the messages identifies the stream and records how far each server was compared.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs;
@@ -17,38 +17,38 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::ShadowError;
 use crate::disk::Disk;
 
-/// Bytes that are gathered before they are written.
-const BLOCK: usize = 1 << 20;
-/// Messages of one read.
-const READ: usize = 1024;
-/// The store inside the folder: a node's folder has none of this name.
-const INSIDE: &str = "shadow";
+/// Bytes to buffer before a write.
+const BLOCK_BYTES: usize = 1 << 20;
+/// Maximum messages per read.
+const READ_MESSAGES: usize = 1024;
+/// The subdirectory that holds the store. A node's data directory has none of this name.
+const STORE_DIR: &str = "shadow";
 const GROUP: GroupId = GroupId(0);
 
-/// Whose copy it is, and how far it was compared.
+/// Identifies the copied stream and records the progress of the comparison.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Book {
+pub(super) struct Manifest {
     /// The stream's name.
     pub(super) stream: String,
-    /// When the stream was made, in nanoseconds since 1970.
+    /// The stream's creation time, in nanoseconds since 1970.
     pub(super) created: i64,
-    /// Up to where each server's replica was compared.
+    /// The last compared sequence of each server.
     pub(super) compared: BTreeMap<String, Sequence>,
 }
 
-/// The copy, open for one process.
+/// An open copy. Only one process can open it at a time.
 pub(super) struct Copy {
-    folder: PathBuf,
+    dir: PathBuf,
     disk: Disk,
     events: UnboundedReceiver<Event>,
     mark: StoreMark,
-    /// The last number that something was asked with, and whether all that was asked is on disk.
-    asked: u64,
+    /// The id of the last disk command.
+    last_id: u64,
     is_saved: bool,
     block: BytesMut,
     places: Vec<Place>,
-    book: Option<Book>,
-    /// What was read last, behind the sequence that was wanted last.
+    manifest: Option<Manifest>,
+    /// Read-ahead buffer: messages from `wanted`, the last sequence looked up, onwards.
     read: VecDeque<StoredMessage>,
     wanted: Sequence,
 }
@@ -58,87 +58,88 @@ fn failed(why: impl std::fmt::Display) -> ShadowError {
 }
 
 impl Copy {
-    /// Opens the folder, and makes it if it is not there.
-    pub(super) fn open(folder: &Path) -> Result<Self, ShadowError> {
-        let inside = folder.join(INSIDE);
-        let is_used = fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some());
-        if is_used && !inside.is_dir() {
-            return Err(failed(format_args!("{}: has files of something else", folder.display())));
+    /// Opens the copy in `dir`, and creates it if it does not exist.
+    pub(super) fn open(dir: &Path) -> Result<Self, ShadowError> {
+        let store_dir = dir.join(STORE_DIR);
+        let is_used = fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some());
+        if is_used && !store_dir.is_dir() {
+            return Err(failed(format_args!("{}: not empty and not a shadow copy", dir.display())));
         }
-        let name = GroupName::new(INSIDE).map_err(failed)?;
+        let name = GroupName::new(STORE_DIR).map_err(failed)?;
         let (report, events) = unbounded_channel();
-        // Nobody hears of what happens after the end.
-        let opened = Disk::open(&inside, &[name], move |event| drop(report.send(event)));
+        // Events after the copy is dropped have no receiver.
+        let opened = Disk::open(&store_dir, &[name], move |event| drop(report.send(event)));
         let (disk, mut opened) = opened.map_err(failed)?;
         let opened = opened.pop().unwrap_or_default();
         if let Some(damaged) = opened.damage.first() {
             return Err(failed(damaged.damage()));
         }
-        let book = opened.configured.map(|book| serde_json::from_slice(&book)).transpose();
+        let manifest =
+            opened.configured.map(|manifest| serde_json::from_slice(&manifest)).transpose();
         Ok(Self {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             disk,
             events,
             mark: opened.store.unwrap_or_default(),
-            asked: 0,
+            last_id: 0,
             is_saved: false,
             block: BytesMut::new(),
             places: Vec::new(),
-            book: book.map_err(failed)?,
+            manifest: manifest.map_err(failed)?,
             read: VecDeque::new(),
             wanted: Sequence::MAX,
         })
     }
 
-    /// Opens a folder that has the copy of a stream.
-    pub(super) fn existing(folder: &Path, stream: &str) -> Result<Self, ShadowError> {
-        if !folder.join(INSIDE).is_dir() {
-            return Err(ShadowError::NoCopy(folder.to_owned()));
+    /// Opens an existing copy of `stream`.
+    pub(super) fn existing(dir: &Path, stream: &str) -> Result<Self, ShadowError> {
+        if !dir.join(STORE_DIR).is_dir() {
+            return Err(ShadowError::NoCopy(dir.to_owned()));
         }
-        let copy = Self::open(folder)?;
+        let copy = Self::open(dir)?;
         copy.check(stream)?;
         Ok(copy)
     }
 
     fn check(&self, stream: &str) -> Result<(), ShadowError> {
-        match self.book.as_ref().filter(|book| book.stream != stream) {
-            Some(Book { stream: other, .. }) => {
-                Err(failed(format_args!("{}: is one of stream {other:?}", self.folder.display())))
+        match self.manifest.as_ref().filter(|manifest| manifest.stream != stream) {
+            Some(Manifest { stream: other, .. }) => {
+                Err(failed(format_args!("{}: belongs to stream {other:?}", self.dir.display())))
             }
             None => Ok(()),
         }
     }
 
-    /// Takes it for the copy of this stream, and says up to where each server was compared.
+    /// Assigns the copy to this stream, and returns the last compared sequence of each server.
     ///
     /// # Errors
-    /// If it is the copy of another stream, if only of one that had the same name before.
+    /// If the copy belongs to another stream, including an earlier stream of the same name.
     pub(super) fn claim(
         &mut self,
         stream: &str,
         created: i64,
     ) -> Result<BTreeMap<String, Sequence>, ShadowError> {
         self.check(stream)?;
-        match &self.book {
-            Some(book) if book.created != created => Err(failed(format_args!(
-                "{}: is one of an earlier stream {stream:?}, which was deleted since",
-                self.folder.display()
+        match &self.manifest {
+            Some(manifest) if manifest.created != created => Err(failed(format_args!(
+                "{}: belongs to an earlier stream {stream:?} that was deleted",
+                self.dir.display()
             ))),
-            Some(book) => Ok(book.compared.clone()),
+            Some(manifest) => Ok(manifest.compared.clone()),
             None => {
                 let (stream, compared) = (stream.to_owned(), BTreeMap::new());
-                self.book = Some(Book { stream, created, compared });
+                self.manifest = Some(Manifest { stream, created, compared });
                 Ok(BTreeMap::new())
             }
         }
     }
 
-    /// The last sequence that it has come to.
+    /// The last sequence in the copy.
     pub(super) const fn last(&self) -> Sequence {
         self.mark.last
     }
 
-    /// Adds a message behind the others; it is on disk after [`save`](Self::save).
+    /// Appends a message. It is durable after [`save`](Self::save).
     pub(super) async fn add(
         &mut self,
         sequence: Sequence,
@@ -152,27 +153,27 @@ impl Copy {
             self.mark.first = sequence;
         }
         self.mark.last = sequence;
-        if self.block.len() >= BLOCK {
+        if self.block.len() >= BLOCK_BYTES {
             self.store_block();
             self.sync().await?;
         }
         Ok(())
     }
 
-    /// Makes sure that all that was added is on disk, and how far each server was compared.
+    /// Makes all added messages and the progress of each server durable.
     pub(super) async fn save(
         &mut self,
         compared: &BTreeMap<String, Sequence>,
     ) -> Result<(), ShadowError> {
-        let Some(book) = &mut self.book else { return Ok(()) };
-        if self.is_saved && book.compared == *compared {
+        let Some(manifest) = &mut self.manifest else { return Ok(()) };
+        if self.is_saved && manifest.compared == *compared {
             return Ok(());
         }
         self.is_saved = false;
-        book.compared.clone_from(compared);
-        let book = serde_json::to_vec(book).map_err(failed)?;
+        manifest.compared.clone_from(compared);
+        let manifest = serde_json::to_vec(manifest).map_err(failed)?;
         self.store_block();
-        self.store(StoreChange::Configure(book.into()));
+        self.store(StoreChange::Configure(manifest.into()));
         self.sync().await?;
         self.is_saved = true;
         Ok(())
@@ -186,13 +187,13 @@ impl Copy {
     }
 
     fn store(&mut self, change: StoreChange) {
-        self.asked += 1;
-        let (id, mark) = (StoreId::new(self.asked), self.mark);
+        self.last_id += 1;
+        let (id, mark) = (StoreId::new(self.last_id), self.mark);
         self.disk.perform(Command::Store { id, group: GROUP, change, mark });
     }
 
     async fn sync(&mut self) -> Result<(), ShadowError> {
-        let last = StoreId::new(self.asked);
+        let last = StoreId::new(self.last_id);
         self.disk.perform(Command::SyncStore { group: GROUP, through: last });
         loop {
             match self.next().await? {
@@ -203,7 +204,7 @@ impl Copy {
         }
     }
 
-    /// The message that it has at a sequence; it is quick if sequences are asked for in order.
+    /// Returns the message at `sequence`, if any. Lookups in ascending order are fast.
     pub(super) async fn at(&mut self, sequence: Sequence) -> Result<Option<Bytes>, ShadowError> {
         if sequence <= self.wanted {
             self.read.clear();
@@ -220,15 +221,22 @@ impl Copy {
         Ok(found.map(|found| found.record.clone()))
     }
 
-    /// The next messages from a sequence on, as many as are read at once.
+    /// Reads one batch of messages, starting at `first`.
     pub(super) async fn read_from(
         &mut self,
         first: Sequence,
     ) -> Result<Vec<StoredMessage>, ShadowError> {
-        let (last, bytes) = (self.mark.last, ByteCount::new(BLOCK as u64));
-        self.asked += 1;
-        let id = LoadId::new(self.asked);
-        self.disk.perform(Command::Read { id, group: GROUP, first, last, messages: READ, bytes });
+        let (last, bytes) = (self.mark.last, ByteCount::new(BLOCK_BYTES as u64));
+        self.last_id += 1;
+        let id = LoadId::new(self.last_id);
+        self.disk.perform(Command::Read {
+            id,
+            group: GROUP,
+            first,
+            last,
+            messages: READ_MESSAGES,
+            bytes,
+        });
         loop {
             match self.next().await? {
                 Event::Read { load, messages, .. } if load == id => return Ok(messages),
@@ -244,6 +252,6 @@ impl Copy {
     }
 
     async fn next(&mut self) -> Result<Event, ShadowError> {
-        self.events.recv().await.ok_or_else(|| failed("the disk's threads ended"))
+        self.events.recv().await.ok_or_else(|| failed("the disk threads stopped"))
     }
 }

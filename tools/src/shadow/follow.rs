@@ -1,7 +1,7 @@
-//! Follows a stream on all of its servers, which come and go.
+//! Compares a stream continuously on all of its servers, as they leave and return.
 //!
-//! A message that is deleted between two readings looks like a difference, so one counts only when it is
-//! found again a moment later.
+//! A message that is deleted between the reads of two replicas looks like a divergence. A
+//! divergence is therefore reported only if a second read, a moment later, confirms it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -15,64 +15,64 @@ use super::compare::{Divergence, Ranges, Versions, majority};
 use super::copy::Copy;
 use super::replica::Replicas;
 use super::source::{Members, Source};
-use super::{News, ShadowError, Summary};
+use super::{ShadowError, ShadowEvent, Summary};
 
-/// How long a message that is deleted on one server may be there on another.
+/// The time allowed for a deletion to reach all servers.
 const SETTLE: Duration = Duration::from_secs(2);
-/// How long to wait when no server has anything new.
+/// The pause after a fetch in which no server had new messages.
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a server may have less than the others while nothing new comes.
-const BEHIND: Duration = Duration::from_secs(10);
-/// How often to look which servers there are, and to save how far they are compared.
-const LOOK: Duration = Duration::from_secs(3);
-/// Differences that wait to be looked at again.
-const SUSPECTS: usize = 1_000;
-/// How the copy is named beside servers.
+/// How long a server may lag behind the others while no new messages arrive.
+const LAG_TIMEOUT: Duration = Duration::from_secs(10);
+/// The interval for checking the set of servers and saving progress.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+/// The number of unconfirmed divergences that triggers an immediate recheck.
+const MAX_SUSPECTS: usize = 1_000;
+/// The name of the local copy in a list of servers.
 const COPY: &str = "the copy";
 
-/// A comparison that runs.
-pub(super) struct Follower<T> {
+/// A running comparison.
+pub(super) struct Comparator<T> {
     source: Source,
     copy: Option<Copy>,
-    /// Takes what there is to tell.
-    tell: T,
+    /// The callback for events.
+    report: T,
     summary: Summary,
-    /// Up to where each server's replica was compared.
+    /// The last compared sequence of each server.
     compared: BTreeMap<String, Sequence>,
-    /// Those that are read now, and what was looked at last of them.
+    /// The servers that are being read, and the last sequence compared among them.
     servers: BTreeSet<String>,
     reached: Sequence,
-    /// How many servers keep the stream.
+    /// The number of servers that have a replica of the stream.
     members: usize,
-    /// Differences that were seen once, and since when there are any.
+    /// Unconfirmed divergences, and the time when the first was found.
     suspects: Ranges,
     suspected: Instant,
-    /// Differences that are sure, and not told yet.
+    /// Confirmed divergences that are not reported yet.
     found: Ranges,
-    /// Servers that lack the end of the stream: nobody waits for them any more.
-    left_out: BTreeSet<String>,
+    /// Servers that are missing the end of the stream. The comparison no longer waits for them.
+    excluded: BTreeSet<String>,
 }
 
-/// Why a comparison of the same servers came to its end.
+/// The reason why the comparison of one set of servers ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Ended {
-    /// All is compared that was to be.
+    /// Everything that was requested is compared.
     All,
-    /// Others are to be compared now.
+    /// The set of servers changed.
     OtherServers,
 }
 
-impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
+impl<T: FnMut(&ShadowEvent) -> io::Result<()>> Comparator<T> {
     pub(super) fn new(
         source: Source,
         copy: Option<Copy>,
         compared: BTreeMap<String, Sequence>,
-        tell: T,
+        report: T,
     ) -> Self {
         Self {
             source,
             copy,
-            tell,
+            report,
             summary: Summary::default(),
             compared,
             servers: BTreeSet::new(),
@@ -81,11 +81,11 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
             suspects: Ranges::default(),
             suspected: Instant::now(),
             found: Ranges::default(),
-            left_out: BTreeSet::new(),
+            excluded: BTreeSet::new(),
         }
     }
 
-    /// Compares until all up to a sequence is compared, or until `stop` comes true.
+    /// Compares through the sequence `until`, if given, or until `stop` completes.
     pub(super) async fn run(
         mut self,
         until: Option<Sequence>,
@@ -93,61 +93,61 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
     ) -> Result<Summary, ShadowError> {
         let ended = tokio::select! {
             ended = self.follow(until) => ended,
-            () = stop => self.look_at_the_last().await,
+            () = stop => self.recheck_before_stop().await,
         };
-        self.note();
-        let told = self.tell_found();
+        self.advance_progress();
+        let reported = self.report_found();
         let saved = self.save().await;
-        self.source.forget_all().await;
-        ended.and(told).and(saved)?;
+        self.source.delete_consumers().await;
+        ended.and(reported).and(saved)?;
         Ok(self.summary)
     }
 
-    /// Compares again and again, as servers come and go.
+    /// Compares, and restarts whenever the set of servers changes.
     async fn follow(&mut self, until: Option<Sequence>) -> Result<(), ShadowError> {
-        let mut replicas = self.meet().await?;
+        let mut replicas = self.open_replicas().await?;
         loop {
             let ended = self.compare(&mut replicas, until).await;
-            self.note();
-            self.tell_found()?;
-            self.source.forget_all().await;
+            self.advance_progress();
+            self.report_found()?;
+            self.source.delete_consumers().await;
             match ended {
                 Ok(Ended::All) => return Ok(()),
                 Ok(Ended::OtherServers) => {}
-                Err(ShadowError::Unread(why)) => (self.tell)(&News::Waits { why })?,
+                Err(ShadowError::Unread(why)) => (self.report)(&ShadowEvent::Waits { why })?,
                 Err(error) => return Err(error),
             }
-            replicas = self.meet_again().await?;
+            replicas = self.reopen_replicas().await?;
         }
     }
 
-    /// Finds the servers' replicas, to be read from where one of them was not compared.
-    async fn meet(&mut self) -> Result<Replicas, ShadowError> {
-        let Members { there, away } = self.source.members().await?;
-        let servers: BTreeSet<_> = there.difference(&self.left_out).cloned().collect();
+    /// Opens the available replicas at the first sequence that is not compared on all of them.
+    async fn open_replicas(&mut self) -> Result<Replicas, ShadowError> {
+        let Members { available, away } = self.source.members().await?;
+        let servers: BTreeSet<_> = available.difference(&self.excluded).cloned().collect();
         let compared = servers.iter().map(|name| self.compared.get(name).copied());
         let reached = compared.map(Option::unwrap_or_default).min().unwrap_or_default();
         let replicas = Replicas::find(&self.source, &servers, reached.next()).await?;
-        self.members = there.len() + away.len();
+        self.members = available.len() + away.len();
         self.suspects = Ranges::default();
         self.reached = reached;
         if self.servers != servers {
-            let away = away.union(&self.left_out).cloned().collect();
+            let away = away.union(&self.excluded).cloned().collect();
             let (read, from) = (servers.iter().cloned().collect(), reached.next());
-            (self.tell)(&News::Compares { servers: read, away, from })?;
+            (self.report)(&ShadowEvent::Compares { servers: read, away, from })?;
             self.servers = servers;
         }
         Ok(replicas)
     }
 
-    /// The same, once servers answer: they may be about to start.
-    async fn meet_again(&mut self) -> Result<Replicas, ShadowError> {
+    /// Retries [`open_replicas`](Self::open_replicas) until servers respond; they may be starting.
+    async fn reopen_replicas(&mut self) -> Result<Replicas, ShadowError> {
         let begun = Instant::now();
         loop {
-            match self.meet().await {
+            match self.open_replicas().await {
                 Err(ShadowError::Unread(_) | ShadowError::NoJetStream) => {}
-                Err(ShadowError::NoStream(_)) if begun.elapsed() < BEHIND => {}
-                met => return met,
+                Err(ShadowError::NoStream(_)) if begun.elapsed() < LAG_TIMEOUT => {}
+                opened => return opened,
             }
             sleep(SETTLE).await;
         }
@@ -158,53 +158,54 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         replicas: &mut Replicas,
         until: Option<Sequence>,
     ) -> Result<Ended, ShadowError> {
-        let (mut quiet, mut looked) = (Instant::now(), Instant::now());
+        let (mut quiet, mut checked) = (Instant::now(), Instant::now());
         loop {
-            let came = replicas.fetch().await?;
+            let fetched = replicas.fetch().await?;
             while let Some((sequence, versions)) = replicas.next() {
                 self.take(sequence, &versions, replicas.servers()).await?;
             }
             let suspects = self.suspects.all().len();
-            if suspects >= SUSPECTS || suspects > 0 && self.suspected.elapsed() > SETTLE {
-                self.look_again().await?;
+            if suspects >= MAX_SUSPECTS || suspects > 0 && self.suspected.elapsed() > SETTLE {
+                self.recheck().await?;
             }
-            let is_even = came == 0 && replicas.behind().is_none();
+            let is_even = fetched == 0 && replicas.behind().is_none();
             let all = until.is_some_and(|until| replicas.passed() >= until || is_even);
             if all && self.suspects.all().is_empty() {
                 return Ok(Ended::All);
             }
-            if came > 0 {
+            if fetched > 0 {
                 quiet = Instant::now();
             } else if let Some(behind) = replicas.behind()
-                && quiet.elapsed() > BEHIND
+                && quiet.elapsed() > LAG_TIMEOUT
             {
-                // Or the last messages were deleted before all had handed them out.
+                // Recheck first: the last messages may have been deleted before every server sent
+                // them.
                 self.suspects.add(behind);
-                self.look_again().await?;
+                self.recheck().await?;
                 return Ok(Ended::OtherServers);
             }
-            if came == 0 || looked.elapsed() > LOOK {
-                self.note();
-                self.tell_found()?;
+            if fetched == 0 || checked.elapsed() > CHECK_INTERVAL {
+                self.advance_progress();
+                self.report_found()?;
                 self.save().await?;
             }
-            if looked.elapsed() > LOOK {
-                looked = Instant::now();
-                let there = self.source.members().await?.there;
-                if there.difference(&self.left_out).any(|name| !self.servers.contains(name)) {
+            if checked.elapsed() > CHECK_INTERVAL {
+                checked = Instant::now();
+                let available = self.source.members().await?.available;
+                if available.difference(&self.excluded).any(|name| !self.servers.contains(name)) {
                     return Ok(Ended::OtherServers);
                 }
             }
-            if !self.left_out.is_disjoint(&self.servers) {
+            if !self.excluded.is_disjoint(&self.servers) {
                 return Ok(Ended::OtherServers);
             }
-            if came == 0 {
+            if fetched == 0 {
                 sleep(PAUSE).await;
             }
         }
     }
 
-    /// Looks at what the servers have at one sequence.
+    /// Compares the servers' versions of one sequence.
     async fn take(
         &mut self,
         sequence: Sequence,
@@ -231,7 +232,7 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         }
     }
 
-    /// Puts into the copy what most servers have, or holds it against what the copy has.
+    /// Adds the majority's version to the copy, or compares it with the version in the copy.
     async fn keep(
         &mut self,
         sequence: Sequence,
@@ -247,8 +248,8 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
             Some(held) if held != *record => {
                 let have =
                     servers.iter().zip(versions).filter(|(_, has)| has.as_ref() == Some(record));
-                let most = have.map(|(server, _)| server.clone()).collect();
-                let (versions, missing) = (vec![most, vec![COPY.to_owned()]], Vec::new());
+                let agreeing = have.map(|(server, _)| server.clone()).collect();
+                let (versions, missing) = (vec![agreeing, vec![COPY.to_owned()]], Vec::new());
                 self.found.add(Divergence { first: sequence, last: sequence, versions, missing });
             }
             _ => self.found.end(),
@@ -256,8 +257,8 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         Ok(())
     }
 
-    /// Reads anew where the servers differed, and keeps what still differs.
-    async fn look_again(&mut self) -> Result<(), ShadowError> {
+    /// Reads the unconfirmed ranges again, and confirms those that still differ.
+    async fn recheck(&mut self) -> Result<(), ShadowError> {
         let suspects = self.suspects.all();
         let (Some(first), Some(last)) = (suspects.first(), suspects.last()) else { return Ok(()) };
         let (first, last) = (first.first, last.last);
@@ -265,7 +266,7 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         let mut quiet = Instant::now();
         self.found.end();
         while replicas.passed() < last {
-            let came = replicas.fetch().await?;
+            let fetched = replicas.fetch().await?;
             while let Some((sequence, versions)) = replicas.next() {
                 let still = Divergence::of(sequence, replicas.servers(), &versions);
                 match still.filter(|_| self.suspects.has(sequence)) {
@@ -273,47 +274,47 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
                     None => self.found.end(),
                 }
             }
-            if came > 0 {
+            if fetched > 0 {
                 quiet = Instant::now();
                 continue;
             }
             match replicas.behind() {
-                // What came after that was deleted everywhere.
+                // The remaining messages were deleted on all servers.
                 None => break,
-                Some(behind) if quiet.elapsed() > BEHIND => {
-                    self.left_out.extend(behind.missing.iter().cloned());
+                Some(behind) if quiet.elapsed() > LAG_TIMEOUT => {
+                    self.excluded.extend(behind.missing.iter().cloned());
                     self.found.add(behind);
                     break;
                 }
                 Some(_) => sleep(PAUSE).await,
             }
         }
-        replicas.leave(&self.source).await;
+        replicas.delete_consumers(&self.source).await;
         self.suspects = Ranges::default();
         Ok(())
     }
 
-    /// Looks at what is not sure yet, before the end.
-    async fn look_at_the_last(&mut self) -> Result<(), ShadowError> {
+    /// Rechecks the unconfirmed divergences before stopping.
+    async fn recheck_before_stop(&mut self) -> Result<(), ShadowError> {
         if !self.suspects.all().is_empty() {
             sleep(SETTLE.saturating_sub(self.suspected.elapsed())).await;
-            // Who cannot be read now is compared from there on the next time.
-            let _ = timeout(BEHIND, self.look_again()).await;
+            // If a server cannot be read now, the next run resumes at the unconfirmed range.
+            let _ = timeout(LAG_TIMEOUT, self.recheck()).await;
         }
         Ok(())
     }
 
-    /// Notes up to where the servers are compared: not beyond what is not sure yet.
-    fn note(&mut self) {
+    /// Advances each server's progress, but not past the first unconfirmed divergence.
+    fn advance_progress(&mut self) {
         let suspect = self.suspects.all().first().map(|suspect| suspect.first.previous());
-        let sure = suspect.map_or(self.reached, |before| before.min(self.reached));
+        let confirmed = suspect.map_or(self.reached, |before| before.min(self.reached));
         for server in &self.servers {
             let compared = self.compared.entry(server.clone()).or_default();
-            *compared = sure.max(*compared);
+            *compared = confirmed.max(*compared);
         }
     }
 
-    /// Saves the copy, and how far it is compared.
+    /// Saves the copy and the progress.
     async fn save(&mut self) -> Result<(), ShadowError> {
         match &mut self.copy {
             Some(copy) => copy.save(&self.compared).await,
@@ -321,11 +322,11 @@ impl<T: FnMut(&News) -> io::Result<()>> Follower<T> {
         }
     }
 
-    /// Tells the differences that are sure.
-    fn tell_found(&mut self) -> Result<(), ShadowError> {
+    /// Reports the confirmed divergences.
+    fn report_found(&mut self) -> Result<(), ShadowError> {
         for divergence in std::mem::take(&mut self.found).all() {
             self.summary.divergences += 1;
-            (self.tell)(&News::Diverges(divergence.clone()))?;
+            (self.report)(&ShadowEvent::Diverges(divergence.clone()))?;
         }
         Ok(())
     }

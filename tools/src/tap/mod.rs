@@ -1,9 +1,10 @@
-//! `jetwake tap`: what a cluster's groups and catchups say, as it happens.
+//! `jetwake tap`: a live view of a cluster's Raft and catchup traffic.
 //!
-//! It listens to `$NRG.>`, `$JSC.>` and the servers' status messages. It publishes only to look up the
-//! group of a stream (`filter.rs`). Of what the leaders of a busy cluster append, it takes a sample, unless
-//! it records. `watch.rs` knows from that how the cluster stands, `view.rs` shows it, `record.rs` keeps the
-//! messages for `jetwake decode --trace` and `jetwake replay`.
+//! The tap subscribes to `$NRG.>`, `$JSC.>` and the servers' status messages. It publishes only to
+//! look up the group of a stream (`filter.rs`). On a busy cluster it samples the append entries,
+//! unless it is recording. `watch.rs` derives the cluster's state from the messages, `view.rs`
+//! displays it, and `record.rs` saves the messages for `jetwake decode --trace` and `jetwake
+//! replay`.
 
 mod filter;
 mod record;
@@ -31,11 +32,11 @@ use record::Recording;
 use view::View;
 use watch::Watch;
 
-/// What a tap listens to that records: everything.
+/// The subjects of a tap that is recording.
 const ALL: [&str; 3] = ["$NRG.>", "$JSC.>", "$SYS.SERVER.*.STATSZ"];
-/// What leaders append, which others hear a part of.
-const APPENDED: &str = "$NRG.AE.>";
-/// What they hear all of.
+/// The subject of append entries, which a tap samples when it is not recording.
+const APPENDS: &str = "$NRG.AE.>";
+/// The remaining subjects, which are never sampled.
 const OTHERS: [&str; 8] = [
     "$NRG.V.>",
     "$NRG.R.>",
@@ -46,68 +47,68 @@ const OTHERS: [&str; 8] = [
     "$JSC.>",
     "$SYS.SERVER.*.STATSZ",
 ];
-/// Bytes that leaders may append in one beat before the tap hears no more of them until the next.
-const ENOUGH: usize = 128 * 1024;
-/// How often the view is made anew.
-const BEAT: Duration = Duration::from_millis(500);
-/// Messages of one subscription that are taken before the next has its turn.
-const TURN: usize = 1024;
-/// How long nothing may be heard at first: servers tell how they stand every ten seconds.
-const SILENCE: Duration = Duration::from_secs(15);
+/// Bytes of append entries after which the tap unsubscribes from them until the next tick.
+const SAMPLE_BYTES: usize = 128 * 1024;
+/// The interval between updates of the view.
+const TICK: Duration = Duration::from_millis(500);
+/// Maximum messages read from one subscription before moving to the next.
+const MAX_BATCH: usize = 1024;
+/// How long to wait for the first message. Servers publish their status every ten seconds.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// How a tap shows what it hears.
+/// The output format of a tap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Show {
-    /// A table that is made anew, with the last lines of the story below it: for terminals.
+    /// For terminals: a table that is redrawn, with the end of the timeline below it.
     Live {
-        /// Whether in colours.
+        /// Whether to use ANSI colours.
         colours: bool,
     },
-    /// The story, a line as it happens, and the table at the end.
+    /// The timeline, one line per event, and the table at the end.
     Story,
-    /// JSON lines: `{"story":…}` as it happens, and `{"state":…}` every second.
+    /// JSON lines: `{"story":…}` for each event, and `{"state":…}` every second.
     Json,
 }
 
-/// What a tap does.
+/// Options for [`run`].
 #[derive(Debug)]
 pub struct TapOptions {
-    /// How to show what is heard.
+    /// The output format.
     pub show: Show,
-    /// Where to keep all messages, for `jetwake decode --trace` and `jetwake replay`.
+    /// A file in which to record all messages, for `jetwake decode --trace` and `jetwake replay`.
     pub record: Option<PathBuf>,
-    /// Only these groups, or the groups of these streams; all if there are none.
+    /// Show only these groups, or the groups of these streams. If empty, show all.
     pub groups: Vec<String>,
 }
 
-/// Why a tap ended.
+/// An error that stops a tap.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum TapError {
-    /// There is no server, or it does not let us in.
+    /// The server is unreachable or rejected the connection.
     #[error(transparent)]
     Nats(#[from] NatsError),
-    /// The server does not let this user listen.
-    #[error("the server does not let this user listen: {}", printable(.0))]
+    /// The user does not have a required permission.
+    #[error("permission denied: {}", printable(.0))]
     Permission(String),
-    /// The connection ended for good.
+    /// The connection closed permanently.
     #[error("the connection to the server ended")]
     Ended,
-    /// Nothing is to be heard.
+    /// No message arrived, so the user is probably not in the system account.
     #[error(
-        "nothing was heard in {} s: this user is not one of the system account, or the server has none",
-        SILENCE.as_secs()
+        "no messages within {} s: the user is not in the system account, or the server has none",
+        STARTUP_TIMEOUT.as_secs()
     )]
     NotSystem,
-    /// There are servers, and nothing replicated.
-    #[error("the servers say that JetStream is not enabled: there is nothing to see")]
+    /// Servers are running, but none has JetStream enabled.
+    #[error("JetStream is not enabled on any server, so there is no traffic to watch")]
     NoJetStream,
     /// The recording cannot be written.
     #[error("{}: {why}", .path.display())]
     Record {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         why: io::Error,
     },
     /// The output failed.
@@ -126,7 +127,7 @@ pub enum TapError {
     },
 }
 
-/// Listens until `stop` comes true.
+/// Runs a tap until `stop` completes.
 ///
 /// # Errors
 /// [`TapError`].
@@ -138,17 +139,17 @@ pub async fn run(
 ) -> Result<(), TapError> {
     let out = &mut JsonEscaper(out);
     let (sender, events) = mpsc::unbounded_channel();
-    let tell = move |event: &Event| drop(sender.send(event.clone()));
-    let client = access.connect("jetwake tap", tell).await?;
+    let on_event = move |event: &Event| drop(sender.send(event.clone()));
+    let client = access.connect("jetwake tap", on_event).await?;
     let recording = options.record.map(Recording::create).transpose()?;
-    let mut hearing = Hearing::start(client, recording.is_some()).await?;
+    let mut subscriptions = Subscriptions::start(client, recording.is_some()).await?;
     let filter = GroupFilter::new(options.groups);
     if filter.needs_lookup() {
-        hearing.look_up_streams().await?;
+        subscriptions.look_up_streams().await?;
     }
     let began = Instant::now();
     let view = View::new(options.show, filter);
-    let mut tap = Tap { watch: Watch::default(), view, recording, began, hearing, events };
+    let mut tap = Tap { watch: Watch::default(), view, recording, began, subscriptions, events };
     let listened = tap.listen(out, stop).await;
     let ended = tap.view.end(out, &tap.watch, tap.began.elapsed());
     if let Some(recording) = &mut tap.recording {
@@ -159,18 +160,18 @@ pub async fn run(
     tap.check_groups()
 }
 
-/// What is listened to now.
+/// The tap's current subscriptions.
 ///
-/// The bytes that leaders append are nearly all that is said in a busy cluster, and to pass them on costs
-/// its servers. So after [`ENOUGH`] of them the tap lets them go until the next beat, and hears the rest. One
-/// that records hears all.
-struct Hearing {
+/// Append entries are nearly all of a busy cluster's traffic, and forwarding them loads the
+/// servers. After [`SAMPLE_BYTES`] of them the tap therefore unsubscribes from that subject until
+/// the next tick. A tap that is recording does not sample.
+struct Subscriptions {
     client: Client,
-    /// What leaders append, unless it is let go. It is read first: others answer it.
-    leaders: Option<Subscriber>,
-    /// These stay: a subscription that ends takes with it what has come and is not read.
+    /// Append entries; `None` while paused. Read first, because the other messages respond to them.
+    appends: Option<Subscriber>,
+    /// These are never paused: unsubscribing discards the messages that are not read yet.
     others: Vec<Subscriber>,
-    /// Whether all is to be heard, however much it is.
+    /// Whether sampling is off.
     all: bool,
     appended: usize,
     /// The inbox for the responses to the stream lookup, if there was one.
@@ -182,15 +183,16 @@ async fn subscribe(client: &Client, subjects: &[&str]) -> Result<Vec<Subscriber>
     try_join_all(subscribed).await.map_err(|_| TapError::Ended)
 }
 
-impl Hearing {
+impl Subscriptions {
     async fn start(client: Client, all: bool) -> Result<Self, TapError> {
         let others = subscribe(&client, if all { &ALL } else { &OTHERS }).await?;
-        let mut hearing = Self { client, leaders: None, others, all, appended: 0, inbox: None };
-        hearing.go_on().await?;
-        Ok(hearing)
+        let mut subscriptions =
+            Self { client, appends: None, others, all, appended: 0, inbox: None };
+        subscriptions.resume().await?;
+        Ok(subscriptions)
     }
 
-    /// Asks all servers for the groups of their streams.
+    /// Requests the groups of all streams from every server.
     async fn look_up_streams(&mut self) -> Result<(), TapError> {
         let inbox = self.inbox.insert(self.client.new_inbox());
         self.others.extend(subscribe(&self.client, &[inbox]).await?);
@@ -206,23 +208,24 @@ impl Hearing {
     }
 
     fn subscribers(&mut self) -> impl Iterator<Item = &mut Subscriber> {
-        self.leaders.iter_mut().chain(&mut self.others)
+        self.appends.iter_mut().chain(&mut self.others)
     }
 
-    /// The next message; none if the connection ended for good.
+    /// Returns the next message, or `None` if the connection closed permanently.
     async fn next(&mut self) -> Option<Message> {
         select_all(self.subscribers().map(StreamExt::next)).await.0
     }
 
-    /// Hears no more of what leaders append until [`go_on`](Self::go_on), if that was enough.
-    fn rest(&mut self) -> bool {
-        self.appended > ENOUGH && self.leaders.take().is_some()
+    /// Unsubscribes from append entries until [`resume`](Self::resume) if the sample is complete.
+    /// Returns whether it did.
+    fn pause_if_sampled(&mut self) -> bool {
+        self.appended > SAMPLE_BYTES && self.appends.take().is_some()
     }
 
-    async fn go_on(&mut self) -> Result<(), TapError> {
+    async fn resume(&mut self) -> Result<(), TapError> {
         self.appended = 0;
-        if !self.all && self.leaders.is_none() {
-            self.leaders = subscribe(&self.client, &[APPENDED]).await?.pop();
+        if !self.all && self.appends.is_none() {
+            self.appends = subscribe(&self.client, &[APPENDS]).await?.pop();
         }
         Ok(())
     }
@@ -233,7 +236,7 @@ struct Tap {
     view: View,
     recording: Option<Recording>,
     began: Instant,
-    hearing: Hearing,
+    subscriptions: Subscriptions,
     events: mpsc::UnboundedReceiver<Event>,
 }
 
@@ -244,58 +247,58 @@ impl Tap {
         stop: impl Future<Output = ()>,
     ) -> Result<(), TapError> {
         let mut stop = pin!(stop);
-        let mut beat = tokio::time::interval(BEAT);
+        let mut tick = tokio::time::interval(TICK);
         loop {
             let message = tokio::select! {
                 () = &mut stop => return Ok(()),
                 event = self.events.recv() => {
-                    self.happened(out, event.ok_or(TapError::Ended)?)?;
+                    self.handle_event(out, event.ok_or(TapError::Ended)?)?;
                     continue;
                 }
-                _ = beat.tick() => {
-                    self.beat(out)?;
-                    self.hearing.go_on().await?;
+                _ = tick.tick() => {
+                    self.tick(out)?;
+                    self.subscriptions.resume().await?;
                     continue;
                 }
-                message = self.hearing.next() => message,
+                message = self.subscriptions.next() => message,
             };
-            self.hear(out, &message.ok_or(TapError::Ended)?)?;
-            self.hear_what_is_there(out)?;
-            self.watch.counts.sampled += u64::from(self.hearing.rest());
+            self.observe(out, &message.ok_or(TapError::Ended)?)?;
+            self.drain_buffered(out)?;
+            self.watch.counts.sampled += u64::from(self.subscriptions.pause_if_sampled());
         }
     }
 
-    /// Takes what came meanwhile, each subscription in turn.
-    fn hear_what_is_there(&mut self, out: &mut impl Write) -> Result<(), TapError> {
-        for place in 0..self.hearing.subscribers().count() {
-            for _ in 0..TURN {
-                let subscriber = self.hearing.subscribers().nth(place);
+    /// Handles the messages that are already buffered, one subscription at a time.
+    fn drain_buffered(&mut self, out: &mut impl Write) -> Result<(), TapError> {
+        for place in 0..self.subscriptions.subscribers().count() {
+            for _ in 0..MAX_BATCH {
+                let subscriber = self.subscriptions.subscribers().nth(place);
                 let message = subscriber.and_then(|subscriber| subscriber.next().now_or_never());
                 let Some(Some(message)) = message else { break };
-                self.hear(out, &message)?;
+                self.observe(out, &message)?;
             }
         }
         Ok(())
     }
 
-    fn hear(&mut self, out: &mut impl Write, message: &Message) -> Result<(), TapError> {
+    fn observe(&mut self, out: &mut impl Write, message: &Message) -> Result<(), TapError> {
         let us = self.now();
-        if self.hearing.inbox.as_deref() == Some(&*message.subject) {
+        if self.subscriptions.inbox.as_deref() == Some(&*message.subject) {
             self.view.filter.learn(&message.payload);
             return Ok(());
         }
         if message.subject.starts_with("$SYS.") {
-            self.watch.hear_status(&message.payload);
+            self.watch.observe_status(&message.payload);
             return Ok(());
         }
-        if message.subject.starts_with(APPENDED.trim_end_matches('>')) {
-            self.hearing.appended += message.payload.len();
+        if message.subject.starts_with(APPENDS.trim_end_matches('>')) {
+            self.subscriptions.appended += message.payload.len();
         }
         if let Some(recording) = &mut self.recording {
             recording.add(us, message)?;
         }
-        if let Some(said) = self.watch.hear(us, message) {
-            self.view.story(out, us, &said)?;
+        if let Some(observed) = self.watch.observe(us, message) {
+            self.view.story(out, us, &observed)?;
         }
         Ok(())
     }
@@ -304,45 +307,47 @@ impl Tap {
         u64::try_from(self.began.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Something became of the connection.
-    fn happened(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
-        let news = match event {
-            Event::ServerError(ServerError::Other(why)) if self.hearing.concerns_lookup(&why) => {
+    /// Handles a connection event.
+    fn handle_event(&mut self, out: &mut impl Write, event: Event) -> Result<(), TapError> {
+        let text = match event {
+            Event::ServerError(ServerError::Other(why))
+                if self.subscriptions.concerns_lookup(&why) =>
+            {
                 format!("cannot look up streams by name: {why}")
             }
             Event::ServerError(ServerError::Other(why)) if why.contains("ermissions") => {
                 return Err(TapError::Permission(why));
             }
             Event::ServerError(ServerError::AuthorizationViolation) => {
-                return Err(TapError::Permission("it no longer knows the user".into()));
+                return Err(TapError::Permission("the server no longer accepts the user".into()));
             }
             Event::SlowConsumer(_) => {
                 self.watch.counts.missed += 1;
                 return Ok(());
             }
             Event::Connected => "connected to a server of the cluster".to_owned(),
-            Event::Disconnected => "lost the server, and tries again".to_owned(),
+            Event::Disconnected => "disconnected; reconnecting".to_owned(),
             Event::Closed => return Err(TapError::Ended),
             other => other.to_string(),
         };
         let us = self.now();
-        Ok(self.view.note(out, us, &news)?)
+        Ok(self.view.note(out, us, &text)?)
     }
 
-    fn beat(&mut self, out: &mut impl Write) -> Result<(), TapError> {
+    fn tick(&mut self, out: &mut impl Write) -> Result<(), TapError> {
         let elapsed = self.began.elapsed();
-        self.watch.beat(self.now());
+        self.watch.tick(self.now());
         if let Some(recording) = &mut self.recording {
             recording.flush()?;
         }
-        if elapsed > SILENCE {
+        if elapsed > STARTUP_TIMEOUT {
             match (self.watch.counts.messages, self.watch.servers()) {
                 (0, 0) => return Err(TapError::NotSystem),
                 (0, _) if !self.watch.has_jetstream() => return Err(TapError::NoJetStream),
                 _ => self.check_groups()?,
             }
         }
-        Ok(self.view.beat(out, &self.watch, elapsed)?)
+        Ok(self.view.tick(out, &self.watch, elapsed)?)
     }
 
     /// Fails if a selected group has sent nothing. A live group sends heartbeats or vote requests.

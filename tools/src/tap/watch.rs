@@ -1,6 +1,6 @@
-//! How a cluster stands, from what its members say: groups, leaders, who is behind, catchups.
+//! Derives a cluster's state from its traffic: groups, leaders, follower lag and catchups.
 //!
-//! Everything is bounded: of groups and catchups that came first the tap forgets once others come.
+//! Memory is limited: at the limit, the oldest groups and catchups are evicted.
 
 use std::collections::BTreeMap;
 
@@ -8,23 +8,23 @@ use async_nats::Message;
 use jetwake::ids::PeerId;
 use serde::{Deserialize, Serialize};
 
-use crate::decode::{Bounded, Exchange, Heard, Said, UNKNOWN};
+use crate::decode::{BoundedMap, Envelope, Exchange, Observation, UNKNOWN};
 
-/// Microseconds that a catchup which has ended is still shown.
-const SHOWN: u64 = 10_000_000;
-/// Microseconds of silence after which a catchup counts as given up.
-const GIVEN_UP: u64 = 30_000_000;
-/// Members of one group that are remembered.
-const MEMBERS: usize = 64;
-/// Servers whose names are remembered.
-const SERVERS: usize = 1024;
+/// Microseconds for which a finished catchup is still shown.
+const FINISHED_SHOWN_US: u64 = 10_000_000;
+/// Microseconds without a message after which a catchup counts as abandoned.
+const ABANDONED_AFTER_US: u64 = 30_000_000;
+/// Maximum members tracked per group.
+const MAX_MEMBERS: usize = 64;
+/// Maximum server names tracked.
+const MAX_SERVERS: usize = 1024;
 
-/// What was heard so far.
+/// The cluster state observed so far.
 pub(super) struct Watch {
     exchange: Exchange,
-    pub(super) groups: Bounded<String, Group>,
-    /// By the inbox that they come to.
-    pub(super) catchups: Bounded<String, Catchup>,
+    pub(super) groups: BoundedMap<String, Group>,
+    /// Keyed by the inbox that receives the catchup.
+    pub(super) catchups: BoundedMap<String, Catchup>,
     servers: BTreeMap<String, Server>,
     pub(super) counts: Counts,
 }
@@ -33,30 +33,30 @@ impl Default for Watch {
     fn default() -> Self {
         Self {
             exchange: Exchange::terse(),
-            groups: Bounded::default(),
-            catchups: Bounded::default(),
+            groups: BoundedMap::default(),
+            catchups: BoundedMap::default(),
             servers: BTreeMap::new(),
             counts: Counts::default(),
         }
     }
 }
 
-/// How much was heard.
+/// Traffic counters.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Counts {
     pub(super) messages: u64,
     pub(super) bytes: u64,
-    /// Messages that are not of the format of their subject.
+    /// Messages that failed to decode.
     pub(super) malformed: u64,
     /// Messages on subjects that peers do not use.
     pub(super) unknown: u64,
-    /// Times that messages were dropped here, since they came faster than they were read.
+    /// Times that the client dropped messages because the tap read too slowly.
     pub(super) missed: u64,
-    /// Half seconds in which leaders appended so much that only a part of it was heard.
+    /// Ticks (half seconds) in which append entries were sampled.
     pub(super) sampled: u64,
 }
 
-/// A group, as its members tell.
+/// The observed state of a group.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Group {
     pub(super) leader: Option<String>,
@@ -64,34 +64,34 @@ pub(super) struct Group {
     pub(super) last: u64,
     pub(super) commit: u64,
     pub(super) elections: u64,
-    /// Why there was the last one.
+    /// The inferred cause of the last election.
     pub(super) why: Option<String>,
     /// The last record that each other member is known to have.
     pub(super) members: BTreeMap<String, u64>,
-    /// Entries a second.
+    /// Entries per second.
     pub(super) rate: f64,
-    /// The last record when the time was looked at before.
+    /// The value of `last` at the previous tick.
     #[serde(skip)]
     last_before: Option<u64>,
-    /// When the leader was heard.
+    /// The time of the last append entry or acknowledgement, in microseconds.
     #[serde(skip)]
-    heard: u64,
-    /// Whether the leader said that it hands over.
+    last_contact_us: u64,
+    /// Whether the leader announced a leadership transfer.
     #[serde(skip)]
-    hands_over: bool,
+    transferring: bool,
 }
 
-/// A catchup of a log or of a stream.
+/// A log catchup or a stream catchup.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Catchup {
     pub(super) of: &'static str,
     pub(super) group: Option<String>,
     pub(super) from: Option<String>,
     pub(super) to: Option<String>,
-    /// Where it began and is: indexes of the log, or sequences.
+    /// The start and the current position, as log indexes or stream sequences.
     pub(super) first: u64,
     pub(super) at: u64,
-    /// Where it will end. Only the request tells it, which may never be heard.
+    /// The end position. It is known only from the request, which the tap may miss.
     pub(super) last: Option<u64>,
     pub(super) messages: u64,
     pub(super) bytes: u64,
@@ -101,14 +101,14 @@ pub(super) struct Catchup {
 }
 
 impl Catchup {
-    /// One whose first message is heard and whose request is not: the tap came later than that, or the
-    /// request takes a longer way here.
-    fn unasked(of: &'static str, us: u64, said: &Said) -> Self {
-        let at = said.index.unwrap_or_default();
+    /// A catchup whose first message arrives without a request: the tap started after the request,
+    /// or the request takes a slower route.
+    fn without_request(of: &'static str, us: u64, observed: &Observation) -> Self {
+        let at = observed.index.unwrap_or_default();
         Self { of, first: at, at, began_us: us, heard_us: us, ..Self::default() }
     }
 
-    /// Bytes a second, from its first message to its last.
+    /// Bytes per second between the start and the latest message.
     pub(super) fn rate(&self) -> f64 {
         let time = self.heard_us.saturating_sub(self.began_us).max(1) as f64 / 1e6;
         self.bytes as f64 / time
@@ -121,7 +121,7 @@ struct Server {
     jetstream: bool,
 }
 
-/// What of a server's status message is looked at.
+/// The fields of a server's status message that the tap uses.
 #[derive(Deserialize)]
 struct Status<'a> {
     #[serde(borrow)]
@@ -140,115 +140,120 @@ struct Statsz {
 }
 
 impl Watch {
-    /// A server told how it stands.
-    pub(super) fn hear_status(&mut self, payload: &[u8]) {
+    /// Handles a server's status message.
+    pub(super) fn observe_status(&mut self, payload: &[u8]) {
         let Ok(status) = serde_json::from_slice::<Status<'_>>(payload) else { return };
         let name = status.server.name.into_owned();
         let peer = PeerId::from_name(&name).to_string();
-        if self.servers.len() < SERVERS || self.servers.contains_key(&peer) {
+        if self.servers.len() < MAX_SERVERS || self.servers.contains_key(&peer) {
             let jetstream = status.statsz.jetstream.is_some();
             self.servers.insert(peer, Server { name, jetstream });
         }
     }
 
-    /// How many servers told how they stand.
+    /// The number of servers that have reported their status.
     pub(super) fn servers(&self) -> usize {
         self.servers.len()
     }
 
-    /// Whether one of them has JetStream.
+    /// Whether any of those servers has JetStream enabled.
     pub(super) fn has_jetstream(&self) -> bool {
         self.servers.values().any(|server| server.jetstream)
     }
 
-    /// A peer's name, if its server told it.
+    /// The server name of a peer, or its id if the name is not known yet.
     pub(super) fn name<'a>(&'a self, peer: &'a str) -> &'a str {
         self.servers.get(peer).map_or(peer, |server| &server.name)
     }
 
-    /// A message was heard; given back if it is one for the story.
-    pub(super) fn hear(&mut self, us: u64, message: &Message) -> Option<Said> {
+    /// Handles a message, and returns its interpretation if it belongs in the timeline.
+    pub(super) fn observe(&mut self, us: u64, message: &Message) -> Option<Observation> {
         let reply = message.reply.as_deref().unwrap_or_default();
-        let heard = Heard { subject: &message.subject, reply };
-        let mut said = self.exchange.hear(heard, &message.payload);
+        let envelope = Envelope { subject: &message.subject, reply };
+        let mut observed = self.exchange.observe(envelope, &message.payload);
         self.counts.messages += 1;
         self.counts.bytes += message.payload.len() as u64;
-        if said.kind == UNKNOWN {
+        if observed.kind == UNKNOWN {
             self.counts.unknown += 1;
             return None;
         }
-        self.counts.malformed += u64::from(said.malformed);
-        if said.malformed {
+        self.counts.malformed += u64::from(observed.malformed);
+        if observed.malformed {
             return None;
         }
         let bytes = message.payload.len() as u64;
-        let tell = match said.kind {
-            "append_entry" if said.to.as_deref() == Some("all") => self.append_entry(us, &mut said),
-            // A snapshot that somebody wanted who follows all the same.
-            "append_entry" if heard.subject.starts_with("$NRG.R.") => true,
-            "append_entry" => self.catchup_of_log(us, heard, bytes, &said),
-            "snapshot_transfer" if heard.subject.starts_with("$NRG.CR.") => {
-                self.catchup_of_log(us, heard, bytes, &said)
+        let show = match observed.kind {
+            "append_entry" if observed.to.as_deref() == Some("all") => {
+                self.append_entry(us, &mut observed)
             }
-            "append_entry_response" => self.append_response(us, heard, &said),
-            "vote_request" => self.vote_request(us, &mut said),
+            // A snapshot requested by a follower that is not in a catchup.
+            "append_entry" if envelope.subject.starts_with("$NRG.R.") => true,
+            "append_entry" => self.catchup_of_log(us, envelope, bytes, &observed),
+            "snapshot_transfer" if envelope.subject.starts_with("$NRG.CR.") => {
+                self.catchup_of_log(us, envelope, bytes, &observed)
+            }
+            "append_entry_response" => self.append_response(us, envelope, &observed),
+            "vote_request" => self.vote_request(us, &mut observed),
             "vote_response" => true,
-            "sync_request" => self.sync_request(us, heard, &said),
-            "catchup_message" => self.catchup_message(us, heard, bytes, &said),
-            _ => said.alarming,
+            "sync_request" => self.sync_request(us, envelope, &observed),
+            "catchup_message" => self.catchup_message(us, envelope, bytes, &observed),
+            _ => observed.alarming,
         };
-        for peer in [&mut said.from, &mut said.to].into_iter().flatten() {
+        for peer in [&mut observed.from, &mut observed.to].into_iter().flatten() {
             if let Some(server) = self.servers.get(peer) {
                 peer.clone_from(&server.name);
             }
         }
-        tell.then_some(said)
+        show.then_some(observed)
     }
 
-    fn append_entry(&mut self, us: u64, said: &mut Said) -> bool {
-        let Some(name) = &said.group else { return false };
+    fn append_entry(&mut self, us: u64, observed: &mut Observation) -> bool {
+        let Some(name) = &observed.group else { return false };
         let group = self.groups.get_or_insert_with(name, Group::default);
-        let term = said.term.unwrap_or_default();
+        let term = observed.term.unwrap_or_default();
         if term < group.term && group.leader.is_some() {
-            // Of what a known leader appends nothing is put into words.
-            let what = if said.what.is_empty() { "appends" } else { &said.what };
-            said.what = format!("{what}; the term is over");
+            // Routine appends from a known leader have no description.
+            let what = if observed.what.is_empty() { "appends" } else { &observed.what };
+            observed.what = format!("{what}; stale term");
             return true;
         }
-        let new = group.leader != said.from || group.term != term;
+        let new = group.leader != observed.from || group.term != term;
         if new {
-            group.leader.clone_from(&said.from);
+            group.leader.clone_from(&observed.from);
             group.members.clear();
-            said.what = format!("leads; {}", said.what);
+            observed.what = format!("new leader; {}", observed.what);
         }
         group.term = term;
-        group.last = group.last.max(said.index.unwrap_or_default());
-        group.commit = group.commit.max(said.commit.unwrap_or_default());
-        group.heard = us;
-        group.hands_over = said.weighty && said.what.contains("leadership to");
-        new || said.weighty
+        group.last = group.last.max(observed.index.unwrap_or_default());
+        group.commit = group.commit.max(observed.commit.unwrap_or_default());
+        group.last_contact_us = us;
+        group.transferring =
+            observed.significant && observed.what.contains("leadership transfer to");
+        new || observed.significant
     }
 
-    fn append_response(&mut self, us: u64, heard: Heard<'_>, said: &Said) -> bool {
-        let (Some(name), Some(peer)) = (&said.group, &said.from) else { return said.alarming };
-        let index = said.index.unwrap_or_default();
+    fn append_response(&mut self, us: u64, envelope: Envelope<'_>, observed: &Observation) -> bool {
+        let (Some(name), Some(peer)) = (&observed.group, &observed.from) else {
+            return observed.alarming;
+        };
+        let index = observed.index.unwrap_or_default();
         if let Some(group) = self.groups.get_mut(name)
-            && (group.members.len() < MEMBERS || group.members.contains_key(peer))
+            && (group.members.len() < MAX_MEMBERS || group.members.contains_key(peer))
         {
             group.members.insert(peer.clone(), index);
-            if said.routine {
-                // What its leader appends may not have been heard.
+            if observed.routine {
+                // The tap may have missed the leader's append entry.
                 group.last = group.last.max(index);
-                group.heard = us;
+                group.last_contact_us = us;
             }
         }
-        if said.alarming && !heard.reply.is_empty() {
+        if observed.alarming && !envelope.reply.is_empty() {
             let last = self.groups.get(name).map_or(0, |group| group.last);
             let catchup = Catchup {
                 of: "log",
-                group: said.group.clone(),
-                from: said.to.clone(),
-                to: said.from.clone(),
+                group: observed.group.clone(),
+                from: observed.to.clone(),
+                to: observed.from.clone(),
                 first: index,
                 at: index,
                 last: Some(last),
@@ -256,53 +261,59 @@ impl Watch {
                 heard_us: us,
                 ..Catchup::default()
             };
-            self.asked(heard.reply, catchup);
+            self.catchup_requested(envelope.reply, catchup);
         }
-        said.alarming
+        observed.alarming
     }
 
-    fn vote_request(&mut self, us: u64, said: &mut Said) -> bool {
-        let Some(name) = &said.group else { return false };
+    fn vote_request(&mut self, us: u64, observed: &mut Observation) -> bool {
+        let Some(name) = &observed.group else { return false };
         let group = self.groups.get_or_insert_with(name, Group::default);
         group.elections += 1;
         let leader = group.leader.clone();
-        let silent = us.saturating_sub(group.heard) as f64 / 1e6;
+        let silent = us.saturating_sub(group.last_contact_us) as f64 / 1e6;
         let why = match leader.as_deref() {
-            Some(leader) if group.hands_over => {
-                format!("{} hands over", name_in(&self.servers, leader))
+            Some(leader) if group.transferring => {
+                format!("{} is transferring leadership", name_in(&self.servers, leader))
             }
             Some(leader) => {
-                format!("{} is silent since {silent:.3} s", name_in(&self.servers, leader))
+                format!("no contact with {} for {silent:.3} s", name_in(&self.servers, leader))
             }
-            None => "nobody is known to lead".to_owned(),
+            None => "no known leader".to_owned(),
         };
-        said.what = format!("{}; {why}", said.what);
+        observed.what = format!("{}; {why}", observed.what);
         group.why = Some(why);
         true
     }
 
-    fn catchup_of_log(&mut self, us: u64, heard: Heard<'_>, bytes: u64, said: &Said) -> bool {
-        let unasked = || Catchup::unasked("log", us, said);
-        let catchup = self.catchups.get_or_insert_with(heard.subject, unasked);
+    fn catchup_of_log(
+        &mut self,
+        us: u64,
+        envelope: Envelope<'_>,
+        bytes: u64,
+        observed: &Observation,
+    ) -> bool {
+        let without_request = || Catchup::without_request("log", us, observed);
+        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
         catchup.messages += 1;
         catchup.bytes += bytes;
         catchup.heard_us = us;
-        catchup.from.clone_from(&said.from);
-        catchup.at = catchup.at.max(said.index.unwrap_or_default());
+        catchup.from.clone_from(&observed.from);
+        catchup.at = catchup.at.max(observed.index.unwrap_or_default());
         let first = catchup.messages == 1;
         let over = catchup.last.is_some_and(|last| catchup.at >= last) && !catchup.done;
         catchup.done |= over;
-        first || over || said.weighty
+        first || over || observed.significant
     }
 
-    fn sync_request(&mut self, us: u64, heard: Heard<'_>, said: &Said) -> bool {
-        let first = said.index.unwrap_or_default();
-        let last = first.saturating_add(said.gap.unwrap_or_default()).saturating_sub(1);
+    fn sync_request(&mut self, us: u64, envelope: Envelope<'_>, observed: &Observation) -> bool {
+        let first = observed.index.unwrap_or_default();
+        let last = first.saturating_add(observed.gap.unwrap_or_default()).saturating_sub(1);
         let catchup = Catchup {
             of: "stream",
-            group: said.group.clone(),
-            from: said.to.clone(),
-            to: said.from.clone(),
+            group: observed.group.clone(),
+            from: observed.to.clone(),
+            to: observed.from.clone(),
             first,
             at: first.saturating_sub(1),
             last: Some(last),
@@ -310,49 +321,58 @@ impl Watch {
             heard_us: us,
             ..Catchup::default()
         };
-        self.asked(heard.reply, catchup);
+        self.catchup_requested(envelope.reply, catchup);
         true
     }
 
-    /// A catchup was asked for. What was heard of it before counts.
-    fn asked(&mut self, inbox: &str, mut catchup: Catchup) {
-        if let Some(heard) = self.catchups.get(inbox).filter(|heard| heard.last.is_none()) {
-            catchup.at = catchup.at.max(heard.at);
-            (catchup.messages, catchup.bytes) = (heard.messages, heard.bytes);
-            (catchup.began_us, catchup.done) = (heard.began_us, heard.done);
-            catchup.from = heard.from.clone().or(catchup.from);
+    /// Registers a catchup request, and keeps the progress observed before it.
+    fn catchup_requested(&mut self, inbox: &str, mut catchup: Catchup) {
+        if let Some(earlier) = self.catchups.get(inbox).filter(|earlier| earlier.last.is_none()) {
+            catchup.at = catchup.at.max(earlier.at);
+            (catchup.messages, catchup.bytes) = (earlier.messages, earlier.bytes);
+            (catchup.began_us, catchup.done) = (earlier.began_us, earlier.done);
+            catchup.from = earlier.from.clone().or(catchup.from);
         }
         self.catchups.insert(inbox.to_owned(), catchup);
     }
 
-    fn catchup_message(&mut self, us: u64, heard: Heard<'_>, bytes: u64, said: &Said) -> bool {
-        // Answers to other questions come to such inboxes as well.
-        if !said.ends && said.index.is_none() && self.catchups.get(heard.subject).is_none() {
+    fn catchup_message(
+        &mut self,
+        us: u64,
+        envelope: Envelope<'_>,
+        bytes: u64,
+        observed: &Observation,
+    ) -> bool {
+        // Responses to other requests arrive on inboxes of the same form.
+        if !observed.ends
+            && observed.index.is_none()
+            && self.catchups.get(envelope.subject).is_none()
+        {
             return false;
         }
-        let unasked = || Catchup::unasked("stream", us, said);
-        let catchup = self.catchups.get_or_insert_with(heard.subject, unasked);
+        let without_request = || Catchup::without_request("stream", us, observed);
+        let catchup = self.catchups.get_or_insert_with(envelope.subject, without_request);
         catchup.heard_us = us;
-        if said.ends {
+        if observed.ends {
             catchup.done = true;
             return true;
         }
         catchup.messages += 1;
         catchup.bytes += bytes;
-        catchup.at = catchup.at.max(said.index.unwrap_or_default());
-        said.alarming
+        catchup.at = catchup.at.max(observed.index.unwrap_or_default());
+        observed.alarming
     }
 
-    /// Time passes.
-    pub(super) fn beat(&mut self, us: u64) {
-        let beat = super::BEAT.as_secs_f64();
+    /// Updates the rates and removes expired catchups.
+    pub(super) fn tick(&mut self, us: u64) {
+        let tick = super::TICK.as_secs_f64();
         self.groups.retain(|_, group| {
             let before = group.last_before.replace(group.last).unwrap_or(group.last);
-            group.rate = group.last.saturating_sub(before) as f64 / beat;
+            group.rate = group.last.saturating_sub(before) as f64 / tick;
             true
         });
         self.catchups.retain(|_, catchup| {
-            let kept = if catchup.done { SHOWN } else { GIVEN_UP };
+            let kept = if catchup.done { FINISHED_SHOWN_US } else { ABANDONED_AFTER_US };
             us.saturating_sub(catchup.heard_us) < kept
         });
     }
@@ -367,7 +387,7 @@ mod tests {
     use bytes::Bytes;
     use jetwake::ids::{Index, Sequence, Term};
     use jetwake::wire::{
-        SnapshotId, SnapshotTransfer, StreamMessageView, SyncRequest, TransferSays,
+        SnapshotId, SnapshotTransfer, StreamMessageView, SyncRequest, TransferMessage,
     };
 
     use super::*;
@@ -408,18 +428,18 @@ mod tests {
     fn a_catchup_is_told_whose_messages_come_before_the_request() {
         let (request, answers) = exchange();
         let mut watch = Watch::default();
-        assert!(watch.hear(1, &answers[0]).is_none());
+        assert!(watch.observe(1, &answers[0]).is_none());
         assert_eq!(look(&watch), (None, 1, 1, false));
-        assert!(watch.hear(2, &request).is_some());
+        assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 1, 1, false));
-        let told: Vec<_> = answers[1..].iter().map(|one| watch.hear(3, one).is_some()).collect();
+        let told: Vec<_> = answers[1..].iter().map(|one| watch.observe(3, one).is_some()).collect();
         assert_eq!(told, [false, false, true], "its end is told");
         assert_eq!(look(&watch), (Some(3), 3, 3, true));
 
         let mut watch = Watch::default();
-        let told = answers.iter().filter(|one| watch.hear(1, one).is_some()).count();
+        let told = answers.iter().filter(|one| watch.observe(1, one).is_some()).count();
         assert_eq!((told, look(&watch)), (1, (None, 3, 3, true)));
-        assert!(watch.hear(2, &request).is_some());
+        assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 3, 3, true), "it is over all the same");
     }
 
@@ -431,15 +451,17 @@ mod tests {
         let snapshot = SnapshotId { index, term, length: 10, seal: [0; 8] };
         let sender = PeerId::from_name("S1");
         let mut watch = Watch::default();
-        let mut hear = |says| {
+        let mut observe = |says| {
             let transfer = SnapshotTransfer { sender, term, snapshot, says }.to_bytes();
-            watch.hear(1, &message(INBOX, Some("$NRG.CP.abcdefgh"), transfer)).map(|said| said.what)
+            watch
+                .observe(1, &message(INBOX, Some("$NRG.CP.abcdefgh"), transfer))
+                .map(|observed| observed.what)
         };
-        let offered = hear(TransferSays::Offer { part: 5 });
-        assert_eq!(offered.as_deref(), Some("offers its snapshot at 70, 10 bytes"));
+        let offered = observe(TransferMessage::Offer { part: 5 });
+        assert_eq!(offered.as_deref(), Some("offers snapshot at index 70, 10 bytes"));
         for offset in [0, 5] {
             let bytes = Bytes::from_static(b"bytes");
-            assert_eq!(hear(TransferSays::Part { offset, bytes }), None, "one of many");
+            assert_eq!(observe(TransferMessage::Part { offset, bytes }), None, "one of many");
         }
         let catchup = watch.catchups.get(INBOX).expect("a catchup");
         assert_eq!((catchup.messages, catchup.done), (3, false));
@@ -449,7 +471,7 @@ mod tests {
     #[test]
     fn answers_to_other_questions_are_no_catchups() {
         let mut watch = Watch::default();
-        assert!(watch.hear(1, &message(INBOX, None, "{}")).is_none());
+        assert!(watch.observe(1, &message(INBOX, None, "{}")).is_none());
         assert!(watch.catchups.get(INBOX).is_none());
     }
 }

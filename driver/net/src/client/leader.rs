@@ -62,7 +62,7 @@ impl Client {
 }
 
 /// Implements [`Client::connect_to_leader`]. If the stream is known to exist, unreachable nodes may
-/// be the ones that keep it, and get the whole `patience`.
+/// be its replicas, and get the full `patience`.
 pub(super) async fn find(
     nodes: &[NodeAddress],
     access: &Access,
@@ -120,8 +120,10 @@ async fn connect_if_leader(
         return Ok(client);
     }
     let (found, expected) = match &*leader {
-        "" => ("nobody leads".into(), "the leader"),
-        leader => (format!("{leader} leads"), "the leader; its node has to be named, too"),
+        "" => ("a replica without a leader".into(), "the leader"),
+        leader => {
+            (format!("a follower of {leader}"), "the leader; add its address to the list of nodes")
+        }
     };
     Err((Miss::NotLeader, ClientError::Answer { node: client.node.clone(), found, expected }))
 }

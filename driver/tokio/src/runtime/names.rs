@@ -11,11 +11,11 @@ use jetwake::node::Node;
 use crate::LOG;
 use crate::text::printable;
 
-/// What people call the things that the core numbers.
+/// Maps group and peer IDs to their names.
 pub(super) struct Names {
     streams: BTreeMap<String, GroupId>,
     pub(super) groups: Vec<String>,
-    /// The groups that others began, which this server joins.
+    /// The groups that this server joins, because it is not an initial member.
     joined: BTreeSet<GroupId>,
     servers: BTreeMap<PeerId, String>,
 }
@@ -27,7 +27,7 @@ impl Names {
             streams: BTreeMap::new(),
             groups: Vec::new(),
             joined: BTreeSet::new(),
-            // One that joins is no member of its group's configuration.
+            // A joining server is not among its group's configured members.
             servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
         };
         for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
@@ -70,7 +70,7 @@ impl Names {
         self.servers.extend(names.iter().map(|name| (PeerId::from_name(name), name.clone())));
     }
 
-    /// Prepares a text of the core for people: known peer ids become server names, and control
+    /// Formats a text from the core for display: known peer IDs become server names, and control
     /// characters are escaped.
     pub(super) fn readable(&self, text: &dyn Display) -> String {
         let text = text.to_string();
@@ -87,13 +87,13 @@ impl Names {
 
     fn server(&self, id: Option<PeerId>) -> String {
         id.map_or_else(
-            || "nobody".into(),
+            || "none".into(),
             |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
         )
     }
 
-    /// Writes a report of the node into the log.
-    pub(super) fn tell(&self, group: Option<GroupId>, report: &Report) {
+    /// Logs a report from the node.
+    pub(super) fn log_report(&self, group: Option<GroupId>, report: &Report) {
         let joined = group.is_some_and(|group| self.joined.contains(&group));
         let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
         let group = group.map_or("", String::as_str);
@@ -114,7 +114,7 @@ impl Names {
                 tracing::info!(target: LOG, group, "catchup: {}", self.readable(phase))
             }
             Report::Snapshot { index, installed: true } => {
-                tracing::info!(target: LOG, group, %index, "snapshot of the leader installed");
+                tracing::info!(target: LOG, group, %index, "installed the leader's snapshot");
             }
             Report::Snapshot { index, installed: false } => {
                 tracing::info!(target: LOG, group, %index, "snapshot taken");
@@ -124,16 +124,16 @@ impl Names {
                 tracing::info!(target: LOG, group, committed, "members: {}", members.join(", "));
             }
             Report::Impaired(impairment) if joined && impairment.is_of_empty_disk() => {
-                tracing::info!(target: LOG, group, "new here: takes the group's records from the others");
+                tracing::info!(target: LOG, group, "joining: fetching the log from the other members");
             }
             Report::Repaired { last } if joined => {
-                tracing::info!(target: LOG, group, %last, "has the group's records");
+                tracing::info!(target: LOG, group, %last, "joined: caught up with the group's log");
             }
             Report::Impaired(impairment) => {
                 tracing::error!(target: LOG, group, "impaired: {}", self.readable(impairment))
             }
             Report::Repaired { last } => {
-                tracing::warn!(target: LOG, group, %last, "repaired from the others")
+                tracing::warn!(target: LOG, group, %last, "recovered from the other members")
             }
             Report::Damaged(damaged) => {
                 tracing::error!(target: LOG, group, "damaged: {}", damaged.damage())
@@ -144,10 +144,10 @@ impl Names {
             Report::Differs { first, last, wrong } => {
                 let wrong: Vec<_> = wrong.iter().map(|id| self.server(Some(*id))).collect();
                 let wrong = wrong.join(", ");
-                tracing::error!(target: LOG, group, %first, %last, "replicas differ: {wrong} fetch them anew");
+                tracing::error!(target: LOG, group, %first, %last, "replicas differ: repairing these messages on {wrong}");
             }
             Report::StoodAside(why) => {
-                tracing::error!(target: LOG, group, "stands aside: {}", self.readable(why))
+                tracing::error!(target: LOG, group, "halted: {}", self.readable(why))
             }
             Report::SettingDiffers(difference) => {
                 let difference = difference.describe(|id| self.server(Some(id)));

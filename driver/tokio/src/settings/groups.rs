@@ -6,7 +6,7 @@ use jetwake::subject::{collide, is_valid_filter};
 use jetwake::wire::StreamConfig;
 
 use super::stream::Stream;
-use super::{Settings, SettingsError, wrong};
+use super::{Settings, SettingsError, invalid_field};
 
 /// The groups of the streams that this node stores or waits to join.
 pub(super) fn groups(
@@ -14,7 +14,7 @@ pub(super) fn groups(
     settings: &Settings,
 ) -> Result<Vec<GroupConfig>, SettingsError> {
     if streams.is_empty() {
-        return wrong("stream", "missing, expected at least one stream");
+        return invalid_field("stream", "missing, expected at least one stream");
     }
     check_distinct(streams)?;
     let mut servers: Vec<String> = settings.peers.keys().chain([&settings.name]).cloned().collect();
@@ -24,7 +24,7 @@ pub(super) fn groups(
         let members = members(stream, &servers)?;
         let is_member = members.contains(&settings.name);
         if is_member && stream.joins {
-            let why = "the server is among those that keep the stream already";
+            let why = "this server is already an initial member of the stream";
             return Err(stream.error("joins", why));
         }
         if is_member || stream.joins {
@@ -64,17 +64,17 @@ fn check_distinct(streams: &[Stream]) -> Result<(), SettingsError> {
     for (place, StreamConfig { name, subjects, .. }) in configs.iter().enumerate() {
         let stream = &streams[place];
         if configs[..place].iter().any(|before| before.name == *name) {
-            return Err(stream.error("name", format!("{name:?} is there twice")));
+            return Err(stream.error("name", format!("{name:?} is defined twice")));
         }
         for subject in subjects {
             if !is_valid_filter(subject.as_bytes()) {
-                return Err(stream.error("subjects", format!("{subject:?} is no subject")));
+                return Err(stream.error("subjects", format!("{subject:?} is not a valid subject")));
             }
-            let meets = |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
-            if let Some((owner, other)) = taken.iter().find(meets) {
+            let overlaps =
+                |(_, other): &&(&str, &str)| collide(subject.as_bytes(), other.as_bytes());
+            if let Some((owner, other)) = taken.iter().find(overlaps) {
                 let why = format!(
-                    "{subject:?} meets {other:?} of stream {owner:?}, expected subjects that have \
-                     no message in common"
+                    "{subject:?} overlaps {other:?} of stream {owner:?}, expected disjoint subjects"
                 );
                 return Err(stream.error("subjects", why));
             }

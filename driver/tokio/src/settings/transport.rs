@@ -1,56 +1,57 @@
-//! How servers reach each other: told by a word, and by the access to what stands between them.
+//! Selects the transport between servers, from the `transport` key and the `[nats]` section.
 
 use serde::Deserialize;
 
 #[cfg(feature = "nats")]
-use super::wrong;
-use super::{Given, SettingsError};
+use super::invalid_field;
+use super::{RawSettings, SettingsError};
 use crate::transport::Way;
 
-/// How servers reach each other, as it is given.
+/// The transport between servers, as named in the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum GivenTransport {
-    /// Each dials the others.
+pub enum RawTransport {
+    /// Direct TCP connections.
     #[default]
     Tcp,
-    /// Through a NATS server.
+    /// Messages through a NATS server.
     #[cfg(feature = "nats")]
     Nats,
 }
 
-impl std::str::FromStr for GivenTransport {
+impl std::str::FromStr for RawTransport {
     type Err = String;
     fn from_str(text: &str) -> Result<Self, String> {
         match text {
             "tcp" => Ok(Self::Tcp),
             #[cfg(feature = "nats")]
             "nats" => Ok(Self::Nats),
-            _ => Err("expected tcp, or nats if the program was built with the feature nats".into()),
+            _ => Err("expected tcp, or nats if built with the `nats` feature".into()),
         }
     }
 }
 
-/// Settles how servers reach each other.
+/// Checks that `transport` and `[nats]` agree, and returns the transport.
 #[cfg(feature = "nats")]
-pub(super) fn settle(given: &Given) -> Result<Way, SettingsError> {
-    match (given.transport.unwrap_or_default(), &given.nats) {
-        (GivenTransport::Tcp, None) => Ok(Way::Direct),
-        (GivenTransport::Tcp, Some(_)) => {
-            wrong("nats", "found a NATS server, but transport is not \"nats\"")
+pub(super) fn select(raw: &RawSettings) -> Result<Way, SettingsError> {
+    match (raw.transport.unwrap_or_default(), &raw.nats) {
+        (RawTransport::Tcp, None) => Ok(Way::Direct),
+        (RawTransport::Tcp, Some(_)) => {
+            invalid_field("nats", "found a NATS server, but transport is not \"nats\"")
         }
-        (GivenTransport::Nats, Some(access)) if !access.servers.is_empty() => {
+        (RawTransport::Nats, Some(access)) if !access.servers.is_empty() => {
             Ok(Way::Nats(Box::new(access.clone())))
         }
-        (GivenTransport::Nats, _) => {
-            wrong("nats.servers", "missing, expected URLs such as \"nats://127.0.0.1:4222\"")
-        }
+        (RawTransport::Nats, _) => invalid_field(
+            "nats.servers",
+            "missing, expected URLs such as \"nats://127.0.0.1:4222\"",
+        ),
     }
 }
 
 #[cfg(not(feature = "nats"))]
 #[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
-pub(super) fn settle(_: &Given) -> Result<Way, SettingsError> {
+pub(super) fn select(_: &RawSettings) -> Result<Way, SettingsError> {
     Ok(Way::Direct)
 }
 
@@ -63,8 +64,8 @@ mod tests {
         stream = [{ name = 'S', subjects = ['s'] }]\npeers = { n2 = '' }\n";
 
     fn settings(text: &str) -> Result<Settings, String> {
-        let given: Given = toml::from_str(text).map_err(|error| error.to_string())?;
-        Settings::try_from(given).map_err(|error| error.to_string())
+        let raw: RawSettings = toml::from_str(text).map_err(|error| error.to_string())?;
+        Settings::try_from(raw).map_err(|error| error.to_string())
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! `jetwake sim --canaries`: how soon each planted defect is found.
+//! `jetwake sim --canaries`: measures how quickly the simulator finds each injected bug.
 
 use std::io::Write;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,19 +11,19 @@ use jetwake::canary::Canary;
 use jetwake_sim::canaries::{Hunt, hunt};
 use jetwake_sim::workload::Options;
 
-use super::super::{Failure, tell};
+use super::super::{Failure, print_stderr};
 
-/// Seeds that are played for each defect, unless told otherwise.
-const SEEDS: u64 = 500;
+/// Default maximum number of seeds per canary.
+const DEFAULT_SEEDS: u64 = 500;
 
-/// Looks for the planted defects of these numbers, of all if none is given, on all cores.
+/// Searches for the given canaries, or for all if `numbers` is empty, on all cores.
 pub(super) fn run(
     numbers: &[u8],
     (first, seeds): (u64, Option<u64>),
     options: &Options,
     json: bool,
 ) -> Result<(), Failure> {
-    let seeds = seeds.unwrap_or(SEEDS);
+    let seeds = seeds.unwrap_or(DEFAULT_SEEDS);
     let canaries = chosen(numbers)?;
     std::panic::set_hook(Box::new(|_| {}));
     let hunts = hunt_all(&canaries, first, seeds, options);
@@ -79,7 +79,7 @@ fn hunt_all(canaries: &[Canary], first: u64, seeds: u64, options: &Options) -> V
         }
         drop(sender);
         for hunt in found {
-            tell(&row(&hunt));
+            print_stderr(&row(&hunt));
             hunts.push(hunt);
         }
     });
