@@ -62,7 +62,7 @@ fn ids_are_the_same_however_the_file_was_saved() {
     for input in variants {
         let again = publish(&cluster, &["--ids"], &input);
         assert!(again.status.success(), "{again:?}");
-        assert!(text(&again.stdout).contains("1 to 2, 2 of them stored before"), "{again:?}");
+        assert!(text(&again.stdout).contains("1 to 2, 2 already stored"), "{again:?}");
     }
     let no_id = publish(&cluster, &["--ids"], b"\n\tcolumn\tcolumn\n");
     assert_eq!(text(&no_id.stderr), "error: line 2: found no id before the first tab\n");

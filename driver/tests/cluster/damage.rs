@@ -30,12 +30,12 @@ const DAMAGES: [Damage; 8] = [
     Damage {
         what: "a bit of the store's journal",
         does: |dir| flip_in_the_middle(&newest(&dir.join("store"), "jnl")),
-        says: "the whole database was moved to",
+        says: "the database was moved to",
     },
     Damage {
         what: "a bit of a table of the store",
         does: |dir| flip_in_the_middle(&largest(&dir.join("store"), "tables")),
-        says: "the whole database was moved to",
+        says: "the database was moved to",
     },
     Damage {
         what: "a bit of the snapshot",
@@ -52,12 +52,12 @@ const DAMAGES: [Damage; 8] = [
             }
             fs::write(&file, bytes).expect("the file");
         },
-        says: "neither slot is whole",
+        says: "neither slot is valid",
     },
     Damage {
         what: "the folder of the log",
         does: |dir| fs::remove_dir_all(dir.join("log")).expect("the folder"),
-        says: "nothing of a group of which there are other files",
+        says: "the log is missing, but other files of the group exist",
     },
     Damage {
         what: "the whole disk",

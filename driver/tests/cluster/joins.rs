@@ -28,11 +28,11 @@ fn a_server_joins_when_the_others_were_started_again_with_it_among_their_peers()
     let add = ["peer", "add", "ORDERS", JOINER];
     eventually("a fourth replica", || {
         let added = cluster.output(&add, None);
-        (added.as_deref() == Ok("n4 is added\n")).then_some(())
+        (added.as_deref() == Ok("n4 was added\n")).then_some(())
     });
     eventually("all messages on it", || (cluster.payloads(joiner).len() == 4).then_some(()));
     let told = read_to_string(told).expect("text");
-    assert!(told.contains("new here: takes the group's records from the others"), "{told}");
+    assert!(told.contains("joining: fetching the log from the other members"), "{told}");
     let names_itself = |line: &str| line.contains("members: ") && line.contains(JOINER);
     assert!(told.lines().any(names_itself), "{told}");
     let alarms = told.lines().find(|line| line.contains("ERROR") || line.contains("impaired"));
@@ -40,10 +40,10 @@ fn a_server_joins_when_the_others_were_started_again_with_it_among_their_peers()
 
     let again = cluster.output(&add, None).expect_err("it is there");
     assert!(again.contains("n4 is already a member"), "{again}");
-    assert!(again.ends_with("error: n4 is not added\n"), "{again}");
+    assert!(again.ends_with("error: n4 was not added\n"), "{again}");
     cluster.kill(joiner);
     let removed = cluster.output(&["peer", "remove", "ORDERS", JOINER], None);
-    assert_eq!(removed.as_deref(), Ok("n4 is removed\n"));
+    assert_eq!(removed.as_deref(), Ok("n4 was removed\n"));
 }
 
 #[test]
@@ -53,5 +53,5 @@ fn a_change_that_no_leader_hears_of_says_so() {
     let follower = (0..NAMES.len()).find(|node| *node != leader);
     let asked = cluster.output(&["peer", "add", "ORDERS", JOINER], follower);
     let told = asked.expect_err("the leader is not asked");
-    assert_eq!(told, "error: none of these nodes leads ORDERS\n");
+    assert_eq!(told, "error: none of these nodes is the leader of ORDERS\n");
 }

@@ -19,7 +19,7 @@ fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
     let again = cluster.output(&["pub", "ORDERS", "orders.new", "line 0", "--id", "0"], None);
     assert_eq!(
         again.as_deref(),
-        Ok("1 acknowledged at sequence 1, 1 of them stored before\n"),
+        Ok("1 acknowledged at sequence 1, 1 already stored\n"),
         "it is known again"
     );
     let other = cluster.output(&["pub", "ORDERS", "elsewhere", "x"], None);

@@ -374,7 +374,7 @@ fn sighup_applies_peers_and_leaves_the_members_alone() {
     cluster.run(joiner);
     eventually("a fourth replica", || {
         let added = cluster.output(&["peer", "add", "ORDERS", JOINER], None);
-        (added.as_deref() == Ok("n4 is added\n")).then_some(())
+        (added.as_deref() == Ok("n4 was added\n")).then_some(())
     });
     eventually("the message on it", || (cluster.payloads(joiner) == ["one"]).then_some(()));
 }

@@ -484,7 +484,7 @@ fn a_log_that_begins_behind_its_snapshot_is_damage() {
         panic!("{:?}", rig.opened[0].damage)
     };
     assert_eq!(file, &snapshots.display().to_string());
-    assert_eq!(what, "no snapshot, but the log begins behind 5");
+    assert_eq!(what, "no snapshot, but the log starts after 5");
 }
 
 #[test]

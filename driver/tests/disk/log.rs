@@ -216,7 +216,7 @@ fn a_folder_in_use_is_refused_by_name() {
     let rig = Rig::open(folder.path());
     let error = Disk::open(folder.path(), &names(), |_| {}).unwrap_err();
     let expected = format!(
-        "data folder {}: in use by another node (process {})",
+        "data directory {}: in use by another node (process {})",
         folder.path().display(),
         std::process::id()
     );

@@ -63,7 +63,7 @@ fn what_a_store_only_adds_up_to_is_kept_as_long_as_its_mark_says_so() {
     // A mark that says so with nothing that tells up to what: it went with the mark before.
     assert_eq!((&rig.opened[0].store, &rig.opened[0].only_adds), (&Some(only_added(4)), &None));
     let [Damaged::Store(damage)] = &rig.opened[0].damage[..] else { panic!("{:?}", rig.opened[0]) };
-    assert!(damage.what.contains("only adds"), "{damage:?}");
+    assert!(damage.what.contains("catchup target"), "{damage:?}");
     assert_eq!(rig.sequences(A, 100), [1, 2, 3]);
 }
 

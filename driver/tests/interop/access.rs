@@ -187,8 +187,8 @@ async fn a_server_ca_adds_to_the_roots_of_the_system() {
 async fn a_role_is_not_taken_over_without_system_account_or_jetstream() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     for (plan, expected) in [
-        (Plan { system: false, ..Plan::of(Release::Newest, 1) }, "a user of the system account"),
-        (plain(Release::Newest), "the meta group: has no leader that is heard"),
+        (Plan { system: false, ..Plan::of(Release::Newest, 1) }, "must be in the system account"),
+        (plain(Release::Newest), "the meta group: no heartbeat from a leader"),
     ] {
         let Some(bed) = Bed::start(&plan).await else { return };
         let said = ours::refused(&bed, 2, "ORDERS", &folder.path().join("ours"));

@@ -108,7 +108,7 @@ async fn role_of_the_dead(release: Release) {
     let error = refused(&bed, 0, "ORDERS", &place("alive"));
     assert!(error.contains("server \"S1\" is alive"), "{error}");
     let error = refused(&bed, 8, "ORDERS", &place("nobody"));
-    assert!(error.contains("server \"S9\" is no member"), "{error}");
+    assert!(error.contains("server \"S9\" is not a member"), "{error}");
     let error = refused(&bed, down, "OTHERS", &place("none"));
     assert!(error.contains("no stream \"OTHERS\""), "{error}");
     let mut ours = Ours::adopt(&bed, down, "ORDERS", place("ours"));
@@ -118,10 +118,10 @@ async fn role_of_the_dead(release: Release) {
     bed.run(down).await;
     assert!(ours.ended().await, "it stops without a failure");
     let error = refused(&bed, down, "ORDERS", &place("ours"));
-    assert!(error.contains("expected an empty folder"), "{error}");
+    assert!(error.contains("expected an empty directory"), "{error}");
     let other = if down == 2 { 1 } else { 2 };
     bed.kill(down);
     bed.kill(other);
     let error = refused(&bed, down, "ORDERS", &place("alone"));
-    assert!(error.contains("cannot be reached") || error.contains("the meta group"), "{error}");
+    assert!(error.contains("cannot reach") || error.contains("the meta group"), "{error}");
 }

@@ -128,7 +128,7 @@ async fn who_reads_no_binary_snapshots_is_sent_the_older_form() {
         ours.ask(&publish).await.expect("an ack");
     }
     announce_old(&system, older, 1).await;
-    let heard = format!("{} reads snapshots of streams in their older form only", name(older));
+    let heard = format!("{} supports only the legacy stream snapshot format", name(older));
     while !ours.log().contains(&heard) {
         sleep(HEARTBEAT).await;
     }
@@ -183,7 +183,7 @@ async fn what_only_newer_servers_know_is_kept_or_refused() {
     bed.kill(2);
     let folder = tempfile::tempdir().expect("a temporary folder");
     let error = refused(&bed, 2, "TOMORROW", &folder.path().join("tomorrow"));
-    let expected = "cannot be kept here: unsupported - config error: unknown field \"not_known\"\n";
+    let expected = "is not supported: unsupported - config error: unknown field \"not_known\"\n";
     assert!(error.ends_with(expected), "{error}");
     let ours = Ours::adopt(&bed, 2, "ORDERS", folder.path().join("ours"));
     ours.counts(&mut bed, &group).await;

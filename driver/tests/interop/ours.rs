@@ -103,7 +103,7 @@ impl Ours {
         let asked = json!({"do": "stepdown", "group": group});
         bed.ask(leader, asked).await.expect("the leader hands over");
         for _ in 0..PATIENCE.as_millis() / 50 {
-            if self.log().contains("repaired from the others") {
+            if self.log().contains("recovered from the other members") {
                 return;
             }
             tokio::time::sleep(Duration::from_millis(50)).await;

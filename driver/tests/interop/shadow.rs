@@ -176,7 +176,7 @@ async fn the_copy_is_whole(dir: &Path) {
     }
     let other = shadow::read_copy(dir, "OTHER", Sequence::new(1), |_| Ok(true)).await;
     let other = other.expect_err("another stream").to_string();
-    assert!(other.contains("is one of stream \"ORDERS\""), "{other}");
+    assert!(other.contains("belongs to stream \"ORDERS\""), "{other}");
 }
 
 /// Changes the last byte of a message in the first block of a server's store, with a checksum that is right.
@@ -256,12 +256,12 @@ async fn one_server_is_copied_and_what_cannot_be_followed_is_refused_with_its_re
         assert!(why.contains(expected), "{why:?} does not say {expected:?}");
     };
     refused("app", "NONE", None, "no stream \"NONE\"").await;
-    refused("app", "WORK", None, "would take them from others").await;
-    refused("app", "OTHER", Some(&dir), "copy: is one of stream \"ORDERS\"").await;
-    refused("sys", "ORDERS", None, "no JetStream answers").await;
-    refused("shadow", "OTHER", None, "refuses what is needed").await;
+    refused("app", "WORK", None, "would remove messages").await;
+    refused("app", "OTHER", Some(&dir), "copy: belongs to stream \"ORDERS\"").await;
+    refused("sys", "ORDERS", None, "no response from JetStream").await;
+    refused("shadow", "OTHER", None, "permission denied").await;
     refused("stranger", "ORDERS", None, "authorization violation").await;
-    refused("app", "ORDERS", Some(&bed.folder(0)), "has files of something else").await;
+    refused("app", "ORDERS", Some(&bed.folder(0)), "not empty and not a shadow copy").await;
     api(&client, "STREAM.DELETE.ORDERS", &json!({})).await.expect("a deletion");
     super::bed::create(&client, &json!({"name": "ORDERS", "subjects": ["orders.>"]})).await;
     refused("app", "ORDERS", Some(&dir), "an earlier stream \"ORDERS\"").await;

@@ -160,10 +160,10 @@ async fn tells_what_happens(release: Release) {
     bed.ask(leader, snapshot).await.expect("a snapshot");
     bed.run(down).await;
     bed.settled(&group).await;
-    tap.until("a catchup", |told| told.contains("the catchup ends")).await;
+    tap.until("a catchup", |told| told.contains("catchup ends")).await;
     bed.kill(leader);
     let next = bed.leader(&group).await;
-    tap.until("a new leader", |told| told.contains("leads; ")).await;
+    tap.until("a new leader", |told| told.contains("new leader; ")).await;
     let published = client(&mut bed, stays).await["published"].clone();
     assert_eq!(published, 0, "a tap only listens");
     bed.kill(stays);
@@ -171,13 +171,13 @@ async fn tells_what_happens(release: Release) {
     let told = tap.stop().await;
 
     let says = |what: &str| assert!(told.contains(what), "{what:?} is not in\n{told}");
-    says(" is silent since ");
-    says("votes for it");
-    says("leads; ");
-    says("lacks entries, and asks for them");
+    says("no contact with ");
+    says("grants vote");
+    says("new leader; ");
+    says("rejects and requests catchup");
     says("once ");
-    says("catchup of the ");
-    says("lost the server, and tries again");
+    says(" catchup of ");
+    says("disconnected; reconnecting");
     says(" 0 malformed, ");
     says(", missed 0 times");
     let last = told.lines().find(|line| line.starts_with(&group)).expect("a line of the group");
@@ -191,7 +191,7 @@ async fn tells_what_happens(release: Release) {
         .expect("the program runs");
     assert!(decoded.status.success(), "{}", String::from_utf8_lossy(&decoded.stderr));
     let story = String::from_utf8(decoded.stdout).expect("text");
-    assert!(story.contains("asks for votes"), "{story}");
+    assert!(story.contains("requests votes"), "{story}");
     assert!(story.contains("appends message orders.new"), "{story}");
     keeps_the_rules(&record, &group);
 }
@@ -234,10 +234,10 @@ async fn it_tells_of_every_vote_while_leaders_append_much() {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     }
-    let last = format!("its log ends in term {VOTES}");
+    let last = format!("last log term {VOTES}");
     tap.until("the last vote", |told| told.contains(&last)).await;
     let told = tap.stop().await;
-    assert_eq!(told.matches("asks for votes").count() as u64, VOTES);
+    assert_eq!(told.matches("requests votes").count() as u64, VOTES);
 }
 
 #[tokio::test]

@@ -35,7 +35,7 @@ use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::log_throttle::LogThrottle;
-use crate::transport::{Asker, ClientRequest, Inbound, Interest, Transport};
+use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 
 /// Maximum batches from the transport in one turn.
 const MAX_BATCHES_PER_TURN: usize = 16;
@@ -309,7 +309,7 @@ impl<S: Storage> Runtime<S> {
         }
     }
 
-    fn handle_request(&mut self, now: Time, client: &Arc<dyn Asker>, request: ClientRequest) {
+    fn handle_request(&mut self, now: Time, client: &Arc<dyn Requester>, request: ClientRequest) {
         let ClientRequest { id, stream, request, weight } = request;
         if let Some(group) = self.names.group(&stream) {
             let publish = matches!(request, Request::Publish { .. })
@@ -403,7 +403,7 @@ mod tests {
 
     use super::*;
     use crate::transport::tls::Security;
-    use crate::transport::{Bounds, TransportSettings, Way};
+    use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
     /// Red when a leader whose disk failed goes on answering clients, beside the one that took its place.
     #[test]
@@ -433,7 +433,7 @@ mod tests {
             cluster: "test".into(),
             listen: "127.0.0.1:0".into(),
             peers: BTreeMap::new(),
-            way: Way::Direct,
+            way: PeerTransport::Direct,
             security: Security::Plaintext,
             bounds: Bounds::default(),
             seed: 1,

@@ -39,7 +39,7 @@ use crate::randomness;
 use crate::runtime::{Observer, Runtime, RuntimeError};
 use crate::settings::{ServerConfig, Settings};
 use crate::trace_file::TraceFile;
-use crate::transport::Way;
+use crate::transport::PeerTransport;
 use crate::transport::tls::{Security, TlsError};
 use crate::transport::{self, Inbound, Transport, TransportError, TransportSettings};
 
@@ -122,7 +122,7 @@ impl Server {
         let config = settings.config(seed);
         #[cfg(feature = "nats")]
         let config = match &settings.way {
-            Way::Nats(access) => {
+            PeerTransport::Nats(access) => {
                 let limits = access.bound(&settings.name, config.limits).await;
                 Config { limits: limits.map_err(TransportError::from)?, ..config }
             }
@@ -245,7 +245,7 @@ impl Reloader {
 /// Checks that the certificate is this server's, if there are peers that verify it.
 fn check_certificate(settings: &Settings, security: &Security) -> Result<(), TlsError> {
     let peers: Vec<String> = settings.peers.keys().cloned().collect();
-    match settings.way == Way::Direct && !peers.is_empty() {
+    match settings.way == PeerTransport::Direct && !peers.is_empty() {
         true => security.check_server(&settings.name, &peers),
         false => Ok(()),
     }

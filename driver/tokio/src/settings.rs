@@ -37,7 +37,7 @@ use crate::runtime::OWN_REQUEST;
 #[cfg(feature = "nats")]
 use crate::transport::nats::{NatsAccess, Service};
 use crate::transport::tls::{Security, TlsFiles, can_be_certified};
-use crate::transport::{Bounds, TransportSettings, Way};
+use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
 pub use error::SettingsError;
 use error::invalid_field;
@@ -232,7 +232,7 @@ pub struct Settings {
     /// Whether the node is an observer in every group, and so never starts an election.
     pub observes: bool,
     /// The transport between servers.
-    pub way: Way,
+    pub way: PeerTransport,
     /// The service for NATS clients, if enabled.
     #[cfg(feature = "nats")]
     pub nats_clients: Option<Service>,
@@ -293,7 +293,7 @@ impl RawSettings {
             check_text("peers", peer)?;
             check_address(&format!("peers.{peer}"), address)?;
         }
-        if way == Way::Direct {
+        if way == PeerTransport::Direct {
             check_dialable(&peers)?;
         }
         check_distinct(&servers)?;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::adopt::{self, Role, Wish};
+use crate::adopt::{self, AdoptTarget, Role};
 use crate::server::Server;
 use crate::settings::{Given, ServerConfig, Settings, Span};
-use crate::transport::Way;
+use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 use anyhow::anyhow;
 use clap::Args;
@@ -118,7 +118,7 @@ you stop any of them.";
 pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     arguments.dir = flag_path("dir", &arguments.dir)?;
     let (may_lead, until_stdin_closes) = (arguments.may_lead, arguments.until_stdin_closes);
-    let mut target = Wish {
+    let mut target = AdoptTarget {
         stream: arguments.stream,
         account: arguments.account,
         server: arguments.server,
@@ -216,7 +216,7 @@ fn settings(raw: Given, role: Role, access: NatsAccess) -> Result<Settings, Fail
     let mut settings = raw.without_streams()?;
     let members = role.group.members.iter().filter(|member| **member != settings.name);
     settings.peers = members.map(|member| (member.clone(), String::new())).collect();
-    settings.way = Way::Nats(Box::new(access));
+    settings.way = PeerTransport::Nats(Box::new(access));
     settings.catchups.insert(role.group.name.clone(), role.sync);
     settings.groups = vec![role.group];
     Ok(settings)

@@ -107,7 +107,12 @@ fn replay_trace(name: &str, mut input: impl Read) -> Result<(), Failure> {
         }
     }
     let mut out = stdout().lock();
-    writeln!(out, "{} events, {} commands: all match the trace", replay.events, replay.commands)?;
+    let Replay { events, commands, reworded, .. } = replay;
+    write!(out, "{events} events, {commands} commands: all match the trace")?;
+    if reworded > 0 {
+        write!(out, ", apart from {reworded} step(s) with diagnostic text, which releases reword")?;
+    }
+    writeln!(out)?;
     if reader.has_rest() {
         writeln!(out, "the last record is truncated, which is normal if the node was killed")?;
     }

@@ -13,7 +13,7 @@ use jetwake::time::Time;
 use super::requests::Publish;
 use super::{Runtime, Storage};
 use crate::monitor::{GroupSample, Latencies, Monitor, Probe, Sample};
-use crate::transport::{Asker, Drops};
+use crate::transport::{Drops, Requester};
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
@@ -59,7 +59,7 @@ impl Monitoring {
 #[derive(Debug, Default)]
 struct Infos(Mutex<BTreeMap<u64, Bytes>>);
 
-impl Asker for Infos {
+impl Requester for Infos {
     fn answer(&self, group: u64, _: usize, answer: &Answer) {
         if let Answer::Json(json) = answer {
             self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(group, json.clone());

@@ -9,7 +9,7 @@ use slab::Slab;
 
 use super::OWN_REQUEST;
 use crate::LOG;
-use crate::transport::Asker;
+use crate::transport::Requester;
 
 /// The requests that the node has not answered yet. Slots are reused, so a request's ID combines
 /// its slot with a counter.
@@ -21,7 +21,7 @@ pub(super) struct OpenRequests {
 
 struct OpenRequest {
     number: RequestId,
-    client: Arc<dyn Asker>,
+    client: Arc<dyn Requester>,
     id: u64,
     weight: usize,
     publish: Option<Publish>,
@@ -37,7 +37,7 @@ pub(super) struct Publish {
 impl OpenRequests {
     pub(super) fn open(
         &mut self,
-        client: Arc<dyn Asker>,
+        client: Arc<dyn Requester>,
         id: u64,
         weight: usize,
         publish: Option<Publish>,

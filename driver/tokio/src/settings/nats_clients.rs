@@ -5,7 +5,7 @@ use jetwake::subject::collide;
 use jetwake::wire::StreamConfig;
 
 use super::{Settings, SettingsError, Stream, invalid_field};
-use crate::transport::Way;
+use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
 /// Subjects that a stream must not capture: the JetStream API, traffic between servers, and
@@ -32,7 +32,7 @@ pub(super) fn service(
         );
     }
     let peer_subjects = match &settings.way {
-        Way::Nats(peers) => peers.prefix.as_ref().map(|prefix| format!("{prefix}.>")),
+        PeerTransport::Nats(peers) => peers.prefix.as_ref().map(|prefix| format!("{prefix}.>")),
         _ => None,
     };
     let mut streams = Vec::new();

@@ -5,7 +5,7 @@ use serde::Deserialize;
 #[cfg(feature = "nats")]
 use super::invalid_field;
 use super::{RawSettings, SettingsError};
-use crate::transport::Way;
+use crate::transport::PeerTransport;
 
 /// The transport between servers, as named in the settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -33,14 +33,14 @@ impl std::str::FromStr for RawTransport {
 
 /// Checks that `transport` and `[nats]` agree, and returns the transport.
 #[cfg(feature = "nats")]
-pub(super) fn select(raw: &RawSettings) -> Result<Way, SettingsError> {
+pub(super) fn select(raw: &RawSettings) -> Result<PeerTransport, SettingsError> {
     match (raw.transport.unwrap_or_default(), &raw.nats) {
-        (RawTransport::Tcp, None) => Ok(Way::Direct),
+        (RawTransport::Tcp, None) => Ok(PeerTransport::Direct),
         (RawTransport::Tcp, Some(_)) => {
             invalid_field("nats", "found a NATS server, but transport is not \"nats\"")
         }
         (RawTransport::Nats, Some(access)) if !access.servers.is_empty() => {
-            Ok(Way::Nats(Box::new(access.clone())))
+            Ok(PeerTransport::Nats(Box::new(access.clone())))
         }
         (RawTransport::Nats, _) => invalid_field(
             "nats.servers",
@@ -51,8 +51,8 @@ pub(super) fn select(raw: &RawSettings) -> Result<Way, SettingsError> {
 
 #[cfg(not(feature = "nats"))]
 #[allow(clippy::unnecessary_wraps, reason = "with the feature it can fail")]
-pub(super) fn select(_: &RawSettings) -> Result<Way, SettingsError> {
-    Ok(Way::Direct)
+pub(super) fn select(_: &RawSettings) -> Result<PeerTransport, SettingsError> {
+    Ok(PeerTransport::Direct)
 }
 
 #[cfg(all(test, feature = "nats"))]
@@ -76,7 +76,7 @@ mod tests {
         assert!(error.contains("nats.servers: missing"), "{error}");
         let nats = "nats = { servers = ['nats://here'], credentials = 'a.creds' }";
         let found = settings(&format!("{FILE}{nats}\ntransport = 'nats'")).expect("sound");
-        let Way::Nats(access) = found.way else { panic!("not through NATS") };
+        let PeerTransport::Nats(access) = found.way else { panic!("not through NATS") };
         assert_eq!(access.servers, ["nats://here"]);
         let error = settings(&format!("{FILE}{nats}").replace("''", "'a:1'")).expect_err("TCP");
         assert!(error.contains("nats: found a NATS server"), "{error}");

@@ -44,7 +44,7 @@ fn planted_defects_need_a_program_that_has_them() {
     let output = sim(&["--canaries"]);
     let told = text(&output.stderr);
     assert_eq!(output.status.code(), Some(2), "{told}");
-    let expected = "expected one built with them: cargo run --release --features canaries";
+    let expected = "without the canaries feature; use `cargo run --release --features canaries";
     assert!(told.contains(expected), "{told}");
 }
 
@@ -53,10 +53,10 @@ fn sound_runs_end_with_what_was_covered() {
     let output = sim(&["--seed", "11", "--seeds", "2", "--minutes", "0.1", "--nodes", "3"]);
     let told = text(&output.stdout);
     assert!(output.status.success(), "{told}{}", text(&output.stderr));
-    for expected in ["2 seeds, ", "faults that struck:", "states that were reached:"] {
+    for expected in ["2 seeds, ", "faults injected:", "states reached:"] {
         assert!(told.contains(expected), "{told}");
     }
-    assert!(told.ends_with("no rule was broken\n"), "{told}");
+    assert!(told.ends_with("no invariant was violated\n"), "{told}");
 }
 
 #[test]
@@ -125,7 +125,9 @@ fn a_signal_ends_it_with_what_came_of_the_seeds_so_far() {
     let status = child.wait().expect("it ends");
     let rest: Vec<_> = told.map_while(Result::ok).collect();
     assert_eq!(status.code(), Some(1), "{rest:?}");
-    assert!(printed.contains(" simulated hours") && printed.ends_with("no rule was broken\n"));
+    assert!(
+        printed.contains(" simulated hours") && printed.ends_with("no invariant was violated\n")
+    );
     let why = rest.last().expect("a reason");
     assert!(why.contains("stopped by a signal after "), "{why}");
 }

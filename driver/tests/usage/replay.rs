@@ -209,7 +209,7 @@ fn what_no_group_may_do_is_told() {
     }
     let output = begun().append(("n2", 1), (1, 2), 1, "c").play(&[]);
     assert!(stdout(&output).contains("rule violation at line 5: "), "{}", stdout(&output));
-    assert_eq!(stderr(&output), "error: a rule was broken\n");
+    assert_eq!(stderr(&output), "error: found 1 invariant violation\n");
 }
 
 #[test]

@@ -100,10 +100,7 @@ fn usage_errors_exit_2_and_say_what_was_expected() {
         (&plain(&["--limit", "message=much"]), "limits.message: found \"much\", expected a whole"),
         (&plain(&["--limit", "batch_time=5"]), "limits.batch_time: found 5, expected a duration"),
         (&["pub", "S"], "<SUBJECT>"),
-        (
-            &["pub", "S", "s.*", "x", "-n", "here:1"],
-            "subject \"s.*\": expected one without wildcards",
-        ),
+        (&["pub", "S", "s.*", "x", "-n", "here:1"], "subject \"s.*\": expected no wildcards"),
         (&["get", "S", "-n", "here:1"], "expected --ca, --certificate and --key, or --insecure"),
         (&["info", "S", "-n", "here"], "found \"here\", expected HOST:PORT or NAME=HOST:PORT"),
     ];
@@ -236,7 +233,7 @@ fn a_data_folder_serves_one_node_at_a_time() {
     ]);
     assert_eq!(second.status.code(), Some(1));
     let expected =
-        format!("data folder {path}: in use by another node (process {})", first.child.id());
+        format!("data directory {path}: in use by another node (process {})", first.child.id());
     assert!(stderr(&second).contains(&expected), "{}", stderr(&second));
     drop(first);
     Node::start(&data, &[]);
@@ -280,6 +277,16 @@ fn a_recorded_run_begins_with_its_settings() {
 }
 
 #[test]
+fn a_trace_of_the_first_release_replays_although_its_texts_were_reworded() {
+    let trace = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/golden/first-release.trace");
+    let replayed = output(&["replay", trace]);
+    assert!(replayed.status.success(), "{}", stderr(&replayed));
+    let printed = String::from_utf8_lossy(&replayed.stdout);
+    let expected = "31 events, 45 commands: all match the trace, apart from 1 step(s)";
+    assert!(printed.starts_with(expected), "{printed}");
+}
+
+#[test]
 fn a_recorded_run_replays_the_same_and_a_damaged_one_is_named() {
     let dir = tempfile::tempdir().expect("a temporary folder");
     let trace = dir.path().join("n1.trace");
@@ -296,7 +303,7 @@ fn a_recorded_run_replays_the_same_and_a_damaged_one_is_named() {
     let replayed = output(&["replay", path]);
     assert!(replayed.status.success(), "{}", stderr(&replayed));
     let told = String::from_utf8_lossy(&replayed.stdout).into_owned();
-    assert!(told.ends_with("commands: all came out the same\n"), "{told}");
+    assert!(told.ends_with("commands: all match the trace\n"), "{told}");
 
     let mut bytes = std::fs::read(&trace).expect("a trace");
     let middle = bytes.len() / 2;
@@ -356,7 +363,7 @@ fn a_publisher_that_finds_no_leader_names_the_first_message_that_waits() {
     child.stdin.take().expect("stdin is piped").write_all(b"one\ntwo\n").expect("it reads");
     let output = child.wait_with_output().expect("its end");
     assert_eq!(output.status.code(), Some(1));
-    let expected = "error: message 1 is not acknowledged: no leader of stream \"S\"";
+    let expected = "error: message 1 was not acknowledged: no leader of stream \"S\"";
     assert!(stderr(&output).starts_with(expected), "{}", stderr(&output));
 }
 
@@ -410,7 +417,7 @@ fn a_publisher_gives_up_on_a_leader_while_lines_come() {
 fn a_folder_without_a_copy_of_a_stream_is_named() {
     let output = output(&["shadow", "--stream", "S", "--dir", "nowhere", "--print", "1"]);
     assert_eq!(output.status.code(), Some(1));
-    assert_eq!(stderr(&output), "error: nowhere: has no copy of a stream\n");
+    assert_eq!(stderr(&output), "error: nowhere: not a shadow copy\n");
 }
 
 #[test]

@@ -1,8 +1,6 @@
 //! The transport on real loopback sockets: who may come in, what ends a connection, what a
 //! connection that was lost comes back to.
 
-mod ports;
-
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +24,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-use ports::Ports;
+use crate::ports::Ports;
 
 /// More than anything here takes; a test that waits so long has failed.
 const PATIENCE: Duration = Duration::from_secs(20);

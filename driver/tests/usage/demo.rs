@@ -77,7 +77,7 @@ fn lines_of_a_file_are_published_and_the_data_is_kept_where_that_is_asked_for() 
         (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{out}{err}");
     assert!(
-        out.contains("\nverified: 701 published, 701 acknowledged, 0 lost, 0 doubled"),
+        out.contains("\nverified: 701 published, 701 acknowledged, 0 lost, 0 duplicated"),
         "{out}"
     );
     assert!(err.contains("the data is kept in"), "{err}");
@@ -113,7 +113,7 @@ fn nodes_that_do_not_run_are_named_and_the_folder_is_kept() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let ending = runtime.expect("a runtime").block_on(run(options, Clock::start()));
     let error = ending.error.expect("an error").to_string();
-    assert!(error.starts_with("node n1 ended by itself, exit status: 1"), "{error}");
+    assert!(error.starts_with("node n1 exited unexpectedly, exit status: 1"), "{error}");
     assert!(!ending.summary.verified);
     assert!(ending.folder.expect("a folder").join("n1.log").exists());
 }
