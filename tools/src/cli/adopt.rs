@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::adopt::{self, Role, Wish};
+use crate::adopt::{self, AdoptTarget, Role};
 use crate::server::Server;
-use crate::settings::{Given, ServerConfig, Settings, Span};
-use crate::transport::Way;
+use crate::settings::{RawSettings, ServerConfig, Settings, Span};
+use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 use anyhow::anyhow;
 use clap::Args;
@@ -118,7 +118,7 @@ you stop any of them.";
 pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
     arguments.dir = flag_path("dir", &arguments.dir)?;
     let (may_lead, until_stdin_closes) = (arguments.may_lead, arguments.until_stdin_closes);
-    let mut target = Wish {
+    let mut target = AdoptTarget {
         stream: arguments.stream,
         account: arguments.account,
         server: arguments.server,
@@ -149,14 +149,14 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
                 ..access.clone()
             }
         });
-    let raw = Given {
+    let raw = RawSettings {
         name: Some(target.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
         tls: arguments.tls.files()?,
         insecure_plaintext,
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
-        ..Given::default()
+        ..RawSettings::default()
     };
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
@@ -212,11 +212,11 @@ fn service(access: NatsAccess, role: &Role) -> Service {
     Service { access, streams, api: false }
 }
 
-fn settings(raw: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
+fn settings(raw: RawSettings, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
     let mut settings = raw.without_streams()?;
     let members = role.group.members.iter().filter(|member| **member != settings.name);
     settings.peers = members.map(|member| (member.clone(), String::new())).collect();
-    settings.way = Way::Nats(Box::new(access));
+    settings.way = PeerTransport::Nats(Box::new(access));
     settings.catchups.insert(role.group.name.clone(), role.sync);
     settings.groups = vec![role.group];
     Ok(settings)

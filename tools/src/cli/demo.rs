@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use crate::clock::Clock;
 use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
-use crate::settings::GivenTransport;
+use crate::settings::RawTransport;
 use anyhow::{Context, anyhow};
 use clap::Args;
 
@@ -55,7 +55,7 @@ pub(super) struct DemoArguments {
 
     /// Transport between the nodes: tcp, or nats to go through a NATS server.
     #[arg(long, value_name = "TRANSPORT", default_value = "tcp")]
-    transport: GivenTransport,
+    transport: RawTransport,
 
     /// The URL of a plain NATS server, such as nats://127.0.0.1:4222.
     #[cfg(feature = "nats")]
@@ -114,7 +114,7 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
 #[cfg(feature = "nats")]
 fn nats_url(arguments: &DemoArguments) -> Result<Option<String>, Failure> {
     match (arguments.transport, &arguments.server) {
-        (GivenTransport::Tcp, Some(_)) => {
+        (RawTransport::Tcp, Some(_)) => {
             Err(Failure::Usage("--server requires --transport nats".into()))
         }
         (_, server) => Ok(server.clone()),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::server::{Reloader, Server};
 use crate::settings::{
-    Given, GivenStream, GivenTransport, ServerConfig, SettingsError, Span, resolve_path,
+    RawSettings, RawStream, RawTransport, ServerConfig, SettingsError, Span, resolve_path,
 };
 #[cfg(feature = "nats")]
 use crate::transport::nats::NatsAccess;
@@ -57,7 +57,7 @@ pub(super) struct NodeArguments {
 
     /// Transport between the servers: tcp, or nats to go through a NATS server [default: tcp]
     #[arg(long, value_name = "TRANSPORT")]
-    transport: Option<GivenTransport>,
+    transport: Option<RawTransport>,
 
     #[cfg(feature = "nats")]
     #[command(flatten)]
@@ -154,7 +154,7 @@ key = "certs/n1.key"
 /// The value of `--stream`.
 #[derive(Clone)]
 enum StreamFlag {
-    Inline(Box<GivenStream>),
+    Inline(Box<RawStream>),
     File(PathBuf),
 }
 
@@ -170,7 +170,7 @@ fn stream(text: &str) -> Result<StreamFlag, String> {
     }
     let (name, subjects) =
         name_and_value(text).map_err(|error| format!("{error}, or a JSON file"))?;
-    Ok(StreamFlag::Inline(Box::new(GivenStream {
+    Ok(StreamFlag::Inline(Box::new(RawStream {
         name,
         subjects: subjects.split(',').map(str::to_owned).collect(),
         subject_transform: None,
@@ -250,7 +250,7 @@ pub(super) async fn reload_on(
 /// The files and flags that a node's settings come from.
 struct Sources {
     file: Option<PathBuf>,
-    flags: Given,
+    flags: RawSettings,
     stream_files: Vec<PathBuf>,
     http: Option<String>,
 }
@@ -289,7 +289,7 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
     #[cfg(feature = "nats")]
     let (nats, nats_clients) =
         nats_flags(arguments.transport, arguments.nats, arguments.nats_clients);
-    let flags = Given {
+    let flags = RawSettings {
         name: arguments.name,
         cluster: arguments.cluster,
         listen: arguments.listen,
@@ -314,14 +314,14 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
 /// servers for both.
 #[cfg(feature = "nats")]
 fn nats_flags(
-    transport: Option<GivenTransport>,
+    transport: Option<RawTransport>,
     arguments: NatsArguments,
     clients: bool,
 ) -> (Option<NatsAccess>, Option<NatsAccess>) {
     let access = arguments.access();
     let clients = access.clone().filter(|_| clients);
     // Peers that connect over TCP need no NATS server.
-    let peers = access.filter(|_| clients.is_none() || transport == Some(GivenTransport::Nats));
+    let peers = access.filter(|_| clients.is_none() || transport == Some(RawTransport::Nats));
     (peers, clients)
 }
 

@@ -4,7 +4,7 @@ use std::io::{Write, stdout};
 use std::path::PathBuf;
 
 use crate::decode::JsonEscaper;
-use crate::shadow::{self, News, ShadowError, ShadowOptions};
+use crate::shadow::{self, ShadowError, ShadowEvent, ShadowOptions};
 use crate::text::printable;
 use clap::Args;
 use jetwake::ids::Sequence;
@@ -95,7 +95,7 @@ pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
         return Err(Failure::Usage("--server: missing, expected a URL".into()));
     };
     let mut out = JsonEscaper(stdout().lock());
-    let on_event = |event: &News| {
+    let on_event = |event: &ShadowEvent| {
         match json {
             true => writeln!(out, "{}", json!(event))?,
             false => writeln!(out, "{}", printable(&event.to_string()))?,

@@ -364,7 +364,7 @@ fn file_error(path: &Path, why: io::Error) -> DemoError {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::settings::{Given, Settings};
+    use crate::settings::{RawSettings, Settings};
 
     #[test]
     fn nodes_understand_their_settings() {
@@ -376,7 +376,7 @@ mod tests {
         assert!(error.starts_with("/none: "), "{error}");
         let mut seen = std::collections::BTreeSet::new();
         for (node, server) in SERVERS.iter().enumerate() {
-            let raw = Given::read(&nodes.config_file(node)).expect("TOML");
+            let raw = RawSettings::read(&nodes.config_file(node)).expect("TOML");
             let settings = Settings::try_from(raw).expect("sound settings");
             assert_eq!(settings.name, *server);
             assert_eq!(settings.listen, nodes.address(node).address);
