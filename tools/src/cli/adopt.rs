@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use crate::adopt::{self, AdoptTarget, Role};
 use crate::server::Server;
-use crate::settings::{Given, ServerConfig, Settings, Span};
+use crate::settings::{RawSettings, ServerConfig, Settings, Span};
 use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
 use anyhow::anyhow;
@@ -149,14 +149,14 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
                 ..access.clone()
             }
         });
-    let raw = Given {
+    let raw = RawSettings {
         name: Some(target.server.clone()),
         listen: Some(arguments.listen),
         dir: Some(arguments.dir),
         tls: arguments.tls.files()?,
         insecure_plaintext,
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
-        ..Given::default()
+        ..RawSettings::default()
     };
     block_on(async {
         let hangup = signal(SignalKind::hangup())?;
@@ -212,7 +212,7 @@ fn service(access: NatsAccess, role: &Role) -> Service {
     Service { access, streams, api: false }
 }
 
-fn settings(raw: Given, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
+fn settings(raw: RawSettings, role: Role, access: NatsAccess) -> Result<Settings, Failure> {
     let mut settings = raw.without_streams()?;
     let members = role.group.members.iter().filter(|member| **member != settings.name);
     settings.peers = members.map(|member| (member.clone(), String::new())).collect();
