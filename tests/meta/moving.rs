@@ -137,9 +137,9 @@ fn nobody_goes_before_those_that_stay_have_the_messages() {
             servers.start(*at);
             servers.wait(Duration::from_secs(15));
         }
-        servers.wait_for("all of them as members", |servers| {
-            servers.members_of_stream("S") == Some(2 * replicas)
-        });
+        // A second member is not admitted without the messages; further ones need only the log.
+        let members = if replicas == 1 { 1 } else { 2 * replicas };
+        servers.wait_for("the members", |servers| servers.members_of_stream("S") == Some(members));
         servers.loses_catchups = false;
         wait_for_places(&mut servers, replicas, 21);
         assert!(places(&servers).iter().all(|at| *at >= 3), "{:?}", places(&servers));
