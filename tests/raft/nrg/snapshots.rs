@@ -153,24 +153,37 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
     assert_eq!(node.acks().last(), Some(&(2, 2)));
 }
 
-/// A log that is kept in memory is gone after a restart, and its snapshot with it.
+/// A member that restarts without its log and snapshot gets its state from the leader, and
+/// acknowledges nothing until it has recovered.
 ///
-/// Upstream keeps such a log and its snapshots in two places and has to remove the latter; here both
-/// are changes of one log (`LogChange`), so a driver that forgets one has forgotten the other.
-/// Seen red with a `LoneDisk::wipe` that keeps the snapshot.
+/// nats-server asserts that it deletes the snapshots of an in-memory log, so that the member
+/// inherits the leader's state. The core has no in-memory log, so this test covers the inheriting.
+/// Seen red with `Raft::init_recovery` treating an empty disk as intact.
 #[test]
 fn nrg_memory_wal_empties_snapshots_dir() {
     let mut node = member();
     node.hear(&entry(0, (0, 0), "a"));
     node.hear(&heartbeat(1, 1));
-    node.take_snapshot(1, "state");
-    assert_eq!(snapshot(&node), Some((1, 1)));
+    node.take_snapshot(1, "old state");
+    assert_eq!(node.acks().last(), Some(&(1, 1)));
 
     node.restart_after(|disk| disk.wipe());
-    assert_eq!((snapshot(&node), node.log()), (None, records(&[])));
-    let status = node.status();
-    assert_eq!((status.last.index, status.commit, status.applied), Default::default());
-    assert_eq!(node.applied(), [], "and the machine is handed nothing of it");
+    node.hear(&heartbeat(2, 2));
+    let request = node.responses().pop().expect("it requests a catchup");
+    assert_eq!((request.success, request.index), (false, Index::ZERO), "from the start");
+    node.feed(&heartbeat(2, 2).snapshot("new state", &MEMBERS));
+    let restored = Applied::Snapshot { index: Index::new(2), data: Bytes::from("new state") };
+    assert_eq!(node.applied(), [restored]);
+    assert_eq!(snapshot(&node), Some((1, 2)));
+    node.hear(&entry(2, (1, 2), "c"));
+    assert_eq!(node.acks(), [], "it may have lost a vote in a newer term");
+
+    node.answer_vote("n2", (1, false, false));
+    node.answer_vote("n3", (1, false, false));
+    node.hear(&heartbeat(3, 3));
+    node.feed(&heartbeat(3, 3).led_in(1));
+    node.hear(&entry(3, (1, 3), "d"));
+    assert_eq!(node.acks().last(), Some(&(1, 4)));
 }
 
 /// After a restart the machine is handed the snapshot; it counts as applied when the machine says
