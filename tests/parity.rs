@@ -1,17 +1,24 @@
-//! Holds `docs/parity.md` to the truth: every row is there once, under upstream's name, and what a
-//! row names exists. The page is for people; this file knows what must stand on it.
+//! Checks `docs/parity.md`: each row appears once under its nats-server name, the items and tests
+//! that it names exist, and the counts are correct.
 
 #[path = "parity/defects.rs"]
 mod defects;
 #[path = "parity/other_tests.rs"]
 mod other_tests;
+#[path = "parity/program.rs"]
+mod program;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const STATUSES: [&str; 3] = ["works", "partly", "not yet"];
+const OUTCOMES: [&str; 2] = ["same", "differs"];
 
-/// Id and upstream name of each feature.
+/// The ports that contradict an assertion of the nats-server test.
+const DIFFERING: [u16; 13] =
+    [2643, 2646, 2648, 2658, 2660, 2662, 2665, 2666, 2669, 2676, 2678, 2681, 2688];
+
+/// The id and nats-server name of each feature.
 const FEATURES: [(u16, &str); 57] = [
     (1694, "encodeDeleteRange"),
     (1695, "decodeDeleteRange"),
@@ -72,7 +79,7 @@ const FEATURES: [(u16, &str); 57] = [
     (1750, "syncSubject"),
 ];
 
-/// Id and upstream name of each test, and the name of ours.
+/// The id and nats-server name of each test, and the name of its port.
 const TESTS: [(u16, &str, &str); 49] = [
     (730, "TestJetStreamAtomicBatchPublishEncode", "jetstream_atomic_batch_publish_encode"),
     (
@@ -255,8 +262,11 @@ fn faults(page: &str, sources: &Sources) -> Vec<String> {
     for row in &tests {
         check_test(row, sources, &mut faults);
     }
-    for rows in [&features, &tests] {
-        let counts = counts(rows);
+    for counts in [
+        counts("In the core", &features, 3, &STATUSES),
+        counts("In the program", &features, 4, &program::USES),
+        counts("Ported", &tests, 2, &OUTCOMES),
+    ] {
         if !page.lines().any(|line| line == counts) {
             faults.push(format!("a line is missing: {counts}"));
         }
@@ -264,7 +274,7 @@ fn faults(page: &str, sources: &Sources) -> Vec<String> {
     faults
 }
 
-/// A row of a table: its id and the cells behind it, without backticks.
+/// A row of a table: its id and its other cells, without backticks.
 struct Row<'a> {
     id: u16,
     cells: Vec<String>,
@@ -282,13 +292,14 @@ fn rows(section: &str) -> Vec<Row<'_>> {
         .collect()
 }
 
-/// The line that sums up a section.
-fn counts(rows: &[Row<'_>]) -> String {
-    let count = |status: &str| {
-        rows.iter().filter(|row| row.cells.iter().any(|cell| cell == status)).count()
+/// The summary line that counts the values of a column.
+fn counts(title: &str, rows: &[Row<'_>], column: usize, values: &[&str]) -> String {
+    let count = |value: &&str| {
+        let cells = rows.iter().filter_map(|row| row.cells.get(column));
+        format!("{} {value}", cells.filter(|cell| cell == value).count())
     };
-    let [works, partly, not_yet] = STATUSES.map(count);
-    format!("{} rows: {works} works, {partly} partly, {not_yet} not yet.", rows.len())
+    let counts: Vec<_> = values.iter().map(count).collect();
+    format!("{title}: {}, of {}.", counts.join(", "), rows.len())
 }
 
 /// Every known id is there once, under its name, and no other.
@@ -303,15 +314,16 @@ fn check_names(known: &[(u16, &str)], rows: &[Row<'_>], faults: &mut Vec<String>
         }
     }
     for row in rows.iter().filter(|row| known.iter().all(|(id, _)| *id != row.id)) {
-        faults.push(format!("row {} is none of ours: {}", row.id, row.text));
+        faults.push(format!("row {} is unknown: {}", row.id, row.text));
     }
 }
 
 fn check_feature(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
-    let [_, items, tests, status, left] = &row.cells[..] else {
-        return faults.push(format!("row {}: expected 6 cells: {}", row.id, row.text));
+    let [_, items, tests, status, used, left] = &row.cells[..] else {
+        return faults.push(format!("row {}: expected 7 cells: {}", row.id, row.text));
     };
     check_status(row, status, left, faults);
+    program::check(row.id, items, used, sources, faults);
     for (what, cell) in [("item", items), ("test", tests)] {
         if status == "works" && cell == "-" {
             faults.push(format!("row {}: works, but names no {what}", row.id));
@@ -328,17 +340,23 @@ fn check_feature(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
 }
 
 fn check_test(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
-    let [_, ours, status, left] = &row.cells[..] else {
+    let [_, port, outcome, difference] = &row.cells[..] else {
         return faults.push(format!("row {}: expected 5 cells: {}", row.id, row.text));
     };
-    check_status(row, status, left, faults);
-    if let Some((_, _, name)) = TESTS.iter().find(|(id, _, _)| *id == row.id)
-        && ours != name
-    {
-        faults.push(format!("row {}: expected test {name}, found {ours}", row.id));
+    let expected = if DIFFERING.contains(&row.id) { "differs" } else { "same" };
+    if outcome != expected {
+        faults.push(format!("row {}: outcome {outcome:?}, expected {expected:?}", row.id));
     }
-    if status != "not yet" && !sources.test(ours, &["tests"]) {
-        faults.push(format!("row {}: {status}, but test {ours} is not in tests/", row.id));
+    if (outcome == "differs") == (difference == "-") {
+        faults.push(format!("row {}: {outcome}, but the difference is {difference:?}", row.id));
+    }
+    if let Some((_, _, name)) = TESTS.iter().find(|(id, _, _)| *id == row.id)
+        && port != name
+    {
+        faults.push(format!("row {}: expected test {name}, found {port}", row.id));
+    }
+    if !sources.test(port, &["tests"]) {
+        faults.push(format!("row {}: test {port} is not in tests/", row.id));
     }
 }
 
@@ -489,15 +507,17 @@ mod spoilt {
         let own = |known: u16| known == id && !row.is_empty();
         let mut page = String::new();
         for (known, upstream) in FEATURES {
-            let blank = format!("| {known} | `{upstream}` | - | - | not yet | - |");
+            let blank = format!("| {known} | `{upstream}` | - | - | not yet | no | - |");
             page += &format!("{}\n", if own(known) { row } else { &blank });
         }
-        page += "57 rows: 0 works, 0 partly, 57 not yet.\n\n## Tests\n";
-        for (known, upstream, ours) in TESTS {
-            let blank = format!("| {known} | `{upstream}` | `{ours}` | not yet | - |");
+        page += "In the core: 0 works, 0 partly, 57 not yet, of 57.\n";
+        page += "In the program: 0 node, 0 decode, 57 no, of 57.\n\n## Tests\n";
+        for (known, upstream, port) in TESTS {
+            let outcome = if DIFFERING.contains(&known) { "differs | why" } else { "same | -" };
+            let blank = format!("| {known} | `{upstream}` | `{port}` | {outcome} |");
             page += &format!("{}\n", if own(known) { row } else { &blank });
         }
-        page += "49 rows: 0 works, 0 partly, 49 not yet.\n";
+        page += "Ported: 36 same, 13 differs, of 49.\n";
         let own_page = super::page();
         let (_, others) = own_page.split_once(other_tests::HEADING).expect("the heading is there");
         page += &format!("{}{others}", other_tests::HEADING);
@@ -519,34 +539,35 @@ mod spoilt {
     fn rows() {
         assert_fault(1694, "gone", "row 1694 (encodeDeleteRange) is missing");
         assert_fault(730, "gone", "row 730 (TestJetStreamAtomicBatchPublishEncode) is missing");
-        let other = "| 1695 | `decodeDeleteRange` | - | - | not yet | - |";
+        let other = "| 1695 | `decodeDeleteRange` | - | - | not yet | no | - |";
         assert_fault(1694, other, "row 1695 (decodeDeleteRange) is there 2 times");
-        let renamed = "| 1694 | `encodeRange` | - | - | not yet | - |";
+        let renamed = "| 1694 | `encodeRange` | - | - | not yet | no | - |";
         assert_fault(1694, renamed, "row 1694: expected encodeDeleteRange");
-        let strange = "| 1 | `encodeDeleteRange` | - | - | not yet | - |";
-        assert_fault(1694, strange, "row 1 is none of ours");
+        let strange = "| 1 | `encodeDeleteRange` | - | - | not yet | no | - |";
+        assert_fault(1694, strange, "row 1 is unknown");
         let short = "| 1694 | `encodeDeleteRange` | - | not yet | - |";
-        assert_fault(1694, short, "row 1694: expected 6 cells");
+        assert_fault(1694, short, "row 1694: expected 7 cells");
     }
 
     #[test]
     fn statuses() {
-        let vague = "| 1694 | `encodeDeleteRange` | - | - | soon | - |";
+        let vague = "| 1694 | `encodeDeleteRange` | - | - | soon | no | - |";
         assert_fault(1694, vague, "row 1694: status \"soon\"");
-        assert_fault(1694, vague, "a line is missing: 57 rows: 0 works, 0 partly, 56 not yet.");
-        let bare = "| 1694 | `encodeDeleteRange` | - | - | works | - |";
+        assert_fault(1694, vague, "a line is missing: In the core: 0 works, 0 partly, 56 not yet,");
+        let bare = "| 1694 | `encodeDeleteRange` | - | - | works | no | - |";
         assert_fault(1694, bare, "row 1694: works, but names no item");
         assert_fault(1694, bare, "row 1694: works, but names no test");
-        let silent = "| 1694 | `encodeDeleteRange` | - | - | partly | - |";
+        let silent = "| 1694 | `encodeDeleteRange` | - | - | partly | no | - |";
         assert_fault(1694, silent, "row 1694: partly, but does not say what is left");
-        let open = "| 1694 | `encodeDeleteRange` | - | - | works | bounds |";
+        let open = "| 1694 | `encodeDeleteRange` | - | - | works | no | bounds |";
         assert_fault(1694, open, "row 1694: works, but something is left to do: bounds");
     }
 
     #[test]
     fn items_and_tests() {
-        let row =
-            |item, test| format!("| 1694 | `encodeDeleteRange` | {item} | {test} | partly | all |");
+        let row = |item, test| {
+            format!("| 1694 | `encodeDeleteRange` | {item} | {test} | partly | node | all |")
+        };
         let named = row("`ids::PeerId::from_nobody`", "`no_such_test`");
         assert_fault(1694, &named, "row 1694: item ids::PeerId::from_nobody is not in the source");
         assert_fault(1694, &named, "row 1694: test no_such_test is not in the source");
@@ -562,11 +583,32 @@ mod spoilt {
     }
 
     #[test]
+    fn outcomes() {
+        let row = |cells| {
+            format!(
+                "| 2676 | `TestNRGInitializeAndScaleUp` | `nrg_initialize_and_scale_up` | {cells} |"
+            )
+        };
+        assert_fault(2676, &row("same | -"), "row 2676: outcome \"same\", expected \"differs\"");
+        assert_fault(2676, &row("same | -"), "a line is missing: Ported: 37 same, 12 differs,");
+        assert_fault(2676, &row("differs | -"), "row 2676: differs, but the difference is");
+    }
+
+    #[test]
+    fn the_program_column() {
+        let row = |used| {
+            format!("| 1696 | `createGroupForConsumer` | `a::b` | - | partly | {used} | all |")
+        };
+        assert_fault(1696, &row("node"), "row 1696: program \"node\", expected \"no\"");
+        assert_fault(1696, &row("node"), "a line is missing: In the program: 1 node, 0 decode, 56");
+    }
+
+    #[test]
     fn named_tests() {
         let upstream = "TestJetStreamAtomicBatchPublishEncode";
-        let renamed = format!("| 730 | `{upstream}` | `encodes_a_batch` | not yet | - |");
+        let renamed = format!("| 730 | `{upstream}` | `encodes_a_batch` | same | - |");
         assert_fault(730, &renamed, "row 730: expected test jetstream_atomic_batch_publish_encode");
-        let absent = format!("| 730 | `{upstream}` | `no_such_test` | partly | all |");
-        assert_fault(730, &absent, "row 730: partly, but test no_such_test is not in tests/");
+        let absent = format!("| 730 | `{upstream}` | `no_such_test` | same | - |");
+        assert_fault(730, &absent, "row 730: test no_such_test is not in tests/");
     }
 }

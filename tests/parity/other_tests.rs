@@ -1,5 +1,5 @@
-//! The table of other tests of nats-server: each of upstream's is there once, and not in the table above
-//! too, the test of ours that plays it stands in the file that is named, and the line above counts them.
+//! Checks the table of other nats-server tests: each appears once on the page, its port is in the
+//! named file, and the summary line is correct.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +41,7 @@ pub(crate) fn check(section: &str, sources: &Sources, faults: &mut Vec<String>) 
     }
     let own = rows - same;
     let counts =
-        format!("{rows} rows: {same} under upstream's name, {own} under names of our own.");
+        format!("{rows} rows: {same} under the nats-server name, {own} under another name.");
     if !section.lines().any(|line| line == counts) {
         faults.push(format!("a line is missing: {counts}"));
     }
@@ -131,6 +131,6 @@ mod spoilt {
         let nowhere = ROW.replace("limits.rs", "nowhere.rs");
         assert_fault(&nowhere, "is not in tests/stream/upstream/nowhere.rs");
         let renamed = ROW.replace("`jetstream_cluster_rollups`", "`jetstream_rollup`");
-        assert_fault(&renamed, "under names of our own.");
+        assert_fault(&renamed, "under another name.");
     }
 }
