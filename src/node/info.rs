@@ -51,9 +51,9 @@ impl Group {
     /// The health of this replica, taking both its log and its messages into account.
     pub(super) fn health(&self, now: Time, timers: &Timers) -> Health {
         let raft = self.raft.health_at(now, timers.heartbeat * 2);
-        if let (StateMachine::Stream(stream), Health::Healthy | Health::Applying { .. }) =
-            (&self.machine, &raft)
+        if let StateMachine::Stream(stream) = &self.machine
             && let Some(why) = stream.no_space()
+            && !matches!(raft, Health::Aside(_))
         {
             return Health::NoSpace(why.to_string());
         }

@@ -125,7 +125,7 @@ fn a_snapshot_of_a_term_that_its_leader_has_not_come_to_is_refused() {
     node.feed(&rotten.snapshot("state", &MEMBERS));
     assert_eq!(node.status().last.index, Index::new(2));
     let told = refusals(&mut node);
-    assert!(told.len() == 1 && told[0].contains("a log of term 1048576"), "{told:?}");
+    assert!(told.len() == 1 && told[0].contains("the log term 1048576"), "{told:?}");
     node.feed(&beat.snapshot("state", &MEMBERS));
     assert_eq!(node.status().last.index, Index::new(5));
 }

@@ -23,7 +23,7 @@ fn nothing_is_lost_or_doubled_when_the_leader_is_killed() {
         "it is known again"
     );
     let other = cluster.output(&["pub", "ORDERS", "elsewhere", "x"], None);
-    let told = "message 1 refused: the stream does not take this subject (10060)\n\
+    let told = "message 1 refused: the subject does not match the stream's subjects (10060)\n\
                 error: 1 message was refused\n";
     assert_eq!(other, Err(told.to_owned()));
 
