@@ -12,4 +12,6 @@ pub mod shadow;
 #[cfg(feature = "nats")]
 pub mod tap;
 
-use jetwake_tokio::{client, clock, disk, server, settings, text, transport};
+#[cfg(feature = "nats")]
+use jetwake_tokio::disk;
+use jetwake_tokio::{client, clock, server, settings, text, transport};
