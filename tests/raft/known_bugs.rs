@@ -23,7 +23,7 @@
 //! | 17 | the log is cut before its snapshot is on disk | #7043 | `defect_17_a_log_is_compacted_only_behind_a_durable_snapshot` in `tests/raft/nrg` |
 //! | 18 | a node that is half caught up leads | #7040 | `nrg_snapshot_recovery` |
 //! | 19 | a node's own snapshot replaces its leader's newer one | #6053 | here |
-//! | 20 | a snapshot contains an uncommitted change of the members | #8332 | `defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum` in `tests/cluster_membership` |
+//! | 20 | a snapshot contains an uncommitted change of the members | #8332 | `defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum` in `tests/cluster/membership.rs` |
 //! | 21 | a step-down or transfer clears the vote | #7698 | here |
 //! | 22 | a candidate keeps its old vote in a new term | #7956 | here |
 //! | 23 | a vote that could not be written is given | #8290 | here |
@@ -31,7 +31,7 @@
 //! | 25 | a wiped disk elects a stale peer | #7038 | here |
 //! | 26 | a stale leader proposes in a newer term | #8370 | here |
 //! | 27 | who was cut off disturbs the rest when it returns | | here |
-//! | 28 | a leader that is cut off commits with whom it adds | #7632 | `defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_adds` in `tests/cluster_membership`, where 30, 31 and 34 are too |
+//! | 28 | a leader that is cut off commits with whom it adds | #7632 | `defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_adds` in `tests/cluster/membership.rs`, where 30, 31 and 34 are too |
 //! | 29 | two changes of the members at once | #7565 | `defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_adds` |
 //! | 30 | a leader that starts again brings removed members back | #7602 | `defect_30_members_are_the_same_after_a_restart` |
 //! | 31 | a removed leader is added again by a transfer | #7649 | `defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again` |
