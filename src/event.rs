@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{
     CheckpointId, GroupId, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
+use crate::options::Options;
 use crate::subject::Subject;
 use crate::time::Duration;
 
@@ -235,6 +236,8 @@ pub enum Event {
         /// The whole difference, not the change since the last event. Zero when a node starts.
         by: Duration,
     },
+    /// Sets the node's options. Send it before the first [`Event::Opened`].
+    Options(Box<Options>),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

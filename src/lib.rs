@@ -111,7 +111,7 @@
 //!
 //! | To | See |
 //! |---|---|
-//! | configure a node | [`config`], [`limits`] |
+//! | configure a node | [`config`], [`limits`], [`options`] |
 //! | write a driver | [`node`], [`event`], [`command`], [`ids`], [`time`] |
 //! | replicate your own state machine | [`GroupKind::Plain`], [`event::StateMachineEvent`] |
 //! | monitor groups and consumers | [`status`], [`consumer`], [`command::Report`] |
@@ -142,6 +142,7 @@ pub mod ids;
 mod internal;
 pub mod limits;
 pub mod node;
+pub mod options;
 #[doc(hidden)]
 pub mod raft;
 pub mod status;
@@ -164,6 +165,7 @@ pub use crate::{
     ids::{GroupId, GroupName, RequestId},
     limits::{Limits, Timers},
     node::Node,
+    options::Options,
     time::Time,
 };
 

@@ -52,6 +52,7 @@ use crate::event::{Event, Request, Server, StateMachineEvent};
 use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId};
 use crate::internal::open_batches::OpenBatches;
 use crate::limits::Limits;
+use crate::options::Options;
 use crate::outbox::Outbox;
 use crate::pace::Pace;
 use crate::raft::{self, Health, ProposeError};
@@ -259,6 +260,7 @@ impl Node {
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
             Event::WallClockBehind { by } => self.wall_clock_behind(by),
+            Event::Options(options) => self.pace.options = *options,
         }
         self.settle();
     }
@@ -334,6 +336,11 @@ impl Node {
     /// The configuration that the node was created with.
     pub const fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// The options from the last [`Event::Options`].
+    pub const fn options(&self) -> &Options {
+        &self.pace.options
     }
 
     /// Looks up an open group by name.

@@ -17,6 +17,7 @@ const LAYERS: &[&str] = &[
     "wire",
     // The interface between a node and its driver.
     "config",
+    "options",
     "event",
     "command",
     // State that the groups of a node share.

@@ -5,6 +5,7 @@ use alloc::collections::BTreeSet;
 use core::time::Duration;
 
 use crate::ids::GroupId;
+use crate::options::Options;
 use crate::time::{Time, WallClock};
 
 /// Allocates time slots to a node's streams. It also carries node-wide state to the groups, because
@@ -13,6 +14,7 @@ use crate::time::{Time, WallClock};
 pub struct Pace {
     next: Time,
     pub(crate) wall: WallClock,
+    pub(crate) options: Options,
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
 }

@@ -16,6 +16,7 @@ use serde_ignored::Path;
 use serde_json::value::RawValue;
 
 use super::go_shapes::GoShapes;
+use super::json_path::path_at;
 use crate::limits::Limits;
 use crate::wire::error::{Fault, WireError};
 
@@ -94,9 +95,7 @@ pub(crate) fn parse<'a, T: Deserialize<'a>>(
     framing: Framing,
     document: &'a [u8],
 ) -> Result<T, WireError> {
-    from_slice(document)
-        .map_err(|error| error_of(format, framing, document, &error))
-        .map_err(|error| with_field_path::<T>(document, error))
+    from_slice(document).map_err(|error| field_error(format, framing, document, &error))
 }
 
 /// Like [`parse`], but returns serde's error unchanged.
@@ -117,8 +116,7 @@ pub(crate) fn parse_all<'a, T: Deserialize<'a>>(
     allowed: &[&str],
 ) -> Result<(T, Option<String>), WireError> {
     parse_strictly(document, allowed)
-        .map_err(|error| error_of(format, Framing::Bare, document, &error))
-        .map_err(|error| with_field_path::<T>(document, error))
+        .map_err(|error| field_error(format, Framing::Bare, document, &error))
 }
 
 /// Like [`parse_all`], but returns serde's error unchanged.
@@ -128,14 +126,16 @@ pub(crate) fn parse_strictly<'a, T: Deserialize<'a>>(
 ) -> Result<(T, Option<String>), serde_json::Error> {
     let mut unknown = None;
     let mut deserializer = serde_json::Deserializer::from_slice(document);
-    let value = serde_ignored::deserialize(GoShapes(&mut deserializer), |path| {
+    // With a closure's type, each nested type would be compiled once for every `T` that holds it.
+    let ignored: &mut dyn FnMut(Path<'_>) = &mut |path| {
         if unknown.is_none() && !allowed.contains(&path.to_string().as_str()) {
             unknown = Some(match path {
                 Path::Map { key, .. } => key,
                 other => other.to_string(),
             });
         }
-    })?;
+    };
+    let value = serde_ignored::deserialize(GoShapes(&mut deserializer), ignored)?;
     deserializer.end()?;
     Ok((value, unknown))
 }
@@ -150,21 +150,19 @@ pub(crate) fn read_json_allowing<T: DeserializeOwned>(
     parse_all(format, open(format, Framing::Bare, bytes, limits)?, &[allowed])
 }
 
-/// Adds the path of the failing field to an error. This parses the document again, because tracking
-/// the path would slow down every successful parse.
-fn with_field_path<'a, T: Deserialize<'a>>(document: &'a [u8], error: WireError) -> WireError {
-    let mut deserializer = serde_json::Deserializer::from_slice(document);
-    let Err(found) = serde_path_to_error::deserialize::<_, T>(GoShapes(&mut deserializer)) else {
-        return error;
-    };
-    let path = found.path().to_string();
-    // A question mark marks an unnamed path segment, such as an invalid key.
-    let path = abbreviate(path.trim_end_matches('?').trim_end_matches('.'));
-    match error.fault {
-        Fault::Json(text) if !path.is_empty() => {
-            WireError { fault: Fault::Json(alloc::format!("{path}: {text}")), ..error }
+/// Like [`error_of`], with the path of the failing field before the text.
+fn field_error(
+    format: &'static str,
+    framing: Framing,
+    document: &[u8],
+    error: &serde_json::Error,
+) -> WireError {
+    let plain = error_of(format, framing, document, error);
+    match abbreviate(&path_at(document, offset_of(error, document))) {
+        path if path.is_empty() => plain,
+        path => {
+            WireError { fault: Fault::Json(alloc::format!("{path}: {}", describe(error))), ..plain }
         }
-        _ => error,
     }
 }
 

@@ -4,6 +4,7 @@ pub(super) mod buffer;
 pub(crate) mod go_json;
 mod go_shapes;
 pub(super) mod go_time;
+mod json_path;
 pub(super) mod newer_fields;
 pub(crate) mod peer_text;
 pub(super) mod reader;
