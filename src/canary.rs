@@ -108,4 +108,5 @@ canaries! {
     HalfBatchSurvives = 49, "A partial batch is stored when another leader's entries end it";
     EndsByOwnClock = 54, "Each replica expires messages by its own clock";
     SnapshotForgotten = 55, "A store forgets that it is missing a snapshot's messages and continues with the log";
+    ReadWithoutQuorum = 56, "A deposed leader answers a linearizable read without asking a quorum";
 }

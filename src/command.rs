@@ -3,7 +3,8 @@
 //! A driver must keep these orderings, and no others:
 //!
 //! * Log writes happen in the order of their ids, and so do store writes.
-//! * A load or read sees every write issued before it.
+//! * A load or read sees every write issued before it. For linearizable reads of a stream, a read
+//!   must also see no store write that was issued after it.
 //! * An erase is complete before any log write issued after it becomes durable.
 //!
 //! The node holds back a message that depends on a write until
@@ -26,10 +27,14 @@ use crate::wire::StorageType;
 
 mod change;
 mod checkpoint;
+mod misuse;
+mod outcome;
 mod report;
 
 pub use change::{Exchange, LogChange, Place, RepairRange, StoreChange};
 pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
+pub use misuse::Misuse;
+pub use outcome::{Leadership, Outcome, RequestError, Success};
 pub use report::{Report, Role, SettingDifference};
 
 #[doc(hidden)]
@@ -220,6 +225,24 @@ pub enum Command {
         part: Bytes,
         /// Whether this is the last chunk.
         last: bool,
+    },
+    /// Respond to an [`Event::Submit`](crate::event::Event::Submit).
+    Outcome {
+        /// The id of the request.
+        id: RequestId,
+        /// The group that the request named.
+        group: GroupId,
+        /// The result.
+        outcome: Outcome,
+    },
+    /// A group's term or leader changed, or this node began or ceased to take its proposals. Emitted
+    /// only with [`Options::leadership_changes`](crate::options::Options::leadership_changes). No
+    /// action is required.
+    Leadership {
+        /// The group.
+        group: GroupId,
+        /// The new state.
+        leadership: Leadership,
     },
 }
 

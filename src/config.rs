@@ -18,7 +18,8 @@ pub struct Config {
     /// The JetStream domain, which appears in publish acknowledgements and stream info; empty if
     /// there is none. It must be the same on all servers of a cluster.
     pub domain: String,
-    /// The seed of all randomness. Each node of a cluster should have a different one.
+    /// The seed of all randomness. The node mixes its name into it, so the nodes of a cluster may
+    /// share one. Use a new seed at each start, so that a node does not reuse its inboxes.
     pub seed: u64,
     /// Limits on sizes and counts.
     pub limits: Limits,

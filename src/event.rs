@@ -22,7 +22,7 @@ pub use disk::{
     Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
     SnapshotFound, StoreMark, StoredMessage, TermAndVote,
 };
-pub use request::{ConsumerAction, Request};
+pub use request::{ConsumerAction, Query, Request};
 pub use server::{Resources, Server};
 
 #[doc(hidden)]
@@ -238,6 +238,17 @@ pub enum Event {
     },
     /// Sets the node's options. Send it before the first [`Event::Opened`].
     Options(Box<Options>),
+    /// Like [`Request`](Self::Request), but the node responds with a typed
+    /// [`Command::Outcome`](crate::command::Command::Outcome), exactly once. A driver may use both
+    /// events.
+    Submit {
+        /// The id that the driver chose. No other pending request may have it.
+        id: RequestId,
+        /// The target group.
+        group: GroupId,
+        /// The request.
+        request: Request,
+    },
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

@@ -18,13 +18,17 @@
 mod api;
 mod assigned;
 mod consumer;
+mod contract;
 mod group;
 mod info;
 mod info_requests;
 mod invariants;
+mod ledger;
+mod linearizable;
 mod member_settings;
 mod membership;
 mod meta;
+mod outcomes;
 mod plain;
 mod replica_gc;
 mod resizing;
@@ -70,6 +74,7 @@ pub use invariants::InvariantViolation as Unsound;
 
 use group::{Group, NewGroup, StateMachine};
 use info::Names;
+use ledger::Ledger;
 use timers::Timers;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
@@ -86,6 +91,7 @@ pub struct Node {
     started: Option<Time>,
     random: Random,
     out: Outbox,
+    ledger: Ledger,
     budget: Budget,
     pace: Pace,
     batches: OpenBatches,
@@ -128,8 +134,9 @@ impl Node {
             me,
             now: Time::ZERO,
             started: None,
-            random: Random::new(config.seed),
+            random: Random::new(Random::salt(config.seed, &config.name)),
             out: Outbox::new(),
+            ledger: Ledger::new(config.groups.len()),
             budget: budget(&config.limits),
             pace: Pace::default(),
             batches: OpenBatches::default(),
@@ -196,10 +203,13 @@ impl Node {
     /// Handles one event that happened at `now`.
     ///
     /// Time never runs backwards: a `now` earlier than that of a previous event counts as the
-    /// previous event's time.
-    pub fn handle(&mut self, now: Time, event: Event) {
+    /// previous event's time. An event that breaks the contract causes a [`Report::Misuse`].
+    pub fn handle(&mut self, now: Time, mut event: Event) {
         self.now = self.now.max(now);
         self.started.get_or_insert(self.now);
+        if !self.admit(&mut event) {
+            return;
+        }
         match event {
             Event::Opened { group, disk } => self.opened(group, disk),
             Event::Received { from, subject, reply, payload } => {
@@ -208,6 +218,7 @@ impl Node {
             Event::Connected(_) | Event::Disconnected(_) => {}
             Event::Announced { peer, binary_snapshots } => self.announced(peer, binary_snapshots),
             Event::Request { id, group, request } => self.request(id, group, request),
+            Event::Submit { id, group, request } => self.submit(id, group, request),
             Event::Written { through } => {
                 while let Some(group) = self.out.next_written(through) {
                     self.with(group, |group, cx| group.raft.handle_written(cx, through));
@@ -321,7 +332,10 @@ impl Node {
             let group = self.unflushed.pop_first()?;
             self.with(group, |group, cx| group.raft.flush(cx));
         }
-        self.out.pop()
+        let mut command = self.out.pop()?;
+        self.name_leader(&mut command);
+        self.ledger.issued(&command, self.now);
+        Some(command)
     }
 
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
@@ -362,8 +376,8 @@ impl Node {
     /// Returns whether this replica of a group is current at `now`, and if not, why; `None` if
     /// there is no such group. A `now` before the last event counts as that event's time.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
-        let group = self.group_at(group)?;
-        Some(group.health(now.max(self.now), &self.config.timers))
+        let (group, now) = (self.group_at(group)?, now.max(self.now));
+        Some(self.unless_overdue(group, now, group.health(now, &self.config.timers)))
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.
@@ -413,6 +427,9 @@ impl Node {
             StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
             _ => self.pace.uncounted.remove(&id),
         };
+        if self.pace.options.leadership_changes {
+            group.announce_leadership(&mut self.out);
+        }
         self.timers.set(id, group.deadline());
         if group.raft.has_to_flush(&self.config.limits) {
             self.unflushed.insert(id);
@@ -460,6 +477,10 @@ impl Node {
     fn request(&mut self, id: RequestId, group: GroupId, request: Request) {
         if self.group_at(group).is_none() {
             return self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
+        }
+        if let Request::Linearizable(query) = request {
+            let max = self.pace.options.linearizable_reads;
+            return self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
         }
         if let Request::Api { client, subject, payload } = &request {
             let api_request = (client, subject, payload);

@@ -2,8 +2,30 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::time::Duration;
+
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from
 /// [`Options::default`], which is how a node behaves without that event.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Options {}
+pub struct Options {
+    /// Whether the node emits [`Command::Leadership`](crate::command::Command::Leadership). Default:
+    /// false.
+    pub leadership_changes: bool,
+    /// Maximum linearizable reads that wait for a quorum, per group. Further reads are refused.
+    /// Default: 4,096.
+    pub linearizable_reads: usize,
+    /// The time after which a command that the driver has not completed makes its group
+    /// [`Health::Overdue`](crate::status::Health::Overdue). Default: 30 s.
+    pub overdue_after: Duration,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self {
+            leadership_changes: false,
+            linearizable_reads: 4096,
+            overdue_after: Duration::from_secs(30),
+        }
+    }
+}

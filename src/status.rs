@@ -3,6 +3,8 @@
 //! * [`Status`] is a group's Raft state, from [`Node::status`](crate::Node::status).
 //! * [`Health`] summarizes whether a replica is current, and if not, why, from
 //!   [`Node::health`](crate::Node::health).
+//! * [`Awaited`] is a command that the driver has not completed, from
+//!   [`Node::awaited`](crate::Node::awaited).
 //! * [`Assignments`] lists the streams and consumers that the meta group has assigned, from
 //!   [`Node::assignments`](crate::Node::assignments).
 
@@ -13,4 +15,6 @@ pub use crate::command::Role;
 #[doc(no_inline)]
 pub use crate::event::{Damage, RecoveryStatus};
 #[doc(inline)]
-pub use crate::raft::{Cancelled, Catchup, Gap, Health, Lacking, PeerStatus, Position, Status};
+pub use crate::raft::{
+    Awaited, AwaitedCommand, Cancelled, Catchup, Gap, Health, Lacking, PeerStatus, Position, Status,
+};

@@ -141,7 +141,8 @@ pub enum Kind<G = GroupName, N = String> {
     Proposal(G),
     /// Requests to remove a peer, forwarded to a group's leader.
     RemovePeer(G),
-    /// Responses to append entries or vote requests.
+    /// Responses to append entries or vote requests. While a jetwake leader confirms linearizable
+    /// reads, the number of its round follows the token.
     RaftReply(Token),
     /// Append entries for a follower that catches up with its group's log.
     RaftCatchup(Token),
@@ -257,7 +258,10 @@ impl<'a> Kind<&'a str, &'a str> {
                 ("V", group) => group_name(group).map(Self::Vote),
                 ("P", group) => group_name(group).map(Self::Proposal),
                 ("RP", group) => group_name(group).map(Self::RemovePeer),
-                ("R", rest) => token(rest).map(Self::RaftReply),
+                ("R", rest) => match rest.split_once('.') {
+                    Some((rest, round)) => count(round).and(token(rest)).map(Self::RaftReply),
+                    None => token(rest).map(Self::RaftReply),
+                },
                 ("CR", rest) => match rest.strip_suffix(IN_PARTS) {
                     Some(rest) => token(rest).map(Self::RaftCatchupInParts),
                     None => token(rest).map(Self::RaftCatchup),
@@ -366,6 +370,21 @@ pub fn remove_peer(group: &GroupName) -> Subject {
 #[doc(hidden)]
 pub fn raft_reply(random: &mut Random) -> Subject {
     join(RAFT_REPLY, &random.inbox_token())
+}
+
+/// The subject below the inbox `replies` on which followers confirm one round of linearizable reads,
+/// or the wildcard for all rounds.
+pub(crate) fn round_reply(replies: &Subject, round: Option<u64>) -> Subject {
+    Subject::from(match round {
+        Some(round) => format!("{replies}.{round}"),
+        None => format!("{replies}.*"),
+    })
+}
+
+/// The round that `subject` names, if it is a [`round_reply`] of the inbox `replies`.
+pub(crate) fn round_of(replies: &Subject, subject: &Subject) -> Option<u64> {
+    let round = subject.0.strip_prefix(&replies.0[..])?.strip_prefix(b".")?;
+    count(core::str::from_utf8(round).ok()?)
 }
 
 /// A new inbox for a catchup of a group's log.

@@ -5,7 +5,8 @@
 //! record consists of the body's length, the CRC-32 of that length and the CRC-32 of the body, each
 //! a little-endian u32, and then the body: a [`Record`] in postcard. The length has its own
 //! checksum so that a corrupt length is not mistaken for a truncated trace. The first record is the
-//! node's [`Config`].
+//! node's [`Config`], with the seed of its random generator: the configured seed mixed with the
+//! server's name. The first release did not mix them, and its traces replay for that reason.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -19,6 +20,7 @@ use crate::command::{Answer, Command, LogChange, Report};
 use crate::config::{Config, ConfigError};
 use crate::event::{Event, RecoveryStatus};
 use crate::node::Node;
+use crate::random::Random;
 use crate::time::Time;
 
 /// The first bytes of every trace.
@@ -41,6 +43,16 @@ pub enum Record {
     Event(Time, Event),
     /// The node's commands were polled until none was left.
     Drained(Drained),
+}
+
+impl Record {
+    /// Converts a configuration's seed to the one that a trace holds, or back.
+    fn salted(mut self) -> Self {
+        if let Self::Start(config) = &mut self {
+            config.seed = Random::salt(config.seed, &config.name);
+        }
+        self
+    }
 }
 
 /// A summary of the commands of one drain.
@@ -95,8 +107,12 @@ pub struct Digest {
 }
 
 impl Digest {
-    /// Adds one command to the digest.
+    /// Adds one command to the digest. A [`Report::Misuse`] is left out, because the first release
+    /// did not make that report.
     pub fn command(&mut self, command: &Command) {
+        if matches!(command, Command::Report { report: Report::Misuse(_), .. }) {
+            return;
+        }
         self.scratch.clear();
         self.scratch = encode(command, core::mem::take(&mut self.scratch));
         self.hasher.write(&self.scratch);
@@ -121,7 +137,10 @@ pub fn write_head(out: &mut Vec<u8>) {
 pub fn write_record(record: &Record, out: &mut Vec<u8>) {
     let start = out.len();
     out.extend_from_slice(&[0; RECORD_HEAD]);
-    *out = encode(record, core::mem::take(out));
+    *out = match record {
+        Record::Start(_) => encode(&record.clone().salted(), core::mem::take(out)),
+        _ => encode(record, core::mem::take(out)),
+    };
     let body = start + RECORD_HEAD;
     let length = u32::try_from(out.len() - body).unwrap_or(u32::MAX).to_le_bytes();
     let checksum = crc32fast::hash(&out[body..]).to_le_bytes();
@@ -188,10 +207,10 @@ impl Reader {
         if crc32fast::hash(body) != checksum {
             return Err(TraceError::Damaged { offset, what: "its checksum does not match" });
         }
-        let record = postcard::from_bytes(body)
+        let record: Record = postcard::from_bytes(body)
             .map_err(|_| TraceError::Damaged { offset, what: "its body cannot be decoded" })?;
         self.read += RECORD_HEAD + length;
-        Ok(Some(record))
+        Ok(Some(record.salted()))
     }
 
     /// Whether unread bytes remain. After the last record, this means that the trace is truncated.

@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     // State that the groups of a node share.
     "budget",
     "open_batches",
+    "submitted",
     "outbox",
     "pace",
     "usage",

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use serde::{Deserialize, Serialize};
 
-use super::SnapshotRefusal;
+use super::{Misuse, SnapshotRefusal};
 use crate::event::{Damaged, Impairment};
 use crate::ids::{Index, LogSize, PeerId, RequestId, Sequence, Term};
 
@@ -114,6 +114,8 @@ pub enum Report {
     SettingDiffers(SettingDifference),
     /// No difference that was reported remains among the reachable members.
     SettingsAgree,
+    /// The driver passed an event that breaks the contract. A correct driver never gets this report.
+    Misuse(Misuse),
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

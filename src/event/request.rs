@@ -121,6 +121,38 @@ pub enum Request {
         /// The body.
         payload: Bytes,
     },
+    /// Appends an entry to the log of a plain group. Leader only. The outcome is
+    /// [`Success::Committed`](crate::command::Success::Committed), or `{"index":n}` as JSON.
+    Propose {
+        /// The entry, which every member's state machine receives unchanged.
+        entry: Bytes,
+    },
+    /// A read that sees every change that was committed before the request arrived. Leader only.
+    /// It costs one round trip to a quorum, which concurrent reads share, and no write.
+    Linearizable(Query),
+}
+
+/// The subject of a [`Request::Linearizable`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Query {
+    /// Reads nothing, so that the driver can read its own state machine afterwards. The outcome is
+    /// [`Success::Readable`](crate::command::Success::Readable), or `{"index":n}` as JSON.
+    Barrier,
+    /// Reads a range of a stream's messages, like [`Request::Read`].
+    Messages {
+        /// The first sequence.
+        first: Sequence,
+        /// Maximum number of messages.
+        max_messages: usize,
+        /// Maximum bytes. The first message is returned even if it is larger.
+        bytes: ByteCount,
+    },
+    /// Reads a stream's newest message that matches a filter, like [`Request::ReadLast`].
+    Last {
+        /// The subject filter, with wildcards; empty matches all.
+        filter: Bytes,
+    },
 }
 
 /// A request from the delivery layer to a consumer's leader: deliver, acknowledge, skip or reset.

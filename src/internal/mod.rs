@@ -7,4 +7,5 @@ pub(crate) mod open_batches;
 pub mod outbox;
 pub mod pace;
 pub mod random;
+pub(crate) mod submitted;
 pub mod usage;

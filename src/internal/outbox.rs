@@ -7,9 +7,12 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use crate::command::{Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange};
+use crate::command::{
+    Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange, Success,
+};
 use crate::event::StoreMark;
 use crate::ids::{ByteCount, GroupId, Index, LoadId, RequestId, Sequence, StoreId, WriteId};
+use crate::internal::submitted::Submitted;
 use crate::subject::Subject;
 
 /// A first-in, first-out queue of commands.
@@ -28,6 +31,8 @@ pub struct Outbox {
     /// Writes whose completion has not been reported yet, with their groups.
     writing: VecDeque<(WriteId, GroupId)>,
     storing: VecDeque<(StoreId, GroupId)>,
+    /// The requests that get a typed outcome.
+    pub(crate) submitted: Submitted,
     /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,
@@ -192,7 +197,21 @@ impl Outbox {
 
     /// Responds to a client.
     pub fn answer(&mut self, id: RequestId, answer: Answer) {
-        self.push(Command::Answer { id, answer });
+        let command = self.submitted.complete(id, answer);
+        self.push(command);
+    }
+
+    /// Responds with `success` if the driver wants a typed outcome, and otherwise with `answer`.
+    pub(crate) fn succeed(
+        &mut self,
+        id: RequestId,
+        success: Success,
+        answer: impl FnOnce() -> Answer,
+    ) {
+        match self.submitted.succeed(id, success) {
+            Some(command) => self.push(command),
+            None => self.answer(id, answer()),
+        }
     }
 
     /// Reports an event of interest to an operator.

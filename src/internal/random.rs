@@ -4,6 +4,7 @@ use core::ops::Range;
 
 use rand_core::{Rng, SeedableRng};
 use rand_pcg::Pcg64Mcg;
+use twox_hash::XxHash3_64;
 
 use crate::ids::BASE62;
 use crate::time::Duration;
@@ -18,6 +19,12 @@ impl Random {
     /// Creates a generator whose output depends only on `seed`.
     pub fn new(seed: u64) -> Self {
         Self(Pcg64Mcg::seed_from_u64(seed))
+    }
+
+    /// Mixes a server's name into a seed, so that servers with equal seeds do not time out together.
+    /// Mixing the same name in again restores the seed.
+    pub fn salt(seed: u64, name: &str) -> u64 {
+        seed ^ XxHash3_64::oneshot(name.as_bytes())
     }
 
     /// The next 64 bits.

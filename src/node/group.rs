@@ -8,6 +8,7 @@ use bytes::Bytes;
 
 use super::info::Names;
 use super::info_requests::PendingInfoRequests;
+use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
@@ -15,7 +16,7 @@ use super::resizing::ResizeTarget;
 use super::{Wake, error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
-use crate::command::{Answer, Report};
+use crate::command::{Answer, Leadership, Report};
 use crate::config::{GroupConfig, GroupKind};
 use crate::consumer::{self, Consumer};
 use crate::context::Context;
@@ -53,6 +54,10 @@ pub(super) struct Group {
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<MemberSettings>,
+    /// Pending linearizable reads.
+    pub(super) queries: Queries,
+    /// The leadership that the driver was last told of.
+    pub(super) announced: Leadership,
 }
 
 #[derive(Debug)]
@@ -149,6 +154,8 @@ impl Group {
             changes: Changes::default(),
             wanted: None,
             settings: None,
+            queries: Queries::default(),
+            announced: Leadership::default(),
         }
     }
 
@@ -336,7 +343,10 @@ impl Group {
                 let answer = taken.map_or_else(|error| error_answer(refusal(error)), |()| done());
                 context.out.answer(id, answer);
             }
-            (StateMachine::Plain(plain), Request::Publish { payload, .. }) => {
+            (
+                StateMachine::Plain(plain),
+                Request::Publish { payload, .. } | Request::Propose { entry: payload },
+            ) => {
                 let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
                 match self.raft.propose(context, EntryKind::Normal, payload.len(), encode) {
                     Ok(()) => plain.proposed(id),
@@ -395,6 +405,7 @@ impl Group {
         if self.review_settings(context) {
             self.take_notices(context);
         }
+        self.settle_queries(context);
         self.propose_consumer_remaps(context);
         self.replace_snapshot(context);
         self.compact_log(context);
@@ -520,6 +531,7 @@ impl Group {
             StateMachine::Consumer(_) => self.consumer_leadership_changed(context, false),
             StateMachine::Meta(_) => self.meta_leadership_changed(context, false),
         }
+        self.close_queries(context);
         for id in self.snapshot_requests.drain(..) {
             context.out.answer(id, not_available());
         }

@@ -66,7 +66,11 @@ impl Changes {
                 (ChangeState::Failed, None) if raft.leads() => {
                     Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &"the peer does not answer")]))
                 }
-                (ChangeState::Failed, None) => Err(ApiError::CLUSTER_NOT_LEADER),
+                (ChangeState::Failed, None) => {
+                    // The next leader may have the record of the change.
+                    context.out.submitted.may_take_effect(waiting.request);
+                    Err(ApiError::CLUSTER_NOT_LEADER)
+                }
                 (_, Some(until)) if context.now >= until => Err(ApiError::CLUSTER_NOT_AVAIL),
                 _ => return true,
             };

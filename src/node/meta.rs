@@ -313,6 +313,7 @@ impl Group {
 
     /// Responds to a request that has been committed.
     fn answer_committed(&self, context: &mut Context<'_>, waiting: &Waiting) {
+        context.out.submitted.may_take_effect(waiting.request);
         let answer = match self.outcome(context.wall_time(), waiting) {
             Ok(answer) => answer,
             Err(error) => api::refusal(waiting.kind, error),

@@ -5,8 +5,8 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use crate::command::{Answer, Command};
-use crate::ids::{GroupId, RequestId};
+use crate::command::{Answer, Command, Success};
+use crate::ids::{GroupId, Index, RequestId};
 use crate::outbox::Outbox;
 use crate::raft::{Committed, Installed};
 use crate::wire::{ApiError, EntryKind};
@@ -41,10 +41,11 @@ impl Plain {
     ) -> bool {
         let entries = committed.entry.entries.data_of(EntryKind::Normal);
         if own {
-            let answer = Bytes::from(format!("{{\"index\":{}}}", committed.index).into_bytes());
-            for _ in &entries {
+            let (index, mut answer) = (committed.index, None);
+            for position in 0..entries.len() {
                 if let Some(Some(id)) = self.waiting.pop_front() {
-                    out.answer(id, Answer::Json(answer.clone()));
+                    let json = || answer.get_or_insert_with(|| index_answer(index)).clone();
+                    out.succeed(id, Success::Committed { index, position }, json);
                 }
             }
         }
@@ -71,4 +72,9 @@ impl Plain {
             out.answer(id, super::error_answer(ApiError::CLUSTER_NOT_AVAIL));
         }
     }
+}
+
+/// The JSON response that names a record: `{"index":n}`.
+pub(super) fn index_answer(index: Index) -> Answer {
+    Answer::Json(Bytes::from(format!("{{\"index\":{index}}}").into_bytes()))
 }

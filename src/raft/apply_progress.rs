@@ -65,6 +65,11 @@ impl Raft {
         self.apply_progress.expect_report(index);
     }
 
+    /// The last record or snapshot that the state machine was given.
+    pub(crate) const fn last_handed_out(&self) -> Index {
+        self.apply_progress.expected
+    }
+
     /// Notes that the state machine has processed the records up to `through`, and that its state
     /// contains those up to `applied`. A report beyond the dispatched records is ignored, and
     /// neither index ever decreases.
@@ -121,7 +126,7 @@ impl Raft {
     }
 
     /// Whether dispatching to the state machine is paused.
-    pub(super) const fn paused(&self) -> bool {
+    pub(crate) const fn paused(&self) -> bool {
         !self.apply_progress.open()
     }
 

@@ -10,7 +10,7 @@ use core::fmt;
 
 use super::leader::Leader;
 use super::quorum::Members;
-use super::{Raft, State};
+use super::{AwaitedCommand, Raft, State};
 use crate::context::Context;
 use crate::ids::{Index, PeerId};
 use crate::time::{Duration, Time};
@@ -76,6 +76,15 @@ pub enum Health {
     },
     /// A catchup or repair of the stream is paused at the node's storage limit, as described.
     NoSpace(String),
+    /// The driver has not completed a command for
+    /// [`Options::overdue_after`](crate::options::Options::overdue_after): its disk or state machine
+    /// is stuck, or it dropped the command.
+    Overdue {
+        /// The group's oldest such command.
+        command: AwaitedCommand,
+        /// The time since the driver polled it.
+        waited: Duration,
+    },
 }
 
 /// The kind of data that a member is catching up on.
@@ -121,6 +130,10 @@ impl fmt::Display for Health {
             }
             Self::Paused { waiting } => write!(f, "paused: {} waiting", Count(*waiting)),
             Self::Applying { left } => write!(f, "applying: {} left", Count(*left)),
+            Self::Overdue { command, waited } => {
+                let event = command.completed_by();
+                write!(f, "overdue: {command} has waited {} for the event {event}", Span(*waited))
+            }
         }
     }
 }

@@ -89,6 +89,8 @@ pub(super) struct Progress {
     pub(super) snapshot: Index,
     /// The last record, of any term, that the follower reported.
     known: Index,
+    /// The last round of linearizable reads that the follower acknowledged in this leadership.
+    pub(super) round: u64,
     pub(super) last_contact: Option<Time>,
     pub(super) session: Option<CatchupSession>,
     /// The last record sent in a catchup, and the size of the window in bytes at that time.
@@ -239,6 +241,7 @@ impl Raft {
             removed_replica_end: Position::default(),
             recipients: self.others.clone(),
         });
+        self.rounds.reset();
         self.listen_for_proposals(context);
         self.report_role(context.out, Role::Leader);
         let peer_state = self.peer_state_at(self.log.last().index).to_bytes();
@@ -304,6 +307,9 @@ impl Raft {
     /// Whether [`flush`](Self::flush) would send anything now.
     pub fn has_to_flush(&self, limits: &Limits) -> bool {
         let State::Leader(leader) = &self.state else { return false };
+        if self.rounds.wanted() {
+            return true;
+        }
         let in_flight = self.log.last().index.since(self.commit);
         match leader.waiting.is_empty() {
             true => leader.announced < self.commit,
@@ -313,9 +319,9 @@ impl Raft {
         }
     }
 
-    /// Sends queued proposals while the pipeline has capacity, and announces the commit index. The
-    /// node calls this after handling its events, so that one append entry carries all their
-    /// proposals.
+    /// Sends queued proposals while the pipeline has capacity, announces the commit index, and begins
+    /// a round for waiting reads. The node calls this after handling its events, so that one append
+    /// entry carries all their proposals.
     pub fn flush(&mut self, context: &mut Context<'_>) {
         let max = context.limits.append_entries_in_flight as u64;
         while self.log.last().index.since(self.commit) < max
@@ -323,8 +329,7 @@ impl Raft {
             && self.send_waiting(context)
         {}
         if let State::Leader(leader) = &self.state
-            && leader.announced < self.commit
-            && leader.waiting.is_empty()
+            && (self.rounds.wanted() || leader.announced < self.commit && leader.waiting.is_empty())
         {
             self.send_heartbeat(context);
         }
@@ -384,11 +389,12 @@ impl Raft {
         let State::Leader(leader) = &mut self.state else { return };
         leader.last_sent = context.now;
         leader.announced = self.commit;
+        let reply = self.rounds.reply_subject(&self.subjects.append_replies);
         if !leader.recipients.is_empty() {
             context.out.push(Command::Send {
                 to: Destination::Peers(leader.recipients.clone()),
                 subject: self.subjects.append_entries.clone(),
-                reply: Some(self.subjects.append_replies.clone()),
+                reply: Some(reply),
                 payload,
             });
         }
@@ -444,12 +450,14 @@ impl Raft {
         recent || progress.is_within(near, self.log.last().index)
     }
 
+    /// Handles an append response. `round` is the round of reads that its subject names, or zero.
     pub(super) fn handle_append_response(
         &mut self,
         context: &mut Context<'_>,
         from: Option<PeerId>,
         reply: Option<Subject>,
         payload: &Bytes,
+        round: u64,
     ) -> Result<(), DropReason> {
         if payload.len() == SnapshotRequest::LEN {
             return self.handle_snapshot_request(context, from, reply, payload);
@@ -483,6 +491,10 @@ impl Raft {
         inject_bug!(context.limits, OldTermCommitted, own_term = true);
         if response.success && own_term {
             progress.matched = progress.matched.max(index);
+            if index >= progress.counts_from {
+                progress.round = progress.round.max(round);
+            }
+            self.end_round_if_confirmed();
             self.advance_commit();
             self.add_if_caught_up(context, peer);
         }

@@ -7,13 +7,14 @@
 //! documents list the differences from nats-server. A *record* is one Raft log entry, stored as one
 //! NRG append entry.
 //!
-//! * Roles: `election`, `term`, `leader`, `follower`, `forward`.
+//! * Roles: `election`, `term`, `leader`, `follower`, `forward`, `read_index`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovery`, `fail_stop`, `drop_reason`.
-//! * Inspection: `status`, `health`, `invariants`.
+//! * Inspection: `status`, `health`, `awaited`, `invariants`.
 
 mod apply_progress;
+mod awaited;
 mod catchup;
 mod deferred_sends;
 mod drop_reason;
@@ -29,6 +30,7 @@ mod leader;
 mod log;
 mod membership;
 mod quorum;
+mod read_index;
 mod recovery;
 mod removed_replicas;
 mod snapshot;
@@ -62,10 +64,12 @@ use election::Candidate;
 use follower::Follower;
 use leader::Leader;
 use log::Log;
+use read_index::Rounds;
 use recovery::{IntactSince, RecoveryState};
 use snapshot::SnapshotState;
 use startup::Startup;
 
+pub use awaited::{Awaited, AwaitedCommand};
 pub use catchup::follower::{Cancelled, Catchup, Gap};
 pub use health::{Health, Lacking};
 pub(crate) use leader::APPEND_ENTRY_OVERHEAD;
@@ -73,6 +77,7 @@ pub use leader::ProposeError;
 pub use log::Position;
 pub use membership::{Change, ChangeError, ChangeState, Membership};
 pub use quorum::Members;
+pub(crate) use read_index::ReadIndex;
 pub use recovery::Founding;
 pub use snapshot::Installed;
 pub use status::{PeerStatus, Status};
@@ -127,6 +132,8 @@ pub struct Raft {
     applying: Option<LoadId>,
     loads: BTreeMap<LoadId, catchup::leader::Load>,
     deferred_sends: DeferredSends,
+    /// The rounds that confirm linearizable reads.
+    rounds: Rounds,
     /// Whether the state machine is complete enough for this member to lead.
     may_lead: bool,
     /// Whether this member follows, acknowledges and votes, but never campaigns.
@@ -232,6 +239,7 @@ impl Raft {
             applying: None,
             loads: BTreeMap::new(),
             deferred_sends: DeferredSends::default(),
+            rounds: Rounds::default(),
             may_lead: true,
             observer: false,
             preferred: false,
@@ -263,7 +271,9 @@ impl Raft {
         let handled = if *subject == self.subjects.append_entries {
             self.handle_append_entry(context, from, reply, payload)
         } else if *subject == self.subjects.append_replies {
-            self.handle_append_response(context, from, reply, payload)
+            self.handle_append_response(context, from, reply, payload, 0)
+        } else if let Some(round) = self.round_of(subject) {
+            self.handle_append_response(context, from, reply, payload, round)
         } else if *subject == self.subjects.catchup_progress {
             self.handle_catchup_progress(context, from, payload)
         } else if *subject == self.subjects.votes {
@@ -391,6 +401,11 @@ impl Raft {
     /// The group's name on the wire.
     pub const fn name(&self) -> &GroupName {
         &self.name
+    }
+
+    /// The term of the current leader, or of this member's own candidacy or leadership.
+    pub(crate) const fn term(&self) -> Term {
+        self.term
     }
 
     /// The current leader, if known.

@@ -374,6 +374,11 @@ impl Stream {
         matches!(self.phase, Phase::Current)
     }
 
+    /// Whether this replica leads, and its configuration is in effect.
+    pub(crate) fn takes_proposals(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| leadership.unconfigured.is_none())
+    }
+
     /// Whether the store has been read, so that the state is at least as new as the disk's.
     pub const fn is_open(&self) -> bool {
         !matches!(self.phase, Phase::Opening | Phase::Restoring(_))

@@ -6,6 +6,7 @@ mod disk_corruption;
 mod divergence;
 mod jepsen;
 mod membership;
+mod outcomes;
 mod raft;
 mod random_schedules;
 mod self_managed;

@@ -10,6 +10,7 @@ mod known_bugs;
 mod large_snapshots;
 mod model;
 mod nrg;
+mod outcomes;
 mod rules;
 mod terms;
 mod trace;

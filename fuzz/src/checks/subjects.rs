@@ -8,7 +8,15 @@ use jetwake::subject::{self, Kind, Subject};
 pub fn subject(input: &[u8]) {
     let given = Subject::from_bytes(Bytes::copy_from_slice(input));
     if let Some(kind) = Kind::parse(&given) {
-        assert_eq!(rebuilt(&kind).as_bytes(), given.as_bytes(), "from {kind:?}");
+        let rebuilt = rebuilt(&kind);
+        let rest =
+            input.strip_prefix(&rebuilt.as_bytes()[..]).expect("the parts begin the subject");
+        // The kind of a reply subject leaves out its round of linearizable reads.
+        let round = rest.strip_prefix(b".").filter(|_| matches!(kind, Kind::RaftReply(_)));
+        assert!(
+            round.unwrap_or(rest).iter().all(|byte| round.is_some() && byte.is_ascii_digit()),
+            "from {kind:?}"
+        );
     }
     // A filter before a space, and a subject behind it.
     let (filter, name) = match input.iter().position(|byte| *byte == b' ') {

@@ -3,6 +3,7 @@
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::ids::GroupName;
 use jetwake::limits::{Limits, Timers};
+use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::StreamConfig;
 
@@ -102,7 +103,8 @@ impl Setup {
         Config {
             name: machine.to_string(),
             domain: String::new(),
-            seed,
+            // The node mixes its name in again, which leaves the seed that the simulator drew.
+            seed: Random::salt(seed, &machine.to_string()),
             limits: self.limits.clone(),
             timers: self.timers.clone(),
             groups: self.groups.iter().enumerate().map(group).collect(),

@@ -30,6 +30,11 @@ const META: u64 = 0x6d_65_74_61;
 /// How many of the mixed runs have one.
 const WITH_META: PerMillion = 50_000;
 
+/// Separates the random numbers of linearizable reads from all others of a seed.
+const READS: u64 = 0x72_65_61_64_73;
+/// The share of runs with linearizable reads. Their heartbeats would hide bugs that need a quiet group.
+const WITH_READS: PerMillion = 250_000;
+
 /// What a run is made of.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -143,6 +148,10 @@ pub fn attempt(seed: u64, options: &Options, detail: Detail) -> Outcome {
     let machines = setup.machines;
     let mut cluster = Cluster::new(dice.bits(), setup);
     add_clients(&mut cluster, !plan.falsifies(), &mut dice, &mut apart, &mut of_bounds);
+    let mut of_reads = Dice::new(seed ^ READS);
+    if of_reads.chance(WITH_READS) {
+        cluster.add_reader(of_reads);
+    }
     let mut strikes = Vec::new();
     let played = AssertUnwindSafe(|| play(&mut cluster, &mut plan, options, &mut strikes));
     let died = catch_unwind(played).err();

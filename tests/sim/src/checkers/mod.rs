@@ -39,6 +39,7 @@ mod indexes_in_order;
 mod leader_complete;
 mod leader_only_appends;
 mod leaders_records;
+pub mod linearizable;
 mod log_matching;
 mod members_of_the_log;
 mod memory_bounded;

@@ -13,6 +13,7 @@ mod falsify;
 mod health;
 mod left_behind;
 mod perform;
+mod reader;
 mod rot;
 mod scale;
 mod settle;
@@ -91,6 +92,7 @@ pub struct Cluster {
     requests: BTreeMap<RequestId, Pending>,
     answers: BTreeMap<RequestId, Answer>,
     requested: u64,
+    reader: reader::Reader,
     ledger: Ledger,
     inboxes: Inboxes,
     checkers: Checkers,
@@ -120,6 +122,7 @@ enum Due {
     LeftBehind(Box<left_behind::LeftBehind>),
     Restart(Machine),
     Relief(Relief),
+    ReaderActs,
     ClientActs(usize),
     ClientHears(usize, RequestId, Told),
     ClientGivesUp(usize, RequestId),
@@ -194,6 +197,7 @@ impl Cluster {
             requests: BTreeMap::new(),
             answers: BTreeMap::new(),
             requested: 0,
+            reader: reader::Reader::default(),
             ledger,
             inboxes,
             checkers: Checkers::new(&setup.limits),
@@ -357,6 +361,7 @@ impl Cluster {
                 }
             }
             Due::Relief(relief) => self.relieve(relief),
+            Due::ReaderActs => self.reader_acts(),
             Due::ClientActs(client) => self.client_acts(client),
             Due::ClientHears(client, id, told) => self.client_hears(client, id, told),
             Due::ClientGivesUp(client, id) => self.client_gives_up(client, id),

@@ -1,6 +1,6 @@
 //! What a command does to the simulated world.
 
-use jetwake::command::{Command, Destination, LogChange, Report, Role};
+use jetwake::command::{Command, Destination, LogChange, Misuse, Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, MachineSays};
 use jetwake::ids::{GroupId, Index, RequestId};
@@ -17,7 +17,7 @@ use crate::record::Kind;
 use crate::story::Detail;
 use crate::wording;
 
-const CONTRACT: &str = "the contract of commands";
+pub(super) const CONTRACT: &str = "the contract of commands";
 
 impl Cluster {
     pub(super) fn perform(&mut self, machine: Machine, command: Command) {
@@ -68,6 +68,7 @@ impl Cluster {
                 self.try_disk(machine, work);
             }
             Command::Answer { id, answer } => self.answer(machine, id, answer),
+            Command::Outcome { id, outcome, .. } => self.outcome(machine, id, outcome),
             Command::Apply { group, index, entries } => {
                 self.applies(machine, group, index);
                 if !entries.is_empty() {
@@ -239,9 +240,14 @@ impl Cluster {
             return;
         }
         let history = &self.histories[group.0 as usize];
-        let numbers = self.clients[client].publications_asked(id, history).into_iter();
-        let ids: Vec<_> =
-            numbers.filter_map(|at| Some(history.publications().get(at)?.id.clone())).collect();
+        let numbers = self.clients[client].publications_asked(id, history);
+        let ids: Vec<_> = numbers
+            .iter()
+            .filter_map(|at| Some(history.publications().get(*at)?.id.clone()))
+            .collect();
+        if let Some(last) = numbers.last() {
+            self.raise_floor(group, *last, told);
+        }
         for message in &ids {
             self.look(machine, &Seen::Acknowledged { group, message });
         }
@@ -353,6 +359,11 @@ impl Cluster {
             Report::Damaged(_) => "damages that cost nothing promised",
             Report::Differs { wrong, .. } if wrong.is_empty() => "differences without a majority",
             Report::Differs { .. } => "differences between replicas",
+            // A group that its node has closed has no number there any more.
+            Report::Misuse(Misuse::UnknownGroup(GroupId(u32::MAX))) => "other reports",
+            Report::Misuse(misuse) => {
+                return self.violate(CONTRACT, format!("{machine}: {misuse}"));
+            }
             _ => "other reports",
         };
         self.coverage.count(what);

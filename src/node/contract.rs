@@ -1,0 +1,173 @@
+//! Holds the driver to its side of the contract: names the commands that it has not completed, and
+//! reports events that no command allows.
+
+use alloc::vec::Vec;
+
+use super::Node;
+use super::group::{Group, StateMachine};
+use crate::command::{Command, Misuse, Report};
+use crate::event::{Event, StateMachineEvent};
+use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
+use crate::raft::{Awaited, AwaitedCommand, Health};
+use crate::time::Time;
+
+impl Node {
+    /// Returns the commands of a group that the driver has polled and not completed, oldest first.
+    /// Of a long backlog of records to apply, it lists the oldest and the last.
+    pub fn awaited(&self, group: GroupId) -> Vec<Awaited> {
+        let started = self.started.unwrap_or(self.now);
+        let mut awaited: Vec<_> = self.ledger.of(group, started, self.now).collect();
+        awaited.sort_by_key(|awaited| awaited.since);
+        awaited
+    }
+
+    /// Replaces `health` if a command is overdue, which is then the cause of any other fault.
+    pub(super) fn unless_overdue(&self, group: &Group, now: Time, health: Health) -> Health {
+        let (Some(started), false) = (self.started, matches!(health, Health::Aside(_))) else {
+            return health;
+        };
+        let limit = self.pace.options.overdue_after;
+        let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
+        // A paused state machine has announced that it will be late.
+        let excused = |awaited: &Awaited| {
+            group.raft.paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
+        };
+        let overdue = self.ledger.of(group.id, started, Time::ZERO + age);
+        match overdue.filter(|awaited| !excused(awaited)).min_by_key(|awaited| awaited.since) {
+            Some(Awaited { command, since, .. }) => {
+                Health::Overdue { command, waited: now.since(since) }
+            }
+            None => health,
+        }
+    }
+
+    /// Checks an event against the contract without handling it. [`handle`](Self::handle) makes the
+    /// same check, and emits [`Report::Misuse`] if it fails.
+    ///
+    /// Reporting a write, or an applied record, as complete more than once is allowed, and so is any
+    /// event for a group that the node has closed.
+    ///
+    /// # Errors
+    /// The rule that the event breaks.
+    pub fn check_event(&self, event: &Event) -> Result<(), Misuse> {
+        use AwaitedCommand::{Load, LoadSnapshot, Read};
+        match *event {
+            Event::Request { id, .. } | Event::Submit { id, .. }
+                if self.out.submitted.contains(id) =>
+            {
+                Err(Misuse::RepeatedRequest(id))
+            }
+            Event::Opened { group, .. } => self.check_not_opened(group, Misuse::OpenedTwice),
+            Event::Assigned { group, .. }
+            | Event::ConfigurationLogged { group }
+            | Event::SelfManaged { group } => self.check_not_opened(group, Misuse::AfterOpened),
+            Event::Written { through } => self.check_write(through),
+            Event::WriteFailed { group, write, .. } => {
+                self.known(group).and(self.check_write(write))
+            }
+            Event::Stored { through } => self.check_store(through),
+            Event::StoreSynced { group, through } => {
+                self.opened_group(group).and(self.check_store(through))
+            }
+            Event::StoreFailed { group, .. } => self.known(group).map(drop),
+            Event::Loaded { load, .. } => self.check_load(load, Some(Load(load))),
+            Event::Read { load, .. } | Event::MessagesLost { load, .. } => {
+                self.check_load(load, Some(Read(load)))
+            }
+            Event::SnapshotLoaded { load, .. } => self.check_load(load, Some(LoadSnapshot(load))),
+            Event::LoadFailed { load, .. } => self.check_load(load, None),
+            Event::Applied { group, through }
+            | Event::Machine { group, says: StateMachineEvent::Processed { through, .. } } => {
+                self.check_progress(group, through)
+            }
+            // The group responds to these with a typed refusal if it cannot take the snapshot.
+            Event::SnapshotTaken { group, .. }
+            | Event::Machine { group, says: StateMachineEvent::Checkpoint(_) } => {
+                self.known(group).map(drop)
+            }
+            Event::Machine { group, says: StateMachineEvent::TookPart { .. } } => {
+                self.check_progress(group, Index::ZERO)
+            }
+            // A state machine may pause before its group starts.
+            Event::Machine { group, .. } => self.known(group)?.map_or(Ok(()), check_plain),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks an event, reports a misuse, and updates the ledger. Returns whether to handle the
+    /// event, which it may have corrected.
+    pub(super) fn admit(&mut self, event: &mut Event) -> bool {
+        if let Err(misuse) = self.check_event(event) {
+            self.out.push(Command::Report { group: None, report: Report::Misuse(misuse) });
+            match (misuse, &mut *event) {
+                // Otherwise later writes would count as durable from the moment they are issued.
+                (Misuse::WriteNotIssued { issued, .. }, Event::Written { through }) => {
+                    *through = issued;
+                }
+                (
+                    Misuse::StoreNotIssued { issued, .. },
+                    Event::Stored { through } | Event::StoreSynced { through, .. },
+                ) => *through = issued,
+                (Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_), _) => {}
+                _ => return false,
+            }
+        }
+        self.ledger.completed(event);
+        true
+    }
+
+    /// The group, or `None` if it was closed.
+    fn known(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
+        self.groups.get(id.0 as usize).map(Option::as_deref).ok_or(Misuse::UnknownGroup(id))
+    }
+
+    fn opened_group(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
+        match self.known(id)? {
+            Some(_) if self.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
+            group => Ok(group),
+        }
+    }
+
+    fn check_not_opened(&self, id: GroupId, late: fn(GroupId) -> Misuse) -> Result<(), Misuse> {
+        match self.known(id)? {
+            Some(_) if !self.ledger.is_opening(id) => Err(late(id)),
+            _ => Ok(()),
+        }
+    }
+
+    fn check_write(&self, found: WriteId) -> Result<(), Misuse> {
+        let issued = self.ledger.last_write;
+        if found <= issued { Ok(()) } else { Err(Misuse::WriteNotIssued { found, issued }) }
+    }
+
+    fn check_store(&self, found: StoreId) -> Result<(), Misuse> {
+        let issued = self.ledger.last_store;
+        if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
+    }
+
+    /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
+    fn check_load(&self, id: LoadId, kind: Option<AwaitedCommand>) -> Result<(), Misuse> {
+        match self.ledger.load(id) {
+            None => Err(Misuse::UnknownLoad(id)),
+            Some(load) if kind.is_some_and(|kind| kind != load) => Err(Misuse::WrongCompletion(id)),
+            Some(_) => Ok(()),
+        }
+    }
+
+    fn check_progress(&self, id: GroupId, found: Index) -> Result<(), Misuse> {
+        let Some(group) = self.opened_group(id)? else { return Ok(()) };
+        check_plain(group)?;
+        let dispatched = group.applied();
+        match found <= dispatched {
+            true => Ok(()),
+            false => Err(Misuse::NotDispatched { group: id, found, dispatched }),
+        }
+    }
+}
+
+const fn check_plain(group: &Group) -> Result<(), Misuse> {
+    match group.machine {
+        StateMachine::Plain(_) => Ok(()),
+        _ => Err(Misuse::NotPlain(group.id)),
+    }
+}

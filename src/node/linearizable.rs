@@ -1,0 +1,78 @@
+//! Linearizable reads: each waits until Raft has confirmed the leadership, and is then answered
+//! from this replica.
+
+use alloc::collections::VecDeque;
+
+use super::group::{Group, StateMachine};
+use super::plain::index_answer;
+use super::{error_answer, refusal};
+use crate::command::Success;
+use crate::context::Context;
+use crate::event::{Query, Request};
+use crate::ids::RequestId;
+use crate::raft::ReadIndex;
+use crate::wire::ApiError;
+
+/// A group's waiting reads, in the order of their arrival, which is also the order in which they
+/// become readable.
+#[derive(Debug, Default)]
+pub(super) struct Queries(VecDeque<(RequestId, ReadIndex, Query)>);
+
+impl Group {
+    /// Queues a linearizable read, unless `max_waiting` are queued already.
+    pub(super) fn begin_query(
+        &mut self,
+        context: &mut Context<'_>,
+        (id, query): (RequestId, Query),
+        max_waiting: usize,
+    ) {
+        let is_stream = matches!(self.machine, StateMachine::Stream(_));
+        let begun = if query != Query::Barrier && !is_stream {
+            Err(ApiError::BAD_REQUEST)
+        } else if self.queries.0.len() >= max_waiting {
+            Err(ApiError::INSUFFICIENT_RESOURCES)
+        } else {
+            self.raft.begin_read(context).map_err(refusal)
+        };
+        match begun {
+            Ok(read) => self.queries.0.push_back((id, read, query)),
+            Err(error) => context.out.answer(id, error_answer(error)),
+        }
+    }
+
+    /// Answers the reads that have become readable, and fails those whose leadership has ended.
+    pub(super) fn settle_queries(&mut self, context: &mut Context<'_>) {
+        while let Some((_, read, _)) = self.queries.0.front()
+            && let readable @ (Ok(true) | Err(_)) = self.raft.is_readable(*read)
+            && let Some((id, _, query)) = self.queries.0.pop_front()
+        {
+            match readable {
+                Ok(_) => self.answer_query(context, id, query),
+                Err(error) => context.out.answer(id, error_answer(refusal(error))),
+            }
+        }
+    }
+
+    fn answer_query(&mut self, context: &mut Context<'_>, id: RequestId, query: Query) {
+        let request = match query {
+            Query::Barrier => {
+                let index = self.raft.last_handed_out();
+                return context
+                    .out
+                    .succeed(id, Success::Readable { index }, || index_answer(index));
+            }
+            Query::Messages { first, max_messages, bytes } => {
+                Request::Read { first, most: max_messages, bytes }
+            }
+            Query::Last { filter } => Request::ReadLast { filter },
+        };
+        self.handle_stream_request(context, id, request);
+    }
+
+    /// Fails the waiting reads of a group that closes.
+    pub(super) fn close_queries(&mut self, context: &mut Context<'_>) {
+        for (id, ..) in self.queries.0.drain(..) {
+            context.out.answer(id, error_answer(ApiError::CLUSTER_NOT_LEADER));
+        }
+    }
+}
