@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "options",
     "event",
     "command",
+    "memory",
     // State that the groups of a node share.
     "budget",
     "open_batches",

@@ -1,8 +1,8 @@
-//! The disk of one machine: what is written, what is synced, and what a crash leaves of it.
+//! The disk of one machine: the [in-memory data](jetwake::memory) of its groups, with latencies and
+//! faults.
 //!
-//! Log writes become durable in the order of their ids, many by one sync; store writes are taken at
-//! once and become durable by a sync of their own. Every change is kept twice: as the process sees
-//! it, and as a crash would leave it at least.
+//! Log writes become durable in the order of their ids, many in one sync. Store writes are visible
+//! at once, and become durable in a sync of their own.
 
 mod falsify;
 mod rot;
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use jetwake::command::{LogChange, SnapshotFile, StoreChange};
 use jetwake::event::{Damage, Damaged, Event, Failure, Opened, SnapshotFound, StoreMark};
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Sequence, StoreId, WriteId};
+use jetwake::memory::{self, Buffered};
 use jetwake::time::{Duration, Time};
 use smallvec::{SmallVec, smallvec};
 
@@ -91,27 +92,22 @@ pub struct Disk {
 
 #[derive(Clone, Debug, Default)]
 struct GroupDisk {
-    durable: Log,
-    current: Log,
-    /// Writes that failed, and those behind them: any prefix may be on disk.
-    limbo: Vec<LogChange>,
-    failed: bool,
-    store: StoreDisk,
-}
-
-#[derive(Clone, Debug, Default)]
-struct StoreDisk {
-    durable: Store,
-    current: Store,
-    unsynced: VecDeque<(StoreId, StoreChange, StoreMark)>,
-    failed: bool,
+    /// Its unsynced writes are those in limbo, and then those that wait.
+    log: Buffered<Log>,
+    /// The number of writes from the first that failed on. Any prefix of them may be on disk.
+    limbo: usize,
+    store: Buffered<Store>,
+    /// The unsynced store writes before the first that failed.
+    unsynced: VecDeque<StoreId>,
+    store_failed: bool,
 }
 
 #[derive(Debug)]
 struct LogWrite {
     id: WriteId,
     group: GroupId,
-    change: LogChange,
+    /// Whether it fails on a full disk.
+    needs_space: bool,
 }
 
 /// The last number of each kind that the process used; numbers never go back.
@@ -195,22 +191,11 @@ impl Disk {
         let Some(disk) = self.groups.get(&group) else {
             return Opened { standing: self.unwritten(group), ..Opened::default() };
         };
-        let file = disk.durable.snapshot().map(|snapshot| &snapshot.file);
+        let (log, store) = (disk.log.durable(), disk.store.durable());
         Opened {
-            vote: disk.durable.vote(),
-            snapshot: file.map(|file| match file.len() > self.conditions.whole_snapshots {
-                true => SnapshotFound::InParts { length: file.len() as u64 },
-                false => SnapshotFound::Whole(file.clone()),
-            }),
-            log: disk.durable.range(),
-            store: disk.store.durable.mark(),
-            only_adds: disk.store.durable.only_adds(),
-            configured: disk.store.durable.configured(),
-            schedules: disk.store.durable.schedules(),
-            standing: disk.durable.standing().cloned().unwrap_or_else(|| self.unwritten(group)),
-            damage: (disk.durable.damage().into_iter())
-                .chain(disk.store.durable.damage().map(Damaged::Store))
-                .collect(),
+            standing: log.standing().cloned().unwrap_or_else(|| self.unwritten(group)),
+            damage: log.damage().into_iter().chain(store.damage().map(Damaged::Store)).collect(),
+            ..opened(log, store, self.conditions.whole_snapshots)
         }
     }
 
@@ -243,27 +228,27 @@ impl Disk {
 
     /// A group's log as the process sees it.
     pub fn log(&self, group: GroupId) -> Option<&Log> {
-        self.groups.get(&group).map(|disk| &disk.current)
+        self.groups.get(&group).map(|disk| disk.log.current())
     }
 
     /// A group's log as a crash would leave it at least.
     pub fn durable_log(&self, group: GroupId) -> Option<&Log> {
-        self.groups.get(&group).map(|disk| &disk.durable)
+        self.groups.get(&group).map(|disk| disk.log.durable())
     }
 
     /// A group's store as the process sees it.
     pub fn store(&self, group: GroupId) -> Option<&Store> {
-        self.groups.get(&group).map(|disk| &disk.store.current)
+        self.groups.get(&group).map(|disk| disk.store.current())
     }
 
     /// A group's store as a crash would leave it at least.
     pub fn durable_store(&self, group: GroupId) -> Option<&Store> {
-        self.groups.get(&group).map(|disk| &disk.store.durable)
+        self.groups.get(&group).map(|disk| disk.store.durable())
     }
 
     /// Whether a write of any group failed since the process started.
     pub fn has_failed(&self) -> bool {
-        self.groups.values().any(|disk| disk.failed || disk.store.failed)
+        self.groups.values().any(|disk| disk.limbo > 0 || disk.store_failed)
     }
 
     /// Takes a log write.
@@ -280,11 +265,15 @@ impl Disk {
         ascending("log write", &mut self.asked.write, id)?;
         self.spoil_part(&mut change);
         let disk = self.groups.entry(group).or_default();
-        if let Some(objection) = disk.current.objection(&change) {
+        if let Some(objection) = disk.log.current().objection(&change) {
             return Err(format!("log write {id} {objection}"));
         }
-        disk.current.apply(&change);
-        self.waiting.push_back(LogWrite { id, group, change });
+        let needs_space = matches!(
+            change,
+            LogChange::Append { .. } | LogChange::Snapshot { .. } | LogChange::SnapshotPart { .. }
+        );
+        disk.log.write(change);
+        self.waiting.push_back(LogWrite { id, group, needs_space });
         Ok(self.begin_sync(now))
     }
 
@@ -322,15 +311,15 @@ impl Disk {
         mark: StoreMark,
     ) -> Result<(Time, DiskWork), String> {
         ascending("store write", &mut self.asked.store, id)?;
-        let store = &mut self.groups.entry(group).or_default().store;
-        if let Some(objection) = store.current.objection(&change, &mark) {
+        let disk = self.groups.entry(group).or_default();
+        if let Some(objection) = disk.store.current().objection(&change, &mark) {
             return Err(format!("store write {id} {objection}"));
         }
-        store.current.apply(&change, &mark);
         let adds = matches!(change, StoreChange::Messages { .. } | StoreChange::Exchange(_));
-        store.failed |= self.full && adds;
-        if !store.failed {
-            store.unsynced.push_back((id, change, mark));
+        disk.store.write((change, mark));
+        disk.store_failed |= self.full && adds;
+        if !disk.store_failed {
+            disk.unsynced.push_back(id);
         }
         let taking = self.takes(|conditions| &conditions.take);
         Ok((self.store_done_at(now, taking), DiskWork::Take { group, id }))
@@ -349,8 +338,7 @@ impl Disk {
         if self.asked.store.is_none_or(|last| through > last) && through > StoreId::ZERO {
             return Err(format!("asks to sync store write {through}, which it never asked for"));
         }
-        let store = &self.groups.entry(group).or_default().store;
-        let covers = store.unsynced.back().map(|(id, ..)| *id);
+        let covers = self.groups.entry(group).or_default().unsynced.back().copied();
         let syncing = self.takes(|conditions| &conditions.sync);
         let work = DiskWork::SyncStore { group, through, covers };
         Ok((self.store_done_at(now, syncing), work))
@@ -369,33 +357,9 @@ impl Disk {
         bytes: ByteCount,
     ) -> Result<(Time, DiskWork), String> {
         ascending("load", &mut self.asked.load, id)?;
-        let log = &self.groups.entry(group).or_default().current;
-        let (first, last) = range;
-        let held = log.range().filter(|held| held.0 <= first && last <= held.1);
-        if held.is_none() || first > last {
-            let held = log.range().map_or("nothing".into(), |(a, b)| format!("{a}..={b}"));
-            return Err(format!("load {id} asks for {first}..={last}, but the log has {held}"));
-        }
-        let mut left = bytes.get();
-        let mut records = Vec::new();
-        for index in first.get()..=last.get() {
-            let record = log.record(Index::new(index)).expect("the range lies within the log");
-            if !log.is_readable(Index::new(index)) {
-                if records.is_empty() {
-                    let what = format!("record {index}: wrong checksum");
-                    let failure = Failure::Damaged(damage("log", &what));
-                    return Ok(self.answer(now, id, Event::LoadFailed { load: id, failure }));
-                }
-                break;
-            }
-            let length = record.len() as u64;
-            if length > left && !records.is_empty() {
-                break;
-            }
-            left = left.saturating_sub(length);
-            records.push(record.clone());
-        }
-        Ok(self.answer(now, id, Event::Loaded { load: id, records }))
+        let log = self.groups.entry(group).or_default().log.current();
+        let answer = log.load(id, range, bytes, |index| log.is_readable(index))?;
+        Ok(self.answer(now, id, answer))
     }
 
     /// Begins to read a part of a snapshot.
@@ -411,7 +375,7 @@ impl Disk {
         range: (u64, ByteCount),
     ) -> Result<(Time, DiskWork), String> {
         ascending("load", &mut self.asked.load, id)?;
-        let log = &self.groups.entry(group).or_default().current;
+        let log = self.groups.entry(group).or_default().log.current();
         let part = log.snapshot_bytes(file, range.0, range.1.get());
         if range.1.get() == 0 {
             return Err(format!("load {id} asks for no bytes of a snapshot"));
@@ -432,7 +396,7 @@ impl Disk {
         most: (usize, ByteCount),
     ) -> Result<(Time, DiskWork), String> {
         ascending("load", &mut self.asked.load, id)?;
-        let store = &self.groups.entry(group).or_default().store.current;
+        let store = self.groups.entry(group).or_default().store.current();
         let answer = match store.lost(range.0, range.1) {
             Some(lost) => Event::MessagesLost { load: id, lost },
             None => {
@@ -474,19 +438,11 @@ impl Disk {
                 through = Some(write.id);
                 continue;
             }
-            let LogWrite { id, group, change } = write;
+            let LogWrite { id, group, needs_space } = write;
             let disk = self.groups.entry(group).or_default();
-            let large = matches!(
-                change,
-                LogChange::Append { .. }
-                    | LogChange::Snapshot { .. }
-                    | LogChange::SnapshotPart { .. }
-            );
-            let fails = disk.failed || self.fail_next_write || (self.full && large);
-            if fails {
-                let first = !disk.failed;
-                disk.failed = true;
-                disk.limbo.push(change);
+            if disk.limbo > 0 || self.fail_next_write || (self.full && needs_space) {
+                let first = disk.limbo == 0;
+                disk.limbo += 1;
                 self.fail_next_write = false;
                 // Whether a driver speaks again of the writes behind the first is its own affair.
                 if first || self.dice.chance(500_000) {
@@ -494,8 +450,7 @@ impl Disk {
                     done.events.push(Event::WriteFailed { group, write: id, failure });
                 }
             } else {
-                disk.durable.apply(&change);
-                done.durable.push((group, change));
+                done.durable.extend(disk.log.sync_one().map(|change| (group, change)));
                 through = Some(id);
             }
         }
@@ -506,7 +461,7 @@ impl Disk {
     }
 
     fn taken(&self, group: GroupId, id: StoreId) -> Done {
-        let failed = self.groups.get(&group).is_some_and(|disk| disk.store.failed);
+        let failed = self.groups.get(&group).is_some_and(|disk| disk.store_failed);
         let event = if failed {
             Event::StoreFailed { group, failure: failure(self.full) }
         } else {
@@ -516,20 +471,14 @@ impl Disk {
     }
 
     fn store_synced(&mut self, group: GroupId, through: StoreId, covers: Option<StoreId>) -> Done {
-        let Some(store) = self.groups.get_mut(&group).map(|disk| &mut disk.store) else {
-            return Done::default();
-        };
-        if store.failed {
+        let Some(disk) = self.groups.get_mut(&group) else { return Done::default() };
+        if disk.store_failed {
             let event = Event::StoreFailed { group, failure: failure(self.full) };
             return Done { events: smallvec![event], ..Done::default() };
         }
-        while let Some((id, change, mark)) = store.unsynced.pop_front() {
-            if covers.is_none_or(|covers| id > covers) {
-                store.unsynced.push_front((id, change, mark));
-                break;
-            }
-            store.durable.apply(&change, &mark);
-        }
+        let covered = disk.unsynced.partition_point(|id| Some(*id) <= covers);
+        disk.unsynced.drain(..covered);
+        disk.store.sync(covered);
         Done { events: smallvec![Event::StoreSynced { group, through }], ..Done::default() }
     }
 
@@ -542,11 +491,10 @@ impl Disk {
                 continue;
             }
             let disk = self.groups.entry(write.group).or_default();
-            if disk.failed {
-                disk.limbo.push(write.change);
+            if disk.limbo > 0 {
+                disk.limbo += 1;
             } else if place < kept {
-                disk.durable.apply(&write.change);
-                wreck.durable.push((write.group, write.change));
+                wreck.durable.extend(disk.log.sync_one().map(|change| (write.group, change)));
             } else {
                 wreck.lost_writes += 1;
             }
@@ -562,22 +510,18 @@ impl Disk {
 
     fn crash_group(&mut self, group: GroupId, wreck: &mut Wreck) {
         let disk = self.groups.entry(group).or_default();
-        let (limbo, unsynced) = (disk.limbo.len(), disk.store.unsynced.len());
+        let (limbo, unsynced) = (disk.limbo, disk.unsynced.len());
         let (kept_limbo, kept_stores) = (self.prefix(limbo), self.prefix(unsynced));
         let disk = self.groups.entry(group).or_default();
         wreck.lost_writes += limbo - kept_limbo;
         wreck.lost_stores += unsynced - kept_stores;
-        for change in disk.limbo.drain(..).take(kept_limbo) {
-            disk.durable.apply(&change);
-            wreck.durable.push((group, change));
-        }
-        for (_, change, mark) in disk.store.unsynced.drain(..).take(kept_stores) {
-            disk.store.durable.apply(&change, &mark);
-        }
-        disk.current = disk.durable.clone();
-        disk.store.current = disk.store.durable.clone();
-        disk.failed = false;
-        disk.store.failed = false;
+        let kept = (0..kept_limbo).filter_map(|_| disk.log.sync_one());
+        wreck.durable.extend(kept.map(|change| (group, change)));
+        disk.store.sync(kept_stores);
+        disk.log.lose_unsynced();
+        disk.store.lose_unsynced();
+        disk.unsynced.clear();
+        (disk.limbo, disk.store_failed) = (0, false);
     }
 
     /// How many of so many unsynced writes are on disk all the same.
@@ -603,6 +547,15 @@ impl Disk {
         self.store_busy_until = late.max(begins + takes);
         self.store_busy_until
     }
+}
+
+/// The contents of a log and a store. A snapshot of more than `whole_snapshots` bytes is read in parts.
+pub(crate) fn opened(log: &Log, store: &Store, whole_snapshots: usize) -> Opened {
+    let mut opened = memory::opened(&log.data, &store.data);
+    if let Some(snapshot) = log.snapshot().filter(|it| it.file.len() > whole_snapshots) {
+        opened.snapshot = Some(SnapshotFound::InParts { length: snapshot.file.len() as u64 });
+    }
+    opened
 }
 
 fn ascending<T: Copy + Ord + std::fmt::Display>(

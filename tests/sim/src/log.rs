@@ -1,45 +1,25 @@
-//! One group's log on a simulated disk, with its snapshot and its term and vote; and the contract
-//! that every change of it must keep.
+//! A group's log on a simulated disk: the [in-memory log](memory::Log) of the core, with injected
+//! corruption and the digests that the checkers compare.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{LogChange, SnapshotFile as Which};
-use jetwake::event::{Damage, Damaged, Standing, TermAndVote};
-use jetwake::ids::{Index, Term};
+use jetwake::event::{Damage, Damaged, Event, Failure, Standing, TermAndVote};
+use jetwake::ids::{ByteCount, Index, LoadId};
+use jetwake::memory::{self, Contents};
 
 use crate::ledger;
 
-/// A snapshot file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotFile {
-    /// The last record that it covers.
-    pub index: Index,
-    /// The term of that record.
-    pub term: Term,
-    /// The whole file.
-    pub file: Bytes,
-}
+pub use jetwake::memory::Snapshot as SnapshotFile;
 
 /// A log, as it would be found if it was opened now.
 #[derive(Clone, Debug, Default)]
 pub struct Log {
-    vote: Option<TermAndVote>,
-    snapshot: Option<SnapshotFile>,
-    /// The snapshot file that is being written in parts.
-    parts: Vec<u8>,
-    /// The place that counts as the one before the first record.
-    base: Index,
-    records: VecDeque<Record>,
-    standing: Option<Standing>,
+    pub(crate) data: memory::Log,
+    /// The [`ledger::digest_of`] of each record.
+    digests: VecDeque<Option<u64>>,
     rot: Rot,
-}
-
-/// A record, and what [`ledger::digest_of`] says of it.
-#[derive(Clone, Debug)]
-struct Record {
-    bytes: Bytes,
-    digest: Option<u64>,
 }
 
 /// What of a log can no longer be read.
@@ -55,17 +35,17 @@ struct Rot {
 impl Log {
     /// The term and vote, if they were ever written.
     pub const fn vote(&self) -> Option<TermAndVote> {
-        self.vote
+        self.data.vote
     }
 
     /// What the member wrote of how it stands.
     pub const fn standing(&self) -> Option<&Standing> {
-        self.standing.as_ref()
+        self.data.recovery.as_ref()
     }
 
     /// Whether the member that writes it lost something that it may have promised.
     pub const fn is_impaired(&self) -> bool {
-        matches!(self.standing, Some(Standing::Impaired(_)))
+        matches!(self.data.recovery, Some(Standing::Impaired(_)))
     }
 
     /// Whether all that was ever reported as written can be read.
@@ -81,8 +61,8 @@ impl Log {
         if self.rot.votes {
             damage.push(Damaged::Vote(found("votes", "neither slot is whole".into())));
         }
-        if self.snapshot.is_none() && self.base > Index::ZERO {
-            let what = format!("no snapshot, but the log begins behind {}", self.base);
+        if self.data.snapshot.is_none() && self.data.base > Index::ZERO {
+            let what = format!("no snapshot, but the log begins behind {}", self.data.base);
             damage.push(Damaged::Snapshot(found("snapshot", what)));
         }
         if self.rot.missing {
@@ -101,7 +81,7 @@ impl Log {
 
     /// Neither vote slot can be read any more.
     pub fn lose_votes(&mut self) {
-        self.vote = None;
+        self.data.vote = None;
         self.rot.votes = true;
     }
 
@@ -112,20 +92,21 @@ impl Log {
 
     /// The file with the records is gone.
     pub fn lose_records(&mut self) {
-        self.records.clear();
-        self.base = Index::ZERO;
+        self.data.records.clear();
+        self.digests.clear();
+        self.data.base = Index::ZERO;
         self.rot.missing = true;
     }
 
     /// The snapshot is gone.
     pub fn lose_snapshot(&mut self) {
-        self.rot.snapshot = self.snapshot.take().is_some();
+        self.rot.snapshot = self.data.snapshot.take().is_some();
     }
 
     /// Something else stands in the snapshot's file. What is spoilt already stays as it is: another
     /// change could make it whole again.
     pub fn spoil_snapshot(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
-        if let Some(snapshot) = self.snapshot.as_mut().filter(|_| !self.rot.snapshot) {
+        if let Some(snapshot) = self.data.snapshot.as_mut().filter(|_| !self.rot.snapshot) {
             let mut file = snapshot.file.to_vec();
             change(&mut file);
             snapshot.file = file.into();
@@ -135,179 +116,114 @@ impl Log {
 
     /// Something else stands in the file that is written in parts.
     pub fn spoil_part(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
-        change(&mut self.parts);
+        change(&mut self.data.parts);
     }
 
     /// The newest snapshot.
     pub const fn snapshot(&self) -> Option<&SnapshotFile> {
-        self.snapshot.as_ref()
+        self.data.snapshot.as_ref()
     }
 
     /// Some bytes of a snapshot file: fewer than asked for where it ends, or is not there.
     pub fn snapshot_bytes(&self, file: Which, from: u64, most: u64) -> Bytes {
-        let bytes = match file {
-            Which::Current => self.snapshot.as_ref().map_or(&[][..], |snapshot| &snapshot.file),
-            Which::Parts => &self.parts,
-        };
-        let from = (from as usize).min(bytes.len());
-        let to = from.saturating_add(most as usize).min(bytes.len());
-        Bytes::copy_from_slice(&bytes[from..to])
+        self.data.load_snapshot(file, from, ByteCount::new(most))
     }
 
-    /// The last record that the snapshot covers; zero without one.
+    /// The last record that the snapshot covers; zero without a readable one.
     pub fn snapshot_index(&self) -> Index {
-        let readable = self.snapshot.as_ref().filter(|_| !self.rot.snapshot);
-        readable.map_or(Index::ZERO, |snapshot| snapshot.index)
+        if self.rot.snapshot { Index::ZERO } else { self.data.snapshot_index() }
     }
 
-    /// The place that counts as the one before the first record.
+    /// The index before the first record.
     pub const fn base(&self) -> Index {
-        self.base
+        self.data.base
     }
 
-    /// The place of the last record, or of the one that counts as it.
+    /// The index of the last record, or the base if the log is empty.
     pub fn last(&self) -> Index {
-        self.base.plus(self.records.len() as u64)
+        self.data.last()
     }
 
     /// The first and last record, if there is any.
     pub fn range(&self) -> Option<(Index, Index)> {
-        (!self.records.is_empty()).then(|| (self.base.next(), self.last()))
+        self.data.range()
     }
 
     /// A record.
     pub fn record(&self, index: Index) -> Option<&Bytes> {
-        self.at(index).map(|record| &record.bytes)
+        self.data.record(index)
     }
 
-    /// The digest of what a record says; none if it is not there or says nothing.
+    /// The digest of a record; `None` if it is missing or cannot be decoded.
     pub fn digest(&self, index: Index) -> Option<u64> {
-        self.at(index)?.digest
+        let position = index.get().checked_sub(self.base().next().get())?;
+        *self.digests.get(usize::try_from(position).ok()?)?
     }
 
-    fn at(&self, index: Index) -> Option<&Record> {
-        let place = index.get().checked_sub(self.base.get())?.checked_sub(1)?;
-        self.records.get(usize::try_from(place).ok()?)
-    }
-
-    /// What is wrong with a change, if anything is: a core that asks for it breaks its contract.
-    pub fn objection(&self, change: &LogChange) -> Option<String> {
-        let (base, last, covered) = (self.base, self.last(), self.snapshot_index());
-        match change {
-            LogChange::Append { index, .. } if *index != last.next() => {
-                Some(format!("appends record {index} behind record {last}"))
-            }
-            LogChange::Append { record, .. } if record.is_empty() => {
-                Some("appends an empty record".into())
-            }
-            LogChange::Truncate { last: to } if *to < base => {
-                Some(format!("truncates to {to}, which is compacted: the log begins behind {base}"))
-            }
-            LogChange::Truncate { last: to } if *to > last => {
-                Some(format!("truncates to {to}, but the last record is {last}"))
-            }
-            LogChange::Compact { through } if *through > last => {
-                Some(format!("compacts through {through}, but the last record is {last}"))
-            }
-            LogChange::Compact { through } if *through > covered => {
-                Some(format!("compacts through {through}, but the snapshot covers only {covered}"))
-            }
-            LogChange::Reset { last: to } if *to > covered => Some(format!(
-                "resets the log to begin behind {to}, but the snapshot covers only {covered}"
-            )),
-            LogChange::TermAndVote(new) => self.vote.and_then(|old| vote_objection(old, *new)),
-            LogChange::Snapshot { index, .. } if *index < covered => {
-                Some(format!("replaces a snapshot of {covered} by an older one of {index}"))
-            }
-            LogChange::PlaceSnapshot { index, .. } if *index < covered => {
-                Some(format!("replaces a snapshot of {covered} by an older one of {index}"))
-            }
-            LogChange::PlaceSnapshot { length, .. } if *length != self.parts.len() as u64 => {
-                let there = self.parts.len();
-                Some(format!("says that a snapshot in parts has {length} bytes, of {there}"))
-            }
-            LogChange::SnapshotPart { part, .. } if part.is_empty() => {
-                Some("writes an empty part of a snapshot".into())
-            }
-            LogChange::SnapshotPart { offset, .. }
-                if *offset != 0 && *offset != self.parts.len() as u64 =>
-            {
-                let there = self.parts.len();
-                Some(format!("writes a part at byte {offset} of a snapshot that has {there}"))
-            }
-            LogChange::Snapshot { file, .. } if file.is_empty() => {
-                Some("writes an empty snapshot".into())
-            }
-            _ => None,
+    /// Completes a load: it stops before the first unreadable record, and fails at that one.
+    pub(crate) fn load(
+        &self,
+        load: LoadId,
+        (first, last): (Index, Index),
+        bytes: ByteCount,
+        is_readable: impl Fn(Index) -> bool,
+    ) -> Result<Event, String> {
+        let loaded = self.data.load(first, last, bytes);
+        let mut records = loaded.map_err(|what| format!("load {load} {what}"))?;
+        let indexes = (0..records.len() as u64).map(|offset| first.plus(offset));
+        records.truncate(indexes.take_while(|index| is_readable(*index)).count());
+        if records.is_empty() {
+            let what = format!("record {first}: wrong checksum");
+            let failure = Failure::Damaged(Damage { file: "log".into(), offset: None, what });
+            return Ok(Event::LoadFailed { load, failure });
         }
+        Ok(Event::Loaded { load, records })
     }
 
-    /// Performs a change that nothing speaks against.
+    /// How a change breaks the contract of commands, if it does.
+    pub fn objection(&self, change: &LogChange) -> Option<String> {
+        self.data.check_covered(change, self.snapshot_index()).err()
+    }
+
+    /// Performs a change without checking it. It removes the corruption that it overwrites.
     pub fn apply(&mut self, change: &LogChange) {
+        self.data.apply(change);
+        let (rot, records) = (&mut self.rot, self.data.records.len());
         match change {
-            LogChange::Append { record, .. } => {
-                let digest = ledger::digest_of(record);
-                self.records.push_back(Record { bytes: record.clone(), digest });
-            }
+            LogChange::Append { record, .. } => self.digests.push_back(ledger::digest_of(record)),
             LogChange::Truncate { last } => {
-                self.records.truncate(last.since(self.base) as usize);
-                self.rot.records.split_off(&last.next());
+                self.digests.truncate(records);
+                rot.records.split_off(&last.next());
             }
-            LogChange::Compact { through } => {
-                let gone = (through.since(self.base) as usize).min(self.records.len());
-                self.records.drain(..gone);
-                self.base = self.base.plus(gone as u64);
-                self.rot.records = self.rot.records.split_off(&self.base.next());
+            LogChange::Compact { .. } => {
+                self.digests.drain(..self.digests.len() - records);
+                rot.records = rot.records.split_off(&self.data.base.next());
             }
-            LogChange::Reset { last } => {
-                self.records.clear();
-                (self.rot.records, self.rot.missing) = (BTreeSet::new(), false);
-                self.base = *last;
+            LogChange::Reset { .. } => {
+                self.digests.clear();
+                (rot.records, rot.missing) = (BTreeSet::new(), false);
             }
-            LogChange::TermAndVote(vote) => (self.vote, self.rot.votes) = (Some(*vote), false),
-            LogChange::Standing(standing) => {
-                self.standing = Some(standing.clone());
-                // What was told to be lost is known to be, and what is left of the file is used.
-                self.rot.missing = false;
-            }
-            LogChange::Snapshot { index, term, file } => {
-                let file = file.clone();
-                self.snapshot = Some(SnapshotFile { index: *index, term: *term, file });
-                self.rot.snapshot = false;
-            }
-            LogChange::SnapshotPart { offset, part } => {
-                self.parts.truncate(*offset as usize);
-                self.parts.extend_from_slice(part);
-            }
-            LogChange::PlaceSnapshot { index, term, .. } => {
-                let file = std::mem::take(&mut self.parts).into();
-                self.snapshot = Some(SnapshotFile { index: *index, term: *term, file });
-                self.rot.snapshot = false;
-            }
-            LogChange::DropSnapshotParts => self.parts.clear(),
-            other => panic!("the simulated disk does not know the change {other:?}"),
+            LogChange::TermAndVote(_) => rot.votes = false,
+            // The loss is recorded now, and the new file is in use.
+            LogChange::Standing(_) => rot.missing = false,
+            LogChange::Snapshot { .. } | LogChange::PlaceSnapshot { .. } => rot.snapshot = false,
+            _ => {}
         }
     }
 }
 
-fn vote_objection(old: TermAndVote, new: TermAndVote) -> Option<String> {
-    if new.term < old.term {
-        return Some(format!("lowers the term from {} to {}", old.term, new.term));
-    }
-    match (old.vote, new.vote) {
-        (Some(was), now) if new.term == old.term && now != Some(was) => Some(format!(
-            "changes the vote of term {} from {was} to {}",
-            old.term,
-            now.map_or("nobody".into(), |peer| peer.to_string())
-        )),
-        _ => None,
+impl Contents for Log {
+    type Write = LogChange;
+
+    fn perform(&mut self, change: &LogChange) {
+        self.apply(change);
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use jetwake::ids::PeerId;
+    use jetwake::ids::{PeerId, Term};
 
     fn append(index: u64) -> LogChange {
         LogChange::Append { index: Index::new(index), record: Bytes::from(vec![index as u8; 3]) }
@@ -394,7 +310,7 @@ mod tests {
         log.apply(&snapshot(6));
         log.apply(&LogChange::Compact { through: Index::new(5) });
         for (change, words) in [
-            (append(12), "appends record 12 behind record 10"),
+            (append(12), "appends record 12 after record 10"),
             (LogChange::Truncate { last: Index::new(4) }, "which is compacted"),
             (LogChange::Truncate { last: Index::new(11) }, "the last record is 10"),
             (LogChange::Compact { through: Index::new(7) }, "the snapshot covers only 6"),
@@ -402,7 +318,7 @@ mod tests {
             (snapshot(5), "by an older one"),
             (part(1, b"b"), "a part at byte 1 of a snapshot that has 0"),
             (part(0, b""), "an empty part"),
-            (place(7, 1), "has 1 bytes, of 0"),
+            (place(7, 1), "of 1 bytes, but its file has 0"),
             (place(5, 0), "by an older one"),
         ] {
             let objection = log.objection(&change).expect(words);

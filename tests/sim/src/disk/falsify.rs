@@ -9,8 +9,7 @@ impl Disk {
     /// it as it was.
     pub fn falsify(&mut self, group: GroupId, sequence: Sequence) -> bool {
         let Some(disk) = self.groups.get_mut(&group) else { return false };
-        disk.store.durable.falsify(sequence);
-        let falsified = disk.store.current.falsify(sequence);
+        let falsified = disk.store.for_each_copy(|store| store.falsify(sequence));
         if falsified {
             self.falsified.insert((group, sequence));
         }
@@ -19,8 +18,9 @@ impl Disk {
 
     /// Whether none of a group's messages is a changed one, now or after a crash.
     pub fn holds_truth(&self, group: GroupId) -> bool {
-        let store =
-            |disk: &super::GroupDisk| disk.store.current.is_true() && disk.store.durable.is_true();
+        let store = |disk: &super::GroupDisk| {
+            disk.store.current().is_true() && disk.store.durable().is_true()
+        };
         self.groups.get(&group).is_none_or(store)
     }
 

@@ -9,6 +9,8 @@ use jetwake::event::Standing;
 use jetwake::ids::{GroupId, Index};
 
 use super::{Disk, GroupDisk};
+use crate::log::Log;
+use crate::store::Store;
 
 /// A way for a group's part of a disk to go bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,45 +73,38 @@ impl Rot {
 impl Disk {
     /// Something goes bad in a group's part; none if there was nothing to go bad.
     pub fn rot(&mut self, group: GroupId, rot: Rot) -> Option<Lost> {
-        let lost = match rot {
-            Rot::Wiped => {
-                self.groups.remove(&group)?;
-                self.wiped.insert(group);
-                return Some(Lost { from: Index::new(1), snapshot: true });
-            }
-            rot => {
-                let pick = self.dice.bits();
-                self.groups.get_mut(&group)?.rot(rot, pick)
-            }
-        };
-        let disk = self.groups.get_mut(&group)?;
-        disk.current = disk.durable.clone();
-        disk.store.current = disk.store.durable.clone();
-        lost
+        if rot == Rot::Wiped {
+            self.groups.remove(&group)?;
+            self.wiped.insert(group);
+            return Some(Lost { from: Index::new(1), snapshot: true });
+        }
+        let pick = self.dice.bits();
+        let GroupDisk { log, store, .. } = self.groups.get_mut(&group)?;
+        log.change_durable(|log| store.change_durable(|store| rot.damage(log, store, pick)))
     }
 
     /// Whether all that was ever reported as written for a group is there.
     pub fn is_sound(&self, group: GroupId) -> bool {
         let Some(disk) = self.groups.get(&group) else { return false };
-        self.says_whole(group) && disk.durable.is_sound() && disk.store.durable.is_sound()
+        self.says_whole(group) && disk.log.durable().is_sound() && disk.store.durable().is_sound()
     }
 
     /// Whether a stream's store does not have all that the group's snapshot stands for.
     pub fn lacks_messages(&self, stream: GroupId) -> bool {
         let Some(disk) = self.groups.get(&stream) else { return false };
-        let applied = disk.store.durable.mark().map_or(Index::ZERO, |mark| mark.applied);
-        applied < disk.durable.snapshot_index()
+        let applied = disk.store.durable().mark().map_or(Index::ZERO, |mark| mark.applied);
+        applied < disk.log.durable().snapshot_index()
     }
 
     /// Whether a group has begun on it: the vote of who has no record does not count, unless all give
     /// theirs.
     pub fn has_records(&self, group: GroupId) -> bool {
-        self.groups.get(&group).is_some_and(|disk| disk.durable.last() > Index::ZERO)
+        self.groups.get(&group).is_some_and(|disk| disk.log.durable().last() > Index::ZERO)
     }
 
     /// Whether it says that all that was promised is on it.
     pub fn says_whole(&self, group: GroupId) -> bool {
-        let written = self.groups.get(&group).and_then(|disk| disk.durable.standing());
+        let written = self.groups.get(&group).and_then(|disk| disk.log.durable().standing());
         written.cloned().unwrap_or_else(|| self.unwritten(group)) == Standing::Whole
     }
 
@@ -137,17 +132,16 @@ impl Disk {
 #[derive(Clone, Debug)]
 pub struct DiskCopy(GroupDisk);
 
-impl GroupDisk {
-    fn rot(&mut self, rot: Rot, pick: u64) -> Option<Lost> {
-        let log = &mut self.durable;
+impl Rot {
+    fn damage(self, log: &mut Log, store: &mut Store, pick: u64) -> Option<Lost> {
         let behind = log.last().next();
-        match rot {
-            Rot::Record | Rot::Misdirected => {
+        match self {
+            Self::Record | Self::Misdirected => {
                 let (first, last) = log.range()?;
                 let records = last.since(first) + 1;
                 let index = first.plus(pick % records);
                 log.spoil_record(index);
-                if rot == Rot::Record {
+                if self == Self::Record {
                     return Some(Lost { from: index, snapshot: false });
                 }
                 // The one that was meant is missing as well.
@@ -155,16 +149,16 @@ impl GroupDisk {
                 log.spoil_record(meant);
                 Some(Lost { from: index.min(meant), snapshot: false })
             }
-            Rot::LogMissing => {
+            Self::LogMissing => {
                 let first = log.range()?.0;
                 log.lose_records();
                 Some(Lost { from: first, snapshot: false })
             }
-            Rot::Snapshot | Rot::SnapshotShort | Rot::SnapshotMissing => {
+            Self::Snapshot | Self::SnapshotShort | Self::SnapshotMissing => {
                 log.snapshot()?;
-                match rot {
-                    Rot::SnapshotMissing => log.lose_snapshot(),
-                    Rot::SnapshotShort => {
+                match self {
+                    Self::SnapshotMissing => log.lose_snapshot(),
+                    Self::SnapshotShort => {
                         log.spoil_snapshot(|file| file.truncate(pick as usize % file.len()));
                     }
                     _ => log.spoil_snapshot(|file| {
@@ -176,22 +170,22 @@ impl GroupDisk {
                 let from = if log.base() > Index::ZERO { Index::new(1) } else { behind };
                 Some(Lost { from, snapshot: true })
             }
-            Rot::Votes => {
+            Self::Votes => {
                 log.vote()?;
                 log.lose_votes();
                 Some(Lost { from: behind, snapshot: false })
             }
-            Rot::Messages | Rot::MessageTable => {
-                let counted = rot == Rot::Messages;
-                let lost = self.store.durable.lose_messages(pick, 1 + (pick >> 58), counted);
+            Self::Messages | Self::MessageTable => {
+                let counted = self == Self::Messages;
+                let lost = store.lose_messages(pick, 1 + (pick >> 58), counted);
                 lost.then_some(Lost { from: behind, snapshot: false })
             }
-            Rot::StoreMissing => {
-                self.store.durable.mark()?;
-                self.store.durable.lose_all();
+            Self::StoreMissing => {
+                store.mark()?;
+                store.lose_all();
                 Some(Lost { from: behind, snapshot: false })
             }
-            Rot::Wiped => None,
+            Self::Wiped => None,
         }
     }
 }

@@ -5,8 +5,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange, SnapshotFile, StoreChange};
-use jetwake::event::{Damage, Damaged, Event, Failure, Opened, SnapshotFound, Standing, StoreMark};
+use jetwake::event::{Damage, Damaged, Event, Failure, Opened, Standing, StoreMark};
 use jetwake::ids::{ByteCount, Index, LoadId, WriteId};
+use jetwake::memory::Buffered;
 
 use crate::log::Log;
 use crate::store::Store;
@@ -27,12 +28,9 @@ pub struct LoneDisk {
     /// What it says of itself if that was never written.
     pub standing: Standing,
     unreadable: BTreeSet<Index>,
-    /// As the node sees it.
-    log: Log,
-    /// As a crash would leave it.
-    durable: Log,
+    log: Buffered<Log>,
     store: Store,
-    waiting: VecDeque<(WriteId, LogChange)>,
+    waiting: VecDeque<WriteId>,
     loads: VecDeque<Load>,
     events: VecDeque<Event>,
 }
@@ -47,12 +45,12 @@ enum Load {
 impl LoneDisk {
     /// The log as the node sees it: with what was asked for and not performed.
     pub const fn log(&self) -> &Log {
-        &self.log
+        self.log.current()
     }
 
     /// The log as a crash would leave it.
     pub const fn durable_log(&self) -> &Log {
-        &self.durable
+        self.log.durable()
     }
 
     /// The store of a stream.
@@ -67,20 +65,11 @@ impl LoneDisk {
 
     /// What a node that starts now finds.
     pub fn opened(&self) -> Opened {
-        let file = self.durable.snapshot().map(|snapshot| snapshot.file.clone());
+        let whole_snapshots = if self.snapshots_in_parts { 0 } else { usize::MAX };
         Opened {
-            vote: self.durable.vote(),
-            snapshot: file.map(|file| match self.snapshots_in_parts {
-                true => SnapshotFound::InParts { length: file.len() as u64 },
-                false => SnapshotFound::Whole(file),
-            }),
-            log: self.durable.range(),
-            store: self.store.mark(),
-            only_adds: self.store.only_adds(),
-            configured: self.store.configured(),
-            schedules: self.store.schedules(),
-            standing: self.durable.standing().unwrap_or(&self.standing).clone(),
+            standing: self.durable_log().standing().unwrap_or(&self.standing).clone(),
             damage: self.damage.clone(),
+            ..crate::disk::opened(self.durable_log(), &self.store, whole_snapshots)
         }
     }
 
@@ -88,7 +77,12 @@ impl LoneDisk {
     pub(super) fn take(&mut self, command: Command) -> Result<(), String> {
         match command {
             Command::Write { id, change, .. } => self.write(id, change),
-            Command::Load { id, first, last, bytes, .. } => self.load(id, (first, last), bytes),
+            Command::Load { id, first, last, bytes, .. } => {
+                let is_readable = |index| !self.unreadable.contains(&index);
+                let event = self.log().load(id, (first, last), bytes, is_readable)?;
+                self.read(Load::Records(Box::new(event)));
+                Ok(())
+            }
             Command::LoadSnapshot { id, file, offset, bytes, .. } => {
                 self.read(Load::Snapshot { id, file, offset, bytes });
                 Ok(())
@@ -115,16 +109,16 @@ impl LoneDisk {
     }
 
     fn write(&mut self, id: WriteId, change: LogChange) -> Result<(), String> {
-        if let Some(objection) = self.log.objection(&change) {
+        if let Some(objection) = self.log().objection(&change) {
             return Err(format!("log write {id} {objection}"));
         }
-        self.log.apply(&change);
         match &change {
             LogChange::Truncate { last } => drop(self.unreadable.split_off(&last.next())),
             LogChange::Reset { .. } => self.unreadable.clear(),
             _ => {}
         }
-        self.waiting.push_back((id, change));
+        self.log.write(change);
+        self.waiting.push_back(id);
         if !self.hold_writes {
             self.perform(usize::MAX);
         }
@@ -136,49 +130,14 @@ impl LoneDisk {
         let Some(last) = most.min(self.waiting.len()).checked_sub(1) else { return };
         if self.fail_writes {
             let failure = Failure::Io(damage("the lone disk does not write"));
-            let write = self.waiting.front().map_or(WriteId::ZERO, |(id, _)| *id);
+            let write = self.waiting[0];
             self.waiting.clear();
             let group = super::GROUP;
             return self.events.push_back(Event::WriteFailed { group, write, failure });
         }
-        for (place, (id, change)) in self.waiting.drain(..=last).enumerate() {
-            self.durable.apply(&change);
-            if place == last {
-                self.events.push_back(Event::Written { through: id });
-            }
-        }
-    }
-
-    fn load(
-        &mut self,
-        load: LoadId,
-        (first, last): (Index, Index),
-        bytes: ByteCount,
-    ) -> Result<(), String> {
-        let held = self.log.range();
-        if first > last || held.is_none_or(|held| first < held.0 || held.1 < last) {
-            return Err(format!("asks to load {first}..={last} of {held:?}"));
-        }
-        let (mut records, mut left) = (Vec::new(), bytes.get());
-        for index in (first.get()..=last.get()).map(Index::new) {
-            let Some(record) = self.log.record(index) else { break };
-            if self.unreadable.contains(&index) {
-                if records.is_empty() {
-                    let failure = Failure::Damaged(damage(&format!("record {index} is damaged")));
-                    self.read(Load::Records(Box::new(Event::LoadFailed { load, failure })));
-                }
-                break;
-            }
-            if !records.is_empty() && record.len() as u64 > left {
-                break;
-            }
-            left = left.saturating_sub(record.len() as u64);
-            records.push(record.clone());
-        }
-        if !records.is_empty() {
-            self.read(Load::Records(Box::new(Event::Loaded { load, records })));
-        }
-        Ok(())
+        self.events.push_back(Event::Written { through: self.waiting[last] });
+        self.waiting.drain(..=last);
+        self.log.sync(last + 1);
     }
 
     fn read(&mut self, load: Load) {
@@ -207,7 +166,7 @@ impl LoneDisk {
         self.events.push_back(match load {
             Load::Records(event) => *event,
             Load::Snapshot { id: load, file, offset, bytes } => {
-                let part = self.log.snapshot_bytes(file, offset, bytes.get());
+                let part = self.log().snapshot_bytes(file, offset, bytes.get());
                 Event::SnapshotLoaded { load, part }
             }
         });
@@ -228,7 +187,7 @@ impl LoneDisk {
         self.loads.clear();
         self.events.clear();
         self.fail_writes = false;
-        self.log = self.durable.clone();
+        self.log.lose_unsynced();
     }
 }
 
@@ -236,8 +195,7 @@ impl LoneDisk {
 impl LoneDisk {
     /// Performs a change of the log that nobody asked for.
     pub fn change(&mut self, change: &LogChange) {
-        self.durable.apply(change);
-        self.log = self.durable.clone();
+        self.log.change_durable(|log| log.apply(change));
     }
 
     /// The store of a stream has got so far.
@@ -247,7 +205,7 @@ impl LoneDisk {
 
     /// Adds a record behind the last.
     pub fn add_record(&mut self, record: impl Into<Bytes>) {
-        let index = self.durable.last().next();
+        let index = self.durable_log().last().next();
         self.change(&LogChange::Append { index, record: record.into() });
     }
 
@@ -267,11 +225,11 @@ impl LoneDisk {
     /// If there is no such record.
     pub fn replace_record(&mut self, index: u64, record: impl Into<Bytes>) {
         let index = Index::new(index);
-        let range = self.durable.range().filter(|range| range.0 <= index && index <= range.1);
+        let range = self.durable_log().range().filter(|range| range.0 <= index && index <= range.1);
         let (_, last) = range.expect("the record is there");
         let behind = (index.get() + 1..=last.get()).map(Index::new);
         let behind: Vec<_> =
-            behind.filter_map(|index| self.durable.record(index).cloned()).collect();
+            behind.filter_map(|index| self.durable_log().record(index).cloned()).collect();
         self.change(&LogChange::Truncate { last: index.previous() });
         self.add_record(record);
         behind.into_iter().for_each(|record| self.add_record(record));
@@ -282,7 +240,7 @@ impl LoneDisk {
     /// # Panics
     /// If there is no such record.
     pub fn tear_record(&mut self, index: u64) {
-        let record = self.durable.record(Index::new(index)).expect("the record is there");
+        let record = self.durable_log().record(Index::new(index)).expect("the record is there");
         self.replace_record(index, record.slice(..record.len() / 2));
     }
 
@@ -293,30 +251,24 @@ impl LoneDisk {
 
     /// Loses the term and vote.
     pub fn lose_votes(&mut self) {
-        self.durable.lose_votes();
-        self.log = self.durable.clone();
+        self.log.change_durable(Log::lose_votes);
         self.damage.push(Damaged::Vote(damage("neither slot is whole")));
     }
 
     /// Loses the snapshot.
     pub fn lose_snapshot(&mut self) {
-        self.durable.lose_snapshot();
-        self.log = self.durable.clone();
+        self.log.change_durable(Log::lose_snapshot);
         self.damage.push(Damaged::Snapshot(damage("the snapshot is gone")));
     }
 
     /// A bit of the snapshot flips, whether the node runs or not.
     pub fn spoil_snapshot(&mut self, at: usize) {
-        for log in [&mut self.log, &mut self.durable] {
-            log.spoil_snapshot(|file| file[at] ^= 1);
-        }
+        self.log.for_each_copy(|log| log.spoil_snapshot(|file| file[at] ^= 1));
     }
 
     /// A bit flips in what was written of a snapshot in parts.
     pub fn spoil_part(&mut self, at: usize) {
-        for log in [&mut self.log, &mut self.durable] {
-            log.spoil_part(|parts| parts[at] ^= 1);
-        }
+        self.log.for_each_copy(|log| log.spoil_part(|parts| parts[at] ^= 1));
     }
 
     /// Forgets everything: a new disk.

@@ -11,7 +11,7 @@ use super::Store;
 impl Store {
     /// Changes a message's payload; whether there is one to change.
     pub fn falsify(&mut self, sequence: Sequence) -> bool {
-        let Some(record) = self.messages.get_mut(&sequence) else { return false };
+        let Some(record) = self.data.messages.get_mut(&sequence) else { return false };
         let Some(other) = falsified(record) else { return false };
         self.falsified.insert(sequence, other.clone());
         *record = other;
@@ -20,7 +20,9 @@ impl Store {
 
     /// Whether none of them is there any more.
     pub fn is_true(&self) -> bool {
-        self.falsified.iter().all(|(sequence, record)| self.messages.get(sequence) != Some(record))
+        self.falsified
+            .iter()
+            .all(|(sequence, record)| self.data.messages.get(sequence) != Some(record))
     }
 }
 
