@@ -27,12 +27,14 @@ use crate::wire::StorageType;
 
 mod change;
 mod checkpoint;
+mod client;
 mod misuse;
 mod outcome;
 mod report;
 
 pub use change::{Exchange, LogChange, Place, RepairRange, StoreChange};
 pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
+pub use client::ClientCommand;
 pub use misuse::Misuse;
 pub use outcome::{Leadership, Outcome, RequestError, Success};
 pub use report::{Report, Role, SettingDifference};
@@ -244,6 +246,9 @@ pub enum Command {
         /// The new state.
         leadership: Leadership,
     },
+    /// Operate on the NATS connection for clients. Only with
+    /// [`Options::clients`](crate::options::Options::clients).
+    Client(ClientCommand),
 }
 
 /// A snapshot file of a group.

@@ -14,10 +14,12 @@ use crate::options::Options;
 use crate::subject::Subject;
 use crate::time::Duration;
 
+mod client;
 mod disk;
 mod request;
 mod server;
 
+pub use client::{ClientEvent, ClientMessage};
 pub use disk::{
     Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
     SnapshotFound, StoreMark, StoredMessage, TermAndVote,
@@ -249,6 +251,8 @@ pub enum Event {
         /// The request.
         request: Request,
     },
+    /// An event from the NATS connection on which the node serves clients.
+    Client(ClientEvent),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

@@ -33,6 +33,7 @@ mod plain;
 mod replica_gc;
 mod resizing;
 mod scale_up;
+mod service;
 mod state_machine_events;
 mod stream;
 mod timers;
@@ -66,6 +67,7 @@ use crate::time::{Duration, Time};
 use crate::usage::{AccountNumber, Usage};
 use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
 
+pub use crate::internal::client_link::ClientCounters;
 pub use crate::wake::Wake;
 use assigned::Assigned;
 pub use invariants::InvariantViolation;
@@ -75,6 +77,7 @@ pub use invariants::InvariantViolation as Unsound;
 use group::{Group, NewGroup, StateMachine};
 use info::Names;
 use ledger::Ledger;
+use service::Service;
 use timers::Timers;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
@@ -111,6 +114,7 @@ pub struct Node {
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
     unflushed: BTreeSet<GroupId>,
+    service: Service,
 }
 
 /// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
@@ -150,6 +154,7 @@ impl Node {
             cluster: String::new(),
             assigned: Assigned::default(),
             resized: Vec::new(),
+            service: Service::default(),
             config,
         };
         #[cfg(feature = "canaries")]
@@ -271,7 +276,11 @@ impl Node {
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
             Event::WallClockBehind { by } => self.wall_clock_behind(by),
-            Event::Options(options) => self.pace.options = *options,
+            Event::Options(options) => {
+                self.pace.options = *options;
+                self.start_service();
+            }
+            Event::Client(event) => self.handle_client_event(event),
         }
         self.settle();
     }
@@ -329,6 +338,10 @@ impl Node {
     /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
         while self.out.is_empty() {
+            if self.service_is_due() {
+                self.run_service();
+                continue;
+            }
             let group = self.unflushed.pop_first()?;
             self.with(group, |group, cx| group.raft.flush(cx));
         }
@@ -341,7 +354,7 @@ impl Node {
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        if !self.out.is_empty() || !self.unflushed.is_empty() {
+        if !self.out.is_empty() || !self.unflushed.is_empty() || self.service_is_due() {
             return Some((self.now, Wake::Commands));
         }
         self.timers.first().map(|(time, _, wake)| (time, wake))
@@ -434,6 +447,7 @@ impl Node {
         if group.raft.has_to_flush(&self.config.limits) {
             self.unflushed.insert(id);
         }
+        self.note_for_service(id);
     }
 
     fn receive(

@@ -3,6 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
+mod clients;
+
+pub use clients::{ClientOptions, ConfiguredStream};
 
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from
 /// [`Options::default`], which is how a node behaves without that event.
@@ -18,6 +21,9 @@ pub struct Options {
     /// The time after which a command that the driver has not completed makes its group
     /// [`Health::Overdue`](crate::status::Health::Overdue). Default: 30 s.
     pub overdue_after: Duration,
+    /// Serves NATS clients through [`Event::Client`](crate::event::Event::Client) and
+    /// [`Command::Client`](crate::command::Command::Client).
+    pub clients: Option<ClientOptions>,
 }
 
 impl Default for Options {
@@ -26,6 +32,7 @@ impl Default for Options {
             leadership_changes: false,
             linearizable_reads: 4096,
             overdue_after: Duration::from_secs(30),
+            clients: None,
         }
     }
 }

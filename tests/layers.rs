@@ -25,6 +25,8 @@ const LAYERS: &[&str] = &[
     "budget",
     "open_batches",
     "submitted",
+    "filter_tree",
+    "client_link",
     "outbox",
     "pace",
     "usage",

@@ -2,7 +2,9 @@
 //! the docs, for tests and the simulator.
 
 pub mod budget;
+pub(crate) mod client_link;
 pub mod context;
+pub(crate) mod filter_tree;
 pub(crate) mod open_batches;
 pub mod outbox;
 pub mod pace;

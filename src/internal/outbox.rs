@@ -3,10 +3,13 @@
 //! Every module pushes into the node's single outbox, so commands leave in the order in which they
 //! were issued, and ids increase across all groups of the node.
 
+mod clients;
+
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::client_link::ClientLink;
 use crate::command::{
     Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange, Success,
 };
@@ -33,6 +36,8 @@ pub struct Outbox {
     storing: VecDeque<(StoreId, GroupId)>,
     /// The requests that get a typed outcome.
     pub(crate) submitted: Submitted,
+    /// The NATS connection for clients.
+    pub(crate) clients: ClientLink,
     /// The injected bug, for code that has no access to `Limits`.
     #[cfg(feature = "canaries")]
     pub(crate) canary: Option<crate::canary::Canary>,
@@ -113,6 +118,7 @@ impl Outbox {
         for subject in self.listening.remove(&group).unwrap_or_default() {
             self.unsubscribe(&subject);
         }
+        self.forget_client_subscriptions(group);
         self.loads.retain(|_, of| *of != group);
     }
 
@@ -197,6 +203,9 @@ impl Outbox {
 
     /// Responds to a client.
     pub fn answer(&mut self, id: RequestId, answer: Answer) {
+        if self.clients.owns(id) {
+            return self.clients.answers.push_back((id, answer));
+        }
         let command = self.submitted.complete(id, answer);
         self.push(command);
     }

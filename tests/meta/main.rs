@@ -18,6 +18,7 @@ mod resizing;
 mod rig;
 mod room;
 mod schedules;
+mod service;
 mod stream_configs;
 mod told;
 mod upstream;

@@ -1,6 +1,9 @@
 //! Some servers with a meta group on all of them: real nodes, whose messages arrive and whose
 //! disks write at once. A test stops and starts servers, asks, and lets time pass.
 
+#[allow(dead_code, reason = "a toolkit for several test modules")]
+pub(crate) mod nats;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
@@ -93,6 +96,7 @@ pub(crate) struct Servers {
     pub(crate) complaints: Vec<String>,
     /// How often a snapshot of the meta group was refused.
     pub(crate) refused_snapshots: usize,
+    nats: nats::Nats,
 }
 
 impl Servers {
@@ -102,6 +106,12 @@ impl Servers {
 
     /// Servers that bound their consumers.
     pub(crate) fn bounded(count: usize, consumers: ConsumerBounds) -> Self {
+        let mut servers = Self::stopped(count, consumers);
+        (0..count).for_each(|at| servers.start(at));
+        servers
+    }
+
+    fn stopped(count: usize, consumers: ConsumerBounds) -> Self {
         let names: Vec<String> = (1..=count).map(|number| format!("n{number}")).collect();
         let meta = MetaConfig { cluster: "C".into(), consumers, ..MetaConfig::default() };
         let group = GroupConfig {
@@ -129,7 +139,7 @@ impl Servers {
             opened: BTreeSet::new(),
             erased: 0,
         };
-        let mut servers = Self {
+        Self {
             now: Time::from_nanos(1_767_225_600_000_000_000),
             servers: (1..).zip(&names).map(server).collect(),
             events: VecDeque::new(),
@@ -143,11 +153,8 @@ impl Servers {
             dies: None,
             complaints: Vec::new(),
             refused_snapshots: 0,
-        };
-        for at in 0..count {
-            servers.start(at);
+            nats: nats::Nats::default(),
         }
-        servers
     }
 
     /// Servers whose meta group has a leader.
@@ -165,10 +172,14 @@ impl Servers {
         let server = &mut self.servers[at];
         server.config.seed += 100;
         server.node = Some(Node::new(server.config.clone()).expect("the configuration works"));
-        let name = server.config.groups[0].name.clone();
-        server.open.insert(META, name.clone());
-        let disk = server.disks.entry(name).or_default().opened();
-        self.events.push_back((at, Event::Opened { group: META, disk }));
+        let groups = server.config.groups.clone();
+        self.start_serving(at);
+        for (group, config) in (0..).map(GroupId).zip(groups) {
+            let server = &mut self.servers[at];
+            server.open.insert(group, config.name.clone());
+            let disk = server.disks.entry(config.name).or_default().opened();
+            self.events.push_back((at, Event::Opened { group, disk }));
+        }
         self.run();
     }
 
@@ -186,6 +197,7 @@ impl Servers {
         server.roles.clear();
         server.opened.clear();
         self.events.retain(|(to, _)| *to != at);
+        self.nats.leaves.remove(&at);
     }
 
     /// Every server takes a snapshot of its meta group, stops, and is started again.
@@ -336,6 +348,7 @@ impl Servers {
                 assert!(!server.open.values().any(|open| *open == name), "{name} is open");
                 server.erased += usize::from(server.disks.remove(&name).is_some());
             }
+            Command::Client(command) => self.perform_client_command(at, command),
             other => panic!("nobody knows {other:?}"),
         }
     }

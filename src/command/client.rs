@@ -1,0 +1,43 @@
+//! Commands for the NATS connection on which a node serves clients.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::event::ClientMessage;
+
+/// An operation on the connection to the NATS server that JetStream clients use. Perform them in
+/// order: a client that has received a response relies on the subscriptions issued before it.
+///
+/// A node issues them only while it is [connected](crate::event::ClientEvent::Connected), and no
+/// message exceeds the connection's `max_payload`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ClientCommand {
+    /// Subscribe to a subject.
+    Subscribe {
+        /// The subject, which may have wildcards.
+        subject: Bytes,
+        /// The queue group, or empty.
+        queue: Bytes,
+    },
+    /// Cancel a subscription.
+    Unsubscribe {
+        /// The subject of the subscription.
+        subject: Bytes,
+        /// Its queue group, or empty.
+        queue: Bytes,
+    },
+    /// Publish a message.
+    Publish(ClientMessage),
+    /// Send a message to the subscribers of `to`, who see the message's own subject. Leaf
+    /// connections only: the wire form is `LMSG <to> <reply>@<subject>`.
+    Deliver {
+        /// The inbox.
+        to: Bytes,
+        /// The queue group of the subscribers, or empty. A server passes a leaf's message to a
+        /// queue group only if the message names it.
+        queue: Bytes,
+        /// The message, with the subject that it was stored under.
+        message: ClientMessage,
+    },
+}

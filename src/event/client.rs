@@ -1,0 +1,55 @@
+//! Events from the NATS connection on which a node serves clients.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// An event from the connection to the NATS server that JetStream clients use. A node ignores these
+/// events unless [`Options::clients`](crate::options::Options::clients) is set.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum ClientEvent {
+    /// The connection is established, and has no subscriptions yet. The node issues all that it
+    /// needs. Drop the [`ClientCommand`](crate::command::ClientCommand)s that it issued before this
+    /// event.
+    Connected {
+        /// The server's limit on the header and payload of one message, in bytes.
+        max_payload: u64,
+    },
+    /// The connection is lost, and with it all subscriptions and all interest.
+    Disconnected,
+    /// A message arrived. Send each message once, in the order of arrival.
+    Message(ClientMessage),
+    /// The first subscription to a subject began, or the last one ended: `LS+` or `LS-` on a leaf
+    /// connection.
+    Interest {
+        /// The subject, which may have wildcards.
+        subject: Bytes,
+        /// The queue group, or empty.
+        queue: Bytes,
+        /// Whether there is a subscriber now.
+        present: bool,
+    },
+    /// The bytes that wait to be written to the connection passed a high mark, or fell below a low
+    /// one. Deliveries to consumers pause in between. A new connection is not congested.
+    Congested(bool),
+}
+
+/// A NATS message, with its bytes as they are on the wire.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientMessage {
+    /// The subject.
+    pub subject: Bytes,
+    /// The reply subject, or empty.
+    pub reply: Bytes,
+    /// The header block, `NATS/1.0…\r\n\r\n`, or empty.
+    pub header: Bytes,
+    /// The body.
+    pub payload: Bytes,
+}
+
+impl ClientMessage {
+    /// The size that a server compares with its `max_payload`: header and payload.
+    pub const fn size(&self) -> u64 {
+        (self.header.len() + self.payload.len()) as u64
+    }
+}

@@ -1,0 +1,149 @@
+//! The core's end of the NATS connection for clients: its subscriptions, and the checks on what it
+//! sends.
+//!
+//! Code in the core uses the subjects of a JetStream without a domain. This module translates them.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::filter_tree::FilterTree;
+use crate::command::Answer;
+use crate::ids::{GroupId, RequestId};
+
+/// The prefix of API subjects.
+pub(crate) const API: &str = "$JS.API.";
+
+/// The first id of the requests that the node makes for NATS clients.
+pub(crate) const FIRST_CLIENT_REQUEST: u64 = 1 << 63;
+
+/// The receiver of the messages of a subscription.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Route {
+    /// The JetStream API.
+    Api,
+    /// A stream, which stores them.
+    Publish(GroupId),
+    /// A stream, which answers direct gets.
+    DirectGet(GroupId),
+    /// A consumer: pulls, acks and flow control.
+    Consumer(GroupId),
+}
+
+/// A subject and a queue group.
+pub(crate) type Subscription = (Bytes, Bytes);
+
+/// The reason why a message was not sent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NotSent {
+    /// There is no connection.
+    Disconnected,
+    /// The message exceeds the server's `max_payload`.
+    TooLarge,
+}
+
+/// The totals of a node's service to NATS clients since it started.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ClientCounters {
+    /// Messages received.
+    pub received: u64,
+    /// Messages sent: responses, deliveries and advisories.
+    pub sent: u64,
+    /// Messages refused because the backlog was at its limit.
+    pub over_backlog: u64,
+    /// Messages not sent because there was no connection.
+    pub unconnected: u64,
+    /// Messages not sent because they exceed the server's `max_payload`. A client that waits for a
+    /// response gets an error in its place.
+    pub oversized: u64,
+    /// Consumer acks that were ignored: malformed, for a message that was never delivered, or
+    /// dropped under overload.
+    pub ignored_acks: u64,
+    /// API requests that this node answered.
+    pub api_requests: u64,
+    /// Those of them that it answered with an error.
+    pub api_errors: u64,
+    /// Error responses to publishes and API requests, by `err_code`.
+    pub refusals: BTreeMap<u16, u64>,
+}
+
+/// The state of the connection.
+#[derive(Debug, Default)]
+pub(crate) struct ClientLink {
+    /// Whether the node serves clients.
+    pub(crate) enabled: bool,
+    /// Whether the connection is a leaf connection, which can deliver to consumers.
+    pub(crate) leaf: bool,
+    /// `$JS.<domain>.API.`; empty without a domain.
+    domain_api: Bytes,
+    /// The server's limit; `None` while there is no connection.
+    pub(super) max_payload: Option<u64>,
+    /// The subscriptions of each route, as the server knows them.
+    pub(super) subscriptions: BTreeMap<Route, Vec<Subscription>>,
+    /// The routes and queue groups of each subject.
+    pub(super) routes: FilterTree<Vec<(Route, Bytes)>>,
+    /// Responses to the requests that the node made for NATS clients.
+    pub(crate) answers: VecDeque<(RequestId, Answer)>,
+    pub(crate) counters: ClientCounters,
+}
+
+impl ClientLink {
+    /// Starts serving clients in a JetStream domain, which may be empty.
+    pub(crate) fn enable(&mut self, leaf: bool, domain: &str) {
+        (self.enabled, self.leaf) = (true, leaf);
+        if !domain.is_empty() {
+            self.domain_api = format!("$JS.{domain}.API.").into();
+        }
+    }
+
+    /// The server's limit on a message's header and payload; `None` while there is no connection.
+    pub(crate) const fn max_payload(&self) -> Option<u64> {
+        self.max_payload
+    }
+
+    /// Whether the response to this request is for a NATS client, and not for the driver.
+    pub(crate) const fn owns(&self, id: RequestId) -> bool {
+        self.enabled && id.get() >= FIRST_CLIENT_REQUEST
+    }
+
+    /// The routes that subscribe to a subject as it arrived.
+    pub(crate) fn routes(&self, subject: &[u8], found: &mut Vec<Route>) {
+        self.routes.matching(subject, &mut |routes| {
+            for (route, _) in routes {
+                if !found.contains(route) {
+                    found.push(*route);
+                }
+            }
+        });
+    }
+
+    /// Removes the domain from a subject. Upstream: `generateJSMappingTable`.
+    pub(crate) fn without_domain(&self, subject: Bytes) -> Bytes {
+        let prefix = &self.domain_api[..];
+        match subject.strip_prefix(prefix).filter(|_| !prefix.is_empty()) {
+            None => subject,
+            Some(rest) if is_bucket(rest) => subject.slice(prefix.len()..),
+            Some(rest) => [API.as_bytes(), rest].concat().into(),
+        }
+    }
+
+    /// The subjects under which clients reach a subject. In a domain, the API moves to the domain's
+    /// prefix, and key-value buckets are also reached below it.
+    pub(super) fn in_domain(&self, subject: Bytes) -> impl Iterator<Item = Bytes> + use<> {
+        let prefixed = |rest: &[u8]| Some(Bytes::from([&self.domain_api, rest].concat()));
+        let subjects = match subject.strip_prefix(API.as_bytes()) {
+            _ if self.domain_api.is_empty() => [Some(subject), None],
+            Some(rest) => [prefixed(rest), None],
+            None if is_bucket(&subject) => [prefixed(&subject), Some(subject)],
+            None => [Some(subject), None],
+        };
+        subjects.into_iter().flatten()
+    }
+}
+
+fn is_bucket(subject: &[u8]) -> bool {
+    subject.starts_with(b"$KV.") || subject.starts_with(b"$OBJ.")
+}

@@ -1,0 +1,111 @@
+//! A map from subject filters to values, searched by the subjects that they match.
+
+use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::vec::Vec;
+
+/// Tokens that get a level of their own. The rest of a longer filter is compared as a whole, which
+/// limits the depth of recursion.
+const MAX_DEPTH: usize = 32;
+
+/// Values by subject filter. A lookup visits only the filters that share a prefix with the subject.
+#[derive(Debug)]
+pub(crate) struct FilterTree<T> {
+    value: Option<T>,
+    children: BTreeMap<Box<[u8]>, Self>,
+}
+
+impl<T> Default for FilterTree<T> {
+    fn default() -> Self {
+        Self { value: None, children: BTreeMap::new() }
+    }
+}
+
+fn tokens(subject: &[u8]) -> impl Iterator<Item = &[u8]> {
+    subject.splitn(MAX_DEPTH + 1, |byte| *byte == b'.')
+}
+
+impl<T> FilterTree<T> {
+    /// The value of exactly this filter.
+    pub(crate) fn get(&self, filter: &[u8]) -> Option<&T> {
+        tokens(filter).try_fold(self, |node, token| node.children.get(token))?.value.as_ref()
+    }
+
+    /// Sets the value of a filter, and returns the previous one.
+    pub(crate) fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
+        let node =
+            tokens(filter).fold(self, |node, token| node.children.entry(token.into()).or_default());
+        node.value.replace(value)
+    }
+
+    /// Removes a filter, and returns its value.
+    pub(crate) fn remove(&mut self, filter: &[u8]) -> Option<T> {
+        self.remove_path(&tokens(filter).collect::<Vec<_>>())
+    }
+
+    fn remove_path(&mut self, path: &[&[u8]]) -> Option<T> {
+        let Some((token, rest)) = path.split_first() else { return self.value.take() };
+        let child = self.children.get_mut(*token)?;
+        let value = child.remove_path(rest);
+        if child.value.is_none() && child.children.is_empty() {
+            self.children.remove(*token);
+        }
+        value
+    }
+
+    /// Calls `visit` for the value of each filter that matches the subject. As in nats-server, a
+    /// wildcard in the subject is an ordinary token.
+    pub(crate) fn matching(&self, subject: &[u8], visit: &mut dyn FnMut(&T)) {
+        self.descend(Some(subject), 0, visit);
+    }
+
+    fn descend(&self, rest: Option<&[u8]>, depth: usize, visit: &mut dyn FnMut(&T)) {
+        let Some(rest) = rest else { return self.value.iter().for_each(visit) };
+        if depth == MAX_DEPTH {
+            let tails =
+                self.children.iter().filter(|(tail, _)| crate::subject::matches(tail, rest));
+            return tails.filter_map(|(_, child)| child.value.as_ref()).for_each(visit);
+        }
+        let mut parts = rest.splitn(2, |byte| *byte == b'.');
+        let (token, rest) = (parts.next().unwrap_or_default(), parts.next());
+        if let Some(all) = self.children.get(&b">"[..]) {
+            all.value.iter().for_each(&mut *visit);
+        }
+        if let Some(any) = self.children.get(&b"*"[..]) {
+            any.descend(rest, depth + 1, visit);
+        }
+        if let Some(same) = self.children.get(token).filter(|_| !matches!(token, b"*" | b">")) {
+            same.descend(rest, depth + 1, visit);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lookup_finds_exactly_the_matching_filters() {
+        let deep = |tail: &str| "a.".repeat(MAX_DEPTH + 2) + tail;
+        let short = ["a", "a.b", "a.*", "a.>", "*.b", ">", "*", "a.b.c", "b.*.c"].map(Into::into);
+        let filters = [&short[..], &[deep("b"), deep("*"), deep(">")]].concat();
+        let mut tree = FilterTree::default();
+        for (index, filter) in filters.iter().enumerate() {
+            tree.insert(filter.as_bytes(), index);
+        }
+        for subject in filters.iter().chain(&["b.x.c".into(), deep("x.y")]) {
+            let mut found = Vec::new();
+            tree.matching(subject.as_bytes(), &mut |index| found.push(*index));
+            found.sort_unstable();
+            let matches = |index: &usize| {
+                crate::subject::matches(filters[*index].as_bytes(), subject.as_bytes())
+            };
+            assert_eq!(found, (0..filters.len()).filter(matches).collect::<Vec<_>>(), "{subject}");
+        }
+        for (index, filter) in filters.iter().enumerate() {
+            assert_eq!(tree.get(filter.as_bytes()), Some(&index));
+            assert_eq!(tree.remove(filter.as_bytes()), Some(index));
+        }
+        assert!(tree.children.is_empty());
+    }
+}

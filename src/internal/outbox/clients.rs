@@ -1,0 +1,106 @@
+//! The commands for the NATS connection for clients.
+
+use alloc::vec::Vec;
+
+use super::Outbox;
+use crate::command::{ClientCommand, Command};
+use crate::event::ClientMessage;
+use crate::ids::GroupId;
+use crate::internal::client_link::{NotSent, Route, Subscription};
+
+impl Outbox {
+    /// Replaces the subscriptions of a route. They outlast a lost connection, and end when the
+    /// route's group is closed.
+    pub(crate) fn set_client_subscriptions(&mut self, route: Route, wanted: Vec<Subscription>) {
+        if !self.clients.enabled {
+            return;
+        }
+        let link = &mut self.clients;
+        let translate = |(subject, queue): Subscription| {
+            link.in_domain(subject).map(move |subject| (subject, queue.clone()))
+        };
+        let mut wanted: Vec<Subscription> = wanted.into_iter().flat_map(translate).collect();
+        wanted.sort_unstable();
+        wanted.dedup();
+        let before = link.subscriptions.remove(&route).unwrap_or_default();
+        for subscription in wanted.iter().filter(|one| before.binary_search(one).is_err()) {
+            self.change_subscription(route, subscription.clone(), true);
+        }
+        for subscription in before.into_iter().filter(|one| wanted.binary_search(one).is_err()) {
+            self.change_subscription(route, subscription, false);
+        }
+        if !wanted.is_empty() {
+            self.clients.subscriptions.insert(route, wanted);
+        }
+    }
+
+    /// Adds a route to a subscription, or removes it. Routes with the same subject and queue group
+    /// share one subscription on the server.
+    fn change_subscription(&mut self, route: Route, (subject, queue): Subscription, add: bool) {
+        let mut routes = self.clients.routes.remove(&subject).unwrap_or_default();
+        routes.retain(|(other, group)| (*other, group) != (route, &queue));
+        let shared = routes.iter().any(|(_, group)| *group == queue);
+        if add {
+            routes.push((route, queue.clone()));
+        }
+        if !routes.is_empty() {
+            self.clients.routes.insert(&subject, routes);
+        }
+        if !shared && self.clients.max_payload.is_some() {
+            self.push(Command::Client(match add {
+                true => ClientCommand::Subscribe { subject, queue },
+                false => ClientCommand::Unsubscribe { subject, queue },
+            }));
+        }
+    }
+
+    /// Ends the subscriptions of a closed group.
+    pub(super) fn forget_client_subscriptions(&mut self, group: GroupId) {
+        for route in [Route::Publish, Route::DirectGet, Route::Consumer] {
+            self.set_client_subscriptions(route(group), Vec::new());
+        }
+    }
+
+    /// Records the state of the connection, and issues all subscriptions on a new one.
+    pub(crate) fn set_client_connection(&mut self, max_payload: Option<u64>) {
+        self.clients.max_payload = max_payload;
+        if max_payload.is_some() {
+            let mut all: Vec<_> = self.clients.subscriptions.values().flatten().cloned().collect();
+            all.sort_unstable();
+            all.dedup();
+            for (subject, queue) in all {
+                self.push(Command::Client(ClientCommand::Subscribe { subject, queue }));
+            }
+        }
+    }
+
+    /// Publishes a message to NATS clients. A message that is not sent is counted.
+    pub(crate) fn publish_to_clients(&mut self, message: ClientMessage) -> Result<(), NotSent> {
+        self.admit_to_clients(&message)?;
+        self.push(Command::Client(ClientCommand::Publish(message)));
+        Ok(())
+    }
+
+    /// Sends a message to an inbox under its stored subject. Leaf connections only. A message that
+    /// is not sent is counted.
+    pub(crate) fn deliver_to_client(
+        &mut self,
+        (to, queue): Subscription,
+        message: ClientMessage,
+    ) -> Result<(), NotSent> {
+        self.admit_to_clients(&message)?;
+        self.push(Command::Client(ClientCommand::Deliver { to, queue, message }));
+        Ok(())
+    }
+
+    fn admit_to_clients(&mut self, message: &ClientMessage) -> Result<(), NotSent> {
+        let counters = &mut self.clients.counters;
+        let (counter, result) = match self.clients.max_payload {
+            None => (&mut counters.unconnected, Err(NotSent::Disconnected)),
+            Some(max) if message.size() > max => (&mut counters.oversized, Err(NotSent::TooLarge)),
+            Some(_) => (&mut counters.sent, Ok(())),
+        };
+        *counter += 1;
+        result
+    }
+}
