@@ -4,5 +4,7 @@
 
 #[path = "../../driver/net/src/transport/body.rs"]
 pub(crate) mod body;
+#[path = "../../driver/net/src/transport/nats/codec.rs"]
+pub(crate) mod codec;
 #[path = "../../driver/net/src/transport/frame.rs"]
 pub(crate) mod frame;

@@ -20,7 +20,7 @@ fn nkeys(told: &Value) -> String {
 }
 
 /// The same, of an operator's accounts, whose users have credentials.
-fn credentials(told: &Value) -> String {
+pub(crate) fn credentials(told: &Value) -> String {
     let text = |key: &str| told[key].as_str().expect("a text").to_owned();
     format!(
         "operator: {}\nsystem_account: {}\nresolver: MEMORY\nresolver_preload {{\n {}: {}\n {}: {}\n}}\n",

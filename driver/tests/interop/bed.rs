@@ -84,6 +84,11 @@ impl Release {
     }
 }
 
+/// The newest nats-server, as built from `tests/interop/bed`. None if there is no Go.
+pub(crate) fn server_program() -> Option<&'static Path> {
+    has_go().then(|| Release::Newest.program())
+}
+
 /// Builds a package by a folder of `tests/interop`; Go is there.
 fn build(folder: &str, modules: &str, package: &str, name: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);

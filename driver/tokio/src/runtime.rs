@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Command, Report, Role};
+use jetwake::command::{Answer, Command, Report};
 use jetwake::event::{Event, Opened, Request};
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Node;
@@ -62,13 +62,16 @@ fn detach(subject: &Subject, payload: Bytes) -> Bytes {
     }
 }
 
-/// Extracts the node's role from a report, and whether it knows a leader.
-const fn role_in(report: &Report) -> Option<(Role, bool)> {
-    match report {
-        Report::Role { role, leader, .. } => Some((*role, leader.is_some())),
-        // A halted member acts like a follower with a leader: it leaves clients to the other nodes.
-        Report::StoodAside(_) => Some((Role::Follower, true)),
-        _ => None,
+/// Adds the options for the transport's NATS clients to a node's first events, unless they have some.
+fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
+    let Some(clients) = transport.client_options() else { return };
+    if !events.iter().any(|event| matches!(event, Event::Options(_))) {
+        events.insert(0, Event::Options(Box::default()));
+    }
+    for event in events {
+        if let Event::Options(options) = event {
+            options.clients.get_or_insert_with(|| clients.clone());
+        }
     }
 }
 
@@ -151,10 +154,11 @@ impl<S: Storage> Runtime<S> {
         clock: Clock,
         transport: Transport,
         storage: S,
-        initial_events: Vec<Event>,
+        mut initial_events: Vec<Event>,
         opened: Vec<Opened>,
         observer: Option<Box<dyn Observer + Send>>,
     ) -> Self {
+        add_client_options(&transport, &mut initial_events);
         let names = Names::new(&node);
         let mut runtime = Self {
             node,
@@ -216,6 +220,7 @@ impl<S: Storage> Runtime<S> {
                         return Err(RuntimeError::Transport);
                     }
                 }
+                () = self.transport.clients_ready(self.node.client_backlog()) => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = tokio::time::sleep(deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP)) => {}
             }
@@ -260,6 +265,9 @@ impl<S: Storage> Runtime<S> {
         }
         for batch in batches.drain(..) {
             self.handle_inbound(now, batch);
+        }
+        while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
+            events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
@@ -346,6 +354,7 @@ impl<S: Storage> Runtime<S> {
                         monitoring.answered(now, publish, &answer);
                     }
                 }
+                Command::Client(command) => self.transport.perform_for_clients(command),
                 Command::Subscribe(subject) => {
                     self.transport.listen(&subject);
                     self.interest.add(subject);
@@ -355,11 +364,6 @@ impl<S: Storage> Runtime<S> {
                     self.interest.remove(&subject);
                 }
                 Command::Report { group, report } => {
-                    if let (Some(group), Some((role, has_leader))) = (group, role_in(&report))
-                        && let Some(stream) = self.names.stream(group)
-                    {
-                        self.transport.note_role(stream, role, has_leader);
-                    }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
                         match self.throttle.admit(now) {
@@ -386,6 +390,7 @@ impl<S: Storage> Runtime<S> {
         if let Some(observer) = &mut self.observer {
             observer.drained();
         }
+        self.transport.flush_clients();
         self.storage.turn_ends();
     }
 }
@@ -404,13 +409,6 @@ mod tests {
     use super::*;
     use crate::transport::tls::Security;
     use crate::transport::{Bounds, PeerTransport, TransportSettings};
-
-    /// Red when a leader whose disk failed goes on answering clients, beside the one that took its place.
-    #[test]
-    fn who_stands_aside_leaves_clients_to_the_others() {
-        let aside = Report::StoodAside("a write failed".into());
-        assert_eq!(role_in(&aside), Some((Role::Follower, true)));
-    }
 
     struct Ended;
 

@@ -35,6 +35,12 @@ impl RequestWindow {
         self.wake();
     }
 
+    /// The current weight.
+    #[cfg(feature = "nats")]
+    pub(super) fn weight(&self) -> usize {
+        self.update(|in_flight| in_flight.weight)
+    }
+
     /// Wakes a waiter to check its condition again, which may depend on state outside the window.
     pub(super) fn wake(&self) {
         self.changed.notify_one();

@@ -81,10 +81,15 @@ impl fmt::Display for Counters {
 pub struct Drops {
     /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
     pub messages_unsendable: Count,
-    /// Messages from NATS clients that were dropped because a subscription's queue was full.
+    /// Messages from NATS clients that the transport dropped. It drops none: the core counts those
+    /// that it refuses.
     pub client_messages: Count,
-    /// Answers that could not be sent to their client.
+    /// Answers and deliveries that could not be sent to their client.
     pub answers: Count,
+    /// Times that the NATS connection for clients was lost.
+    pub nats_disconnects: Count,
+    /// Times that the node's backlog paused input from NATS clients.
+    pub nats_pauses: Count,
     /// Requests that the role of the client's certificate does not allow.
     pub requests_denied: Count,
     refusals: Mutex<BTreeMap<u16, u64>>,

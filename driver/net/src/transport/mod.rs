@@ -3,7 +3,8 @@
 //!
 //! The transport owns every connection. It passes input to the node's event loop in batches, over
 //! one bounded channel. Output goes into the connection's [`Outbox`], where the messages of one
-//! loop iteration share a frame.
+//! loop iteration share a frame. The connection for NATS clients has its own queues; see
+//! [`Transport::client_events`].
 
 mod backpressure;
 pub mod body;
@@ -25,6 +26,7 @@ mod redact;
 mod reload;
 mod requester;
 mod rights;
+mod serving;
 pub mod tls;
 mod trust;
 
@@ -296,21 +298,6 @@ impl Transport {
         Ok((transport, receiver))
     }
 
-    /// Serves the clients of a NATS server: they can publish to streams and use the JetStream API.
-    ///
-    /// # Errors
-    /// [`TransportError::Nats`] if the connection fails, or if the server's own JetStream would
-    /// answer the same requests.
-    #[cfg(feature = "nats")]
-    pub async fn serve_nats_clients(
-        &mut self,
-        service: nats::Service,
-    ) -> Result<(), TransportError> {
-        let link = nats::ClientsLink::start(service, &self.shared, &mut self.tasks).await?;
-        self.clients = Some(link);
-        Ok(())
-    }
-
     /// The address that the transport listens on.
     pub const fn address(&self) -> SocketAddr {
         self.address
@@ -389,19 +376,12 @@ impl Transport {
         let _ = subject;
     }
 
-    /// Records this node's role in a stream and whether it knows a leader. These decide which node
-    /// serves NATS clients.
-    pub fn note_role(&self, stream: &str, role: jetwake::command::Role, has_leader: bool) {
+    /// Waits until everything that was sent to peers and NATS clients has been written.
+    pub async fn flushed(&self) {
         #[cfg(feature = "nats")]
         if let Some(clients) = &self.clients {
-            clients.note_role(stream, role, has_leader);
+            clients.flushed().await;
         }
-        #[cfg(not(feature = "nats"))]
-        let _ = (stream, role, has_leader);
-    }
-
-    /// Waits until everything that was sent to peers has been written.
-    pub async fn flushed(&self) {
         #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
             return nats.flushed().await;

@@ -9,6 +9,7 @@ use jetwake::ids::ByteCount;
 use jetwake::limits::Limits;
 use serde::Deserialize;
 use thiserror::Error;
+use tokio_rustls::rustls::ClientConfig;
 
 use super::tls;
 use super::urls::{Urls, UserInfo};
@@ -115,7 +116,7 @@ pub enum NatsError {
         /// The server's `max_payload`, in bytes.
         found: u64,
     },
-    /// The connection ended during setup.
+    /// The connection failed during setup.
     #[error("NATS server {servers}: {why}")]
     Ended {
         /// The server URLs, without credentials.
@@ -129,7 +130,7 @@ pub enum NatsError {
 }
 
 /// Explains a certificate from another CA. async-nats exposes the TLS error only as text.
-fn hint(error: &async_nats::ConnectError) -> &'static str {
+pub(super) fn hint(error: &dyn fmt::Display) -> &'static str {
     let text = error.to_string();
     if text.contains("UnknownIssuer") || text.contains("BadSignature") {
         ": the server's certificate is from another certificate authority (CA); see --server-ca"
@@ -237,21 +238,31 @@ impl NatsAccess {
         } else if let Some(file) = &self.nkey {
             options = options.nkey(read(file)?.trim().to_owned());
         } else {
-            options = self.log_in(options, in_url);
+            options = match self.login(in_url) {
+                Some(Login::Token(token)) => options.token(token),
+                Some(Login::User { name, password }) => options.user_and_password(name, password),
+                None => options,
+            };
         }
+        if let Some(config) = self.custom_tls()? {
+            options = options.tls_client_config(config);
+        }
+        Ok(options.require_tls(self.ca.is_some()))
+    }
+
+    /// The TLS configuration, if these settings have a CA or a client certificate.
+    pub(super) fn custom_tls(&self) -> Result<Option<ClientConfig>, NatsError> {
         let own = match (self.certificate.clone(), self.key.clone()) {
             (Some(certificate), Some(key)) => Some(tls::Files { certificate, key }),
             (None, None) => None,
             _ => return Err(NatsError::Settings("certificate and key: expected both, or neither")),
         };
-        if self.ca.is_some() || own.is_some() {
-            options = options.tls_client_config(tls::config(self.ca.as_deref(), own)?);
-        }
-        Ok(options.require_tls(self.ca.is_some()))
+        let is_custom = self.ca.is_some() || own.is_some();
+        Ok(is_custom.then(|| tls::config(self.ca.as_deref(), own)).transpose()?)
     }
 
-    /// Adds a user and password, or a token: from the fields, else the URL, else the environment.
-    fn log_in(&self, options: ConnectOptions, in_url: Option<UserInfo>) -> ConnectOptions {
+    /// The user and password, or the token: from the fields, else the URL, else the environment.
+    pub(super) fn login(&self, in_url: Option<UserInfo>) -> Option<Login> {
         let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
         let in_environment = variable("JETWAKE_NATS_USER")
             .map(|name| UserInfo { name, password: variable("JETWAKE_NATS_PASSWORD") });
@@ -264,18 +275,24 @@ impl NatsAccess {
             if self.password.is_some() {
                 tracing::warn!(target: LOG, "the NATS password is not used, because there is no user");
             }
-            return options;
+            return None;
         };
         // One user's password is never sent for another.
         let mut own = sources.iter().filter(|source| source.name == *name);
         let password = self.password.clone().or_else(|| own.find_map(|it| it.password.clone()));
-        match password.or(for_any) {
-            None if may_be_token => options.token(name.clone()),
-            password => options.user_and_password(name.clone(), password.unwrap_or_default()),
-        }
+        Some(match password.or(for_any) {
+            None if may_be_token => Login::Token(name.clone()),
+            password => Login::User { name: name.clone(), password: password.unwrap_or_default() },
+        })
     }
 }
 
-fn read(file: &Path) -> Result<String, NatsError> {
+/// Credentials that are not a file.
+pub(super) enum Login {
+    Token(String),
+    User { name: String, password: String },
+}
+
+pub(super) fn read(file: &Path) -> Result<String, NatsError> {
     pem::read(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
 }

@@ -1,40 +1,39 @@
-//! Serves NATS clients. They publish to a stream's subjects and its leader acknowledges, and they
-//! use the subset of the JetStream API in [`api`](super::api).
+//! The event loop's end of the NATS connection that serves clients, as a client or as a leaf.
 //!
-//! Clients have a separate connection, so that peer traffic is not disturbed by a flood of messages
-//! or by one that async-nats cannot parse (it disconnects on a header that is not UTF-8). As in
-//! nats-server, only a stream's leader subscribes to its subjects, so publishers get "no
-//! responders" while there is no leader.
+//! The core decides what to subscribe to and what to answer. This module moves its messages, and
+//! applies backpressure: the connection's task stops reading when the event loop stops taking.
+//! Clients have a connection of their own, so that a flood does not disturb traffic between peers.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::connection::State;
-use async_nats::{Client, Event, HeaderMap, Message, Subscriber};
-use bytes::Bytes;
-use futures_util::{FutureExt, StreamExt};
-use jetwake::cluster::api::{Part, refusal};
-use jetwake::command::{Answer, Role};
-use jetwake::event::Request;
-use jetwake::subject::collide;
-use jetwake::wire::{ApiError, ResponseType};
-use slab::Slab;
-use tokio::sync::mpsc;
+use jetwake::command::ClientCommand;
+use jetwake::event::ClientEvent;
+use jetwake::options::{ClientOptions, ConfiguredStream};
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout};
 
-use super::MAX_BATCH;
 use super::access::{NatsAccess, NatsError};
-use super::api::{self, Action, Shape};
-use super::responder::{DeferredRequests, Respond, StreamLeaders};
-use crate::LOG;
-use crate::transport::Drops;
-use crate::transport::backpressure::RequestWindow;
-use crate::transport::requester::{ClientRequest, Requester, published_bytes};
-use crate::transport::{Bounds, Inbound, Shared};
+use super::codec::Dialect;
+use super::connection::{Batch, Connection, MAX_UNTAKEN, Status};
+use super::dial::Dialer;
+use super::sender::Sender;
+use crate::transport::{Drops, Shared};
 
-/// Timeout of the probe for another JetStream on the same API subjects.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum time that a starting node waits to learn whether the server accepts it.
+const START_TIMEOUT: Duration = Duration::from_secs(3);
+/// Maximum time for which a high backlog stops input. Then the core gets the messages and refuses
+/// what exceeds its limit, so that one stalled stream does not block the others.
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+/// Maximum average size of messages for which a client connection pauses. A server slows a
+/// publisher by milliseconds for each message, and disconnects a subscriber that is 64 MiB behind,
+/// which loses those messages. So larger messages must be refused, and cannot be held back.
+const MAX_PAUSABLE_MESSAGE: usize = 16 * 1024;
+/// Output is congested from this fraction of its limit on, until it falls below [`LOW_MARK`].
+const HIGH_MARK: usize = 2;
+const LOW_MARK: usize = 8;
 
 /// The streams to serve to NATS clients, and the server to serve them on.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,518 +60,204 @@ pub struct ServedStream {
 /// The NATS connection that serves clients.
 #[derive(Debug)]
 pub(in crate::transport) struct ClientsLink {
-    clients: Arc<Clients>,
+    /// The core's options for this connection.
+    pub(in crate::transport) options: ClientOptions,
+    batches: mpsc::UnboundedReceiver<Batch>,
+    /// A batch that [`ready`](Self::ready) has received.
+    next: Option<Batch>,
+    /// The sending side of the connection, as far as the event loop has taken its events.
+    sender: Option<Box<Sender>>,
+    status: Arc<Status>,
+    drops: Arc<Drops>,
+    /// The backlog, and the unwritten output, at which input pauses.
+    limit: usize,
+    /// The end of the current pause, which lasts while the backlog is at the limit.
+    pause_ends: Option<Instant>,
+    /// Whether the server can hold back messages of the size that arrived last.
+    can_pause: bool,
+    /// The bytes of input in this turn of the event loop.
+    taken: usize,
 }
 
 impl ClientsLink {
-    /// Connects, checks that no other JetStream answers the API if this node serves it, and spawns
-    /// the link's tasks on `tasks`.
-    pub(in crate::transport) async fn start(
-        service: Service,
+    /// Spawns the task of a client connection on `tasks`; see [`start`](Self::start).
+    pub(in crate::transport) async fn client(
+        service: &Service,
         shared: &Shared,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, NatsError> {
-        let Service { access, streams, api: serves_api } = service;
-        let name = format!("{} for clients", shared.hello.name);
-        let drops = Arc::clone(&shared.drops);
-        let client = access.connect(&name, move |event| log_event(event, &drops)).await?;
-        let prefix = api::prefix(access.domain.as_deref());
-        if serves_api {
-            check_no_jetstream(&client, &access, &prefix).await?;
+        let describe =
+            |it: &ServedStream| ConfiguredStream::new(it.name.clone(), it.subjects.clone());
+        let mut options = ClientOptions::default();
+        (options.leaf, options.api) = (false, service.api);
+        options.configured_streams = service.streams.iter().map(describe).collect();
+        Self::start(&service.access, options, shared, tasks).await
+    }
+
+    /// Spawns the task of a leaf connection on `tasks`; see [`start`](Self::start).
+    pub(in crate::transport) async fn leaf(
+        access: &NatsAccess,
+        shared: &Shared,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, NatsError> {
+        Self::start(access, ClientOptions::default(), shared, tasks).await
+    }
+
+    /// Fails if the servers that are up reject the first attempt. Otherwise the task keeps trying.
+    async fn start(
+        access: &NatsAccess,
+        mut options: ClientOptions,
+        shared: &Shared,
+        tasks: &mut JoinSet<()>,
+    ) -> Result<Self, NatsError> {
+        options.cluster.clone_from(&shared.hello.cluster);
+        let dialect = if options.leaf { Dialect::Leaf } else { Dialect::Client };
+        let (to_loop, batches) = mpsc::unbounded_channel();
+        let (status, drops) = (Arc::new(Status::default()), Arc::clone(&shared.drops));
+        status.set_problem(Some(format!("NATS server {}: connecting", access.shown_servers())));
+        let connection = Connection {
+            dialer: Dialer::new(access, dialect, options.api, &shared.hello)?,
+            batches: to_loop,
+            status: Arc::clone(&status),
+            bounds: Arc::clone(&shared.bounds),
+            drops: Arc::clone(&drops),
+            advertised: Vec::new(),
+        };
+        let (started, failures) = oneshot::channel();
+        let task = tasks.spawn(connection.run(started));
+        let failures = timeout(START_TIMEOUT, failures).await.ok().and_then(Result::ok);
+        let mut failures = failures.into_iter().flatten();
+        if let Some(error) = failures.find_map(|it| it.into_start_error(access.shown_servers())) {
+            task.abort();
+            return Err(error);
         }
-        let (operations, work) = mpsc::unbounded_channel();
-        let leaders = StreamLeaders::new(streams.len());
-        let bounds = Arc::clone(&shared.bounds);
-        let (pending, window) = (Mutex::default(), RequestWindow::default());
-        let cluster = shared.hello.cluster.clone();
-        let drops = Arc::clone(&shared.drops);
-        let clients = Clients {
-            streams,
-            leaders,
-            cluster,
-            prefix,
-            operations,
-            pending,
-            window,
-            bounds,
+        Ok(Self {
+            options,
+            batches,
+            next: None,
+            sender: None,
+            status,
             drops,
+            limit: shared.bounds.client_bytes.max(LOW_MARK),
+            pause_ends: None,
+            can_pause: true,
+            taken: 0,
+        })
+    }
+
+    /// Waits until [`take`](Self::take) has events. Cancel safe.
+    pub(in crate::transport) async fn ready(&mut self, backlog: u64) {
+        let (pause, limit) = (self.pause(backlog), self.limit);
+        let sender = self.sender.as_deref();
+        let congestion_changes = async {
+            match sender {
+                Some(sender) if sender.congested => sender.output.below(limit / LOW_MARK).await,
+                Some(sender) if sender.output.holds(limit / HIGH_MARK) => {}
+                _ => pending().await,
+            }
         };
-        let clients = Arc::new(clients);
-        if serves_api {
-            let subject = format!("{}>", clients.prefix);
-            let subscriber = client.subscribe(subject).await.map_err(|why| ended(&access, &why))?;
-            tasks.spawn(Arc::clone(&clients).serve_api(subscriber, shared.inbound.clone()));
-        }
-        let worker = Worker {
-            client,
-            clients: Arc::clone(&clients),
-            inbound: shared.inbound.clone(),
-            listeners: BTreeMap::new(),
+        let input = async {
+            if let Some(end) = pause {
+                sleep_until(end).await;
+            }
+            if self.next.is_none() {
+                self.next = self.batches.recv().await;
+            }
+            if self.next.is_none() || sender.is_some_and(|sender| sender.output.holds(limit)) {
+                pending().await
+            }
         };
-        tasks.spawn(worker.run(work));
-        Ok(Self { clients })
-    }
-
-    /// Records this node's role in a stream and whether it knows a leader.
-    pub(in crate::transport) fn note_role(&self, stream: &str, role: Role, has_leader: bool) {
-        let Some(index) = self.clients.index(stream) else { return };
-        if let Some(leads) = self.clients.leaders.note(index, role, has_leader) {
-            self.clients.enqueue(Operation::Leadership { index, leads });
-        }
-    }
-}
-
-/// Logs a connection event, and counts dropped messages.
-fn log_event(event: &Event, drops: &Drops) {
-    if let Event::SlowConsumer(_) = event {
-        drops.client_messages.add(1);
-    }
-    match event {
-        Event::Connected => tracing::info!(target: LOG, "connected to the NATS server for clients"),
-        Event::Disconnected => {
-            tracing::warn!(target: LOG, "disconnected from the NATS server for clients")
-        }
-        other => tracing::warn!(target: LOG, "NATS server for clients: {other}"),
-    }
-}
-
-fn ended(access: &NatsAccess, why: &dyn std::fmt::Display) -> NatsError {
-    NatsError::Ended { servers: access.shown_servers(), why: why.to_string() }
-}
-
-/// Fails if another JetStream answers at `prefix`, because the two would give conflicting answers.
-async fn check_no_jetstream(
-    client: &Client,
-    access: &NatsAccess,
-    prefix: &str,
-) -> Result<(), NatsError> {
-    let probe = client.request(format!("{prefix}INFO"), Bytes::new());
-    // An error or a timeout means that no JetStream answers there.
-    let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await else { return Ok(()) };
-    let not_enabled = [ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
-    match api::error_in(&Answer::Json(answer.payload.clone())) {
-        // Another jetwake node.
-        Some(error) if error.is(&ApiError::BAD_REQUEST) => Ok(()),
-        Some(error) if not_enabled.iter().any(|one| one.is(&error)) => Ok(()),
-        found => {
-            let servers = access.shown_servers();
-            let found = found.map_or_else(|| "it is enabled".into(), |error| error.to_string());
-            Err(NatsError::HasJetStream { servers, api: format!("{prefix}>"), found })
-        }
-    }
-}
-
-/// The single [`Requester`] that represents all NATS clients.
-#[derive(Debug)]
-struct Clients {
-    streams: Vec<ServedStream>,
-    /// The known leadership of each stream.
-    leaders: StreamLeaders,
-    /// The name of this node's cluster.
-    cluster: String,
-    prefix: String,
-    operations: mpsc::UnboundedSender<Operation>,
-    pending: Mutex<Slab<PendingRequest>>,
-    window: RequestWindow,
-    bounds: Arc<Bounds>,
-    drops: Arc<Drops>,
-}
-
-/// A request that the node has not answered yet.
-#[derive(Debug)]
-struct PendingRequest {
-    reply: Reply,
-    shape: Shape,
-}
-
-/// The destination of an answer.
-#[derive(Debug)]
-enum Reply {
-    /// The client's reply subject; `None` if the client wants no answer.
-    Client(Option<async_nats::Subject>),
-    /// The stream list that the answer is a part of.
-    List(Arc<List>),
-}
-
-/// A stream list response that is assembled from one info answer per stream.
-#[derive(Debug)]
-struct List {
-    reply: Option<async_nats::Subject>,
-    offset: u64,
-    parts: Mutex<Vec<Bytes>>,
-    /// The number of parts in the complete list.
-    expected_parts: usize,
-    /// The names of the streams that have no replica on this node.
-    missing: Vec<String>,
-}
-
-/// An operation for the [`Worker`] to perform on the connection.
-#[derive(Debug)]
-enum Operation {
-    Leadership { index: usize, leads: bool },
-    Answer { to: async_nats::Subject, answer: Bytes, shape: Shape },
-}
-
-impl Clients {
-    fn enqueue(&self, operation: Operation) {
-        // The worker stops only when the transport does.
-        let _ = self.operations.send(operation);
-    }
-
-    /// Routes one of the node's answers to its client or stream list.
-    fn route_answer(&self, answer: &Answer, reply: Reply, shape: Shape) {
-        match reply {
-            Reply::List(list) => {
-                if let Some(complete) = list.add(shape.of(answer, &self.cluster)) {
-                    self.reply(list.reply.clone(), complete, Shape::Unchanged);
-                }
-            }
-            Reply::Client(None) => {}
-            Reply::Client(_) if matches!(answer, Answer::Silent(_)) => {}
-            // This node is not the leader yet, or no longer. The leader answers, if there is one.
-            Reply::Client(_) if not_leading(answer) => {}
-            Reply::Client(reply) => {
-                let answer = shape.of(answer, &self.cluster);
-                self.reply(reply, answer, shape);
-            }
+        tokio::select! {
+            biased;
+            () = congestion_changes => {}
+            () = input => {}
         }
     }
 
-    fn reply(&self, reply: Option<async_nats::Subject>, answer: Bytes, shape: Shape) {
-        if let Some(to) = reply {
-            // The answer counts against the window until it is published.
-            self.window.acquire(1, answer.len());
-            self.enqueue(Operation::Answer { to, answer, shape });
+    /// The time at which input resumes, if the backlog stops it now.
+    fn pause(&mut self, backlog: u64) -> Option<Instant> {
+        if backlog < self.limit as u64 || !self.can_pause {
+            self.pause_ends = None;
+            return None;
         }
-    }
-
-    fn admit(&self, index: usize, request: Request, reply: Reply, shape: Shape) -> ClientRequest {
-        let weight = published_bytes(&request).unwrap_or(self.bounds.read);
-        let pending = PendingRequest { reply, shape };
-        let id = self.pending.lock().unwrap_or_else(PoisonError::into_inner).insert(pending);
-        self.window.acquire(1, weight);
-        let stream = Bytes::copy_from_slice(self.streams[index].name.as_bytes());
-        ClientRequest { id: id as u64, stream, request, weight }
-    }
-
-    async fn wait_for_capacity(&self) {
-        let Bounds { client_requests, client_bytes, .. } = *self.bounds;
-        self.window.wait(|count, weight| count < client_requests && weight < client_bytes).await;
-        // Pass the wakeup on to any other waiting task.
-        self.window.wake();
-    }
-
-    /// Forwards published messages to the event loop. The task is aborted when the node loses
-    /// leadership.
-    async fn forward_publishes(
-        self: Arc<Self>,
-        index: usize,
-        mut subscriber: Subscriber,
-        inbound: mpsc::Sender<Inbound>,
-    ) {
-        while let Some(first) = subscriber.next().await {
-            self.wait_for_capacity().await;
-            // No await may follow this one: the task can be aborted at any await, and requests that
-            // were admitted but not sent would never leave the window.
-            let Ok(permit) = inbound.reserve().await else { return };
-            let mut requests = Vec::new();
-            let mut next = Some(first);
-            while let Some(message) = next {
-                let Message { subject, reply, headers, payload, .. } = message;
-                let header = headers.as_ref().map_or_else(Bytes::new, header_block);
-                let subject = Bytes::from(subject.into_string());
-                let request = Request::Publish { subject, header, payload };
-                requests.push(self.admit(index, request, Reply::Client(reply), Shape::Unchanged));
-                let more = requests.len() < MAX_BATCH;
-                next = if more { subscriber.next().now_or_never().flatten() } else { None };
-            }
-            let client: Arc<dyn Requester> = self.clone();
-            permit.send(Inbound::Requests { client, requests });
-        }
-    }
-
-    /// Answers API requests, or forwards them to the event loop.
-    async fn serve_api(
-        self: Arc<Self>,
-        mut subscriber: Subscriber,
-        inbound: mpsc::Sender<Inbound>,
-    ) {
-        let mut deferred = DeferredRequests::default();
-        loop {
-            let (message, waited) = tokio::select! {
-                message = subscriber.next() => match message {
-                    Some(message) => (message, false),
-                    None => return,
-                },
-                message = deferred.due() => (message, true),
-            };
-            self.wait_for_capacity().await;
-            let Ok(permit) = inbound.reserve().await else { return };
-            let Some(requests) = self.handle_api_request(&message, waited) else {
-                deferred.add(message, &self.bounds);
-                continue;
-            };
-            let client: Arc<dyn Requester> = self.clone();
-            if !requests.is_empty() {
-                permit.send(Inbound::Requests { client, requests });
-            }
-        }
-    }
-
-    /// Handles an API request, and returns the requests that the node must process to answer it.
-    /// Returns `None` if it must be deferred to let a leader answer first, which happens only if it
-    /// has not `waited` yet.
-    fn handle_api_request(&self, message: &Message, waited: bool) -> Option<Vec<ClientRequest>> {
-        let nothing = Some(Vec::new());
-        let Some(subject) = message.subject.strip_prefix(&self.prefix) else { return nothing };
-        let reply = message.reply.clone();
-        // A starting node probes this subject for another JetStream, so answer at once.
-        if subject == "INFO" {
-            self.reply(reply, api::unknown(), Shape::Unchanged);
-            return nothing;
-        }
-        let action = api::parse_request(subject, &message.payload);
-        let index = match &action {
-            Action::Stream { stream, .. } | Action::Refused { stream, .. } => self.index(stream),
-            Action::Names(_) | Action::List(_) | Action::Answer(_) => None,
-        };
-        let respond = match index {
-            Some(index) => self.leaders.for_stream(index),
-            None => self.leaders.for_cluster(),
-        };
-        let is_leader = match respond {
-            Respond::Never => return nothing,
-            Respond::Later if !waited => return None,
-            Respond::Later => false,
-            Respond::Now => true,
-        };
-        let answer = match (action, index) {
-            (Action::Stream { request, shape, kind, .. }, Some(index))
-                if is_leader || kind == ResponseType::StreamInfo =>
-            {
-                return Some(vec![self.admit(index, request, Reply::Client(reply), shape)]);
-            }
-            (Action::Refused { answer, .. }, Some(_)) if is_leader => answer,
-            (Action::Stream { kind, .. } | Action::Refused { kind, .. }, Some(_)) => {
-                refusal(kind, ApiError::CLUSTER_NOT_AVAIL)
-            }
-            (Action::Stream { kind, .. } | Action::Refused { kind, .. }, None) => {
-                refusal(kind, ApiError::STREAM_NOT_FOUND)
-            }
-            (Action::Answer(answer), _) => answer,
-            (Action::Names(part), _) => {
-                let matching = self.matching(&part);
-                let names = matching.map(|(_, stream)| &stream.name[..]).collect();
-                api::names(names, part.offset)
-            }
-            (Action::List(part), _) => return Some(self.list(reply, &part)),
-        };
-        self.drops.count_refusal(&answer);
-        self.reply(reply, answer, Shape::Unchanged);
-        nothing
-    }
-
-    /// The streams whose subjects overlap the request's subject filter, or all if it has none.
-    fn matching<'a>(&'a self, part: &'a Part) -> impl Iterator<Item = (usize, &'a ServedStream)> {
-        let subject = part.subject.as_bytes();
-        let overlaps = move |stream: &ServedStream| {
-            let subjects = &mut stream.subjects.iter();
-            subject.is_empty() || subjects.any(|one| collide(one.as_bytes(), subject))
-        };
-        self.streams.iter().enumerate().filter(move |(_, stream)| overlaps(stream))
-    }
-
-    /// Starts a stream list: returns an info request for each matching stream with a local replica.
-    fn list(&self, reply: Option<async_nats::Subject>, part: &Part) -> Vec<ClientRequest> {
-        let (kept, others): (Vec<_>, Vec<_>) =
-            self.matching(part).partition(|(_, stream)| stream.kept);
-        let list = Arc::new(List {
-            reply,
-            offset: part.offset,
-            parts: Mutex::default(),
-            expected_parts: kept.len(),
-            missing: others.into_iter().map(|(_, stream)| stream.name.clone()).collect(),
+        let now = Instant::now();
+        let end = self.pause_ends.get_or_insert_with(|| {
+            self.drops.nats_pauses.add(1);
+            now + MAX_PAUSE
         });
-        if kept.is_empty() {
-            self.reply(list.reply.clone(), list.answer(&[]), Shape::Unchanged);
-        }
-        let request_info = |(index, _)| {
-            self.admit(index, Request::Info, Reply::List(Arc::clone(&list)), Shape::Info)
-        };
-        kept.into_iter().map(request_info).collect()
+        Some(*end).filter(|end| now < *end)
     }
 
-    fn index(&self, stream: &str) -> Option<usize> {
-        self.streams.iter().position(|one| one.name == stream)
-    }
-}
-
-impl List {
-    /// Adds a part, and returns the complete answer if it was the last one.
-    fn add(&self, part: Bytes) -> Option<Bytes> {
-        let mut parts = self.parts.lock().unwrap_or_else(PoisonError::into_inner);
-        parts.push(part);
-        (parts.len() == self.expected_parts).then(|| self.answer(&parts))
-    }
-
-    fn answer(&self, parts: &[Bytes]) -> Bytes {
-        let missing: Vec<_> = self.missing.iter().map(String::as_str).collect();
-        api::infos(parts, &missing, self.offset)
-    }
-}
-
-impl Requester for Clients {
-    fn answer(&self, id: u64, weight: usize, answer: &Answer) {
-        let slot = usize::try_from(id).unwrap_or(usize::MAX);
-        let pending = self.pending.lock().unwrap_or_else(PoisonError::into_inner).try_remove(slot);
-        if let Some(PendingRequest { reply, shape }) = pending {
-            self.route_answer(answer, reply, shape);
-        }
-        self.window.release(weight);
-    }
-}
-
-fn not_leading(answer: &Answer) -> bool {
-    api::error_in(answer).is_some_and(|error| error.is(&ApiError::CLUSTER_NOT_LEADER))
-}
-
-/// Encodes headers as a NATS header block. async-nats does not keep their order, so they are sorted
-/// by name to make the encoding deterministic.
-#[doc(hidden)]
-pub fn header_block(fields: &HeaderMap) -> Bytes {
-    let mut sorted: Vec<(&str, _)> =
-        fields.iter().map(|(name, values)| (name.as_ref(), values)).collect();
-    sorted.sort_by_key(|(name, _)| *name);
-    let mut block = b"NATS/1.0\r\n".to_vec();
-    for (name, values) in sorted {
-        for value in values {
-            for part in [name, ": ", value.as_str(), "\r\n"] {
-                block.extend_from_slice(part.as_bytes());
+    /// Takes the next events, unless input is paused or this turn has had its share.
+    pub(in crate::transport) fn take(&mut self, backlog: u64) -> Option<Vec<ClientEvent>> {
+        if let Some(sender) = &mut self.sender {
+            let mark = if sender.congested { LOW_MARK } else { HIGH_MARK };
+            if sender.output.holds(self.limit / mark) != sender.congested {
+                sender.congested ^= true;
+                return Some(vec![ClientEvent::Congested(sender.congested)]);
             }
         }
-    }
-    block.extend_from_slice(b"\r\n");
-    block.into()
-}
-
-/// Performs operations on the connection, in order.
-struct Worker {
-    client: Client,
-    clients: Arc<Clients>,
-    inbound: mpsc::Sender<Inbound>,
-    /// The subscription tasks of each stream that this node leads. Dropping them unsubscribes.
-    listeners: BTreeMap<usize, JoinSet<()>>,
-}
-
-impl Worker {
-    async fn run(mut self, mut work: mpsc::UnboundedReceiver<Operation>) {
-        while let Some(operation) = work.recv().await {
-            match operation {
-                Operation::Leadership { index, leads: true } => self.subscribe(index).await,
-                Operation::Leadership { index, leads: false } => {
-                    self.listeners.remove(&index);
+        if self.taken >= MAX_UNTAKEN
+            || self.pause(backlog).is_some()
+            || self.sender.as_ref().is_some_and(|sender| sender.output.holds(self.limit))
+        {
+            return None;
+        }
+        let Batch { mut events, subscriptions, bytes, sender } =
+            self.next.take().or_else(|| self.batches.try_recv().ok())?;
+        self.status.untaken.release(bytes);
+        self.taken += bytes;
+        self.can_pause = self.options.leaf || bytes <= events.len() * MAX_PAUSABLE_MESSAGE;
+        self.sender = sender.or(self.sender.take());
+        if let Some(sender) = self.sender.as_ref().filter(|_| !subscriptions.is_empty()) {
+            let mut ids = subscriptions.into_iter();
+            events.retain(|event| match event {
+                ClientEvent::Message(message) => {
+                    !ids.next().is_some_and(|id| sender.is_copy(&message.subject, id))
                 }
-                Operation::Answer { to, answer, shape } => {
-                    let weight = answer.len();
-                    self.answer(to, answer, &shape).await;
-                    self.clients.window.release(weight);
+                _ => true,
+            });
+        }
+        for event in &events {
+            match (event, &mut self.sender) {
+                (ClientEvent::Interest { subject, queue, present }, Some(sender))
+                    if !queue.is_empty() =>
+                {
+                    sender.queue_groups.set(subject, queue.clone(), *present);
                 }
+                // The turn must end, so that no command for this connection reaches the next one.
+                (ClientEvent::Disconnected, _) => (self.sender, self.taken) = (None, MAX_UNTAKEN),
+                _ => {}
             }
         }
+        Some(events)
     }
 
-    async fn subscribe(&mut self, index: usize) {
-        let stream = &self.clients.streams[index];
-        let mut listeners = JoinSet::new();
-        for subject in &stream.subjects {
-            match self.client.subscribe(subject.clone()).await {
-                Ok(subscriber) => {
-                    let clients = Arc::clone(&self.clients);
-                    listeners.spawn(clients.forward_publishes(
-                        index,
-                        subscriber,
-                        self.inbound.clone(),
-                    ));
-                }
-                Err(why) => {
-                    tracing::error!(target: LOG, stream = stream.name, subject, "cannot subscribe: {why}");
-                }
-            }
-        }
-        self.listeners.insert(index, listeners);
-    }
-
-    async fn answer(&self, to: async_nats::Subject, answer: Bytes, shape: &Shape) {
-        if self.client.connection_state() != State::Connected {
-            // The client will have timed out before a reconnect.
-            return self.clients.drops.answers.add(1);
-        }
-        let max_payload = self.client.max_payload();
-        let answer = if answer.len() > max_payload { shape.too_large() } else { answer };
-        if let Err(why) = self.client.publish(to, answer).await {
-            self.clients.drops.answers.add(1);
-            tracing::error!(target: LOG, "answer dropped: {why}");
+    pub(in crate::transport) fn perform(&mut self, command: ClientCommand) {
+        match (&mut self.sender, command) {
+            (Some(sender), command) => sender.perform(command),
+            (None, ClientCommand::Subscribe { .. } | ClientCommand::Unsubscribe { .. }) => {}
+            (None, _) => self.drops.answers.add(1),
         }
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn clients(bounds: Bounds) -> (Clients, mpsc::UnboundedReceiver<Operation>) {
-        let (operations, work) = mpsc::unbounded_channel();
-        let stream = ServedStream { name: "S".into(), subjects: Vec::new(), kept: true };
-        let clients = Clients {
-            drops: Arc::default(),
-            streams: vec![stream],
-            leaders: StreamLeaders::new(1),
-            cluster: String::new(),
-            prefix: String::new(),
-            operations,
-            pending: Mutex::default(),
-            window: RequestWindow::default(),
-            bounds: Arc::new(bounds),
-        };
-        (clients, work)
-    }
-
-    fn publish(clients: &Clients, answer: &Answer) {
-        let [subject, header, payload] = [&b"s"[..], b"", b"x"].map(Bytes::from_static);
-        let request = Request::Publish { subject, header, payload };
-        let admitted = clients.admit(0, request, Reply::Client(Some("r".into())), Shape::Unchanged);
-        clients.answer(admitted.id, admitted.weight, answer);
-    }
-
-    /// Red when publishers to a stream that does not acknowledge are answered.
-    #[test]
-    fn a_client_hears_nothing_that_upstream_does_not_say() {
-        let (clients, mut work) = clients(Bounds::default());
-        let json = Bytes::from_static(b"{\"stream\":\"S\",\"seq\":1}");
-        for answer in [Answer::Silent(json.clone()), Answer::Json(json)] {
-            publish(&clients, &answer);
-            let answered = matches!(work.try_recv(), Ok(Operation::Answer { .. }));
-            assert_eq!(answered, matches!(answer, Answer::Json(_)));
+    /// Ends a turn of the event loop, and starts writing its commands.
+    pub(in crate::transport) fn flush(&mut self) {
+        self.taken = 0;
+        if let Some(sender) = &mut self.sender {
+            sender.flush();
         }
-        assert!(clients.pending.lock().expect("nobody has panicked").is_empty());
     }
 
-    /// Red when a server that takes answers slowly has the node keep them all.
-    #[test]
-    fn answers_that_have_not_left_take_room() {
-        let (clients, mut work) = clients(Bounds { client_bytes: 100, ..Bounds::default() });
-        let answer = Answer::Json(Bytes::from_static(&[b' '; 60]));
-        publish(&clients, &answer);
-        assert!(clients.wait_for_capacity().now_or_never().is_some(), "there is room for another");
-        publish(&clients, &answer);
-        assert!(
-            clients.wait_for_capacity().now_or_never().is_none(),
-            "two answers of 60 bytes wait"
-        );
-        let Ok(Operation::Answer { answer, .. }) = work.try_recv() else {
-            panic!("nobody is answered")
-        };
-        clients.window.release(answer.len());
-        assert!(clients.wait_for_capacity().now_or_never().is_some(), "one of them has left");
+    /// Waits until all flushed commands have been written.
+    pub(in crate::transport) async fn flushed(&self) {
+        if let Some(sender) = &self.sender {
+            sender.output.below(1).await;
+        }
+    }
+
+    /// The reason why there is no connection; `None` while there is one.
+    pub(in crate::transport) fn problem(&self) -> Option<String> {
+        self.status.problem()
     }
 }

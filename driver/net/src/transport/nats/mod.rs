@@ -8,9 +8,13 @@
 //! message. Allow only peers to publish on `$NRG.>` and `$JSC.>`.
 
 mod access;
-mod api;
 mod clients;
-mod responder;
+mod codec;
+mod connection;
+mod dial;
+mod filters;
+mod info;
+mod sender;
 mod tls;
 mod urls;
 
@@ -21,7 +25,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use async_nats::connection::State;
-use async_nats::{Client, Event, Message, Subscriber};
+use async_nats::{Client, Event, HeaderMap, Message, Subscriber};
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt};
 use jetwake::subject::Subject;
@@ -30,8 +34,6 @@ use tokio::task::{AbortHandle, JoinSet};
 
 pub use access::{NatsAccess, NatsError};
 pub(super) use clients::ClientsLink;
-#[doc(hidden)]
-pub use clients::header_block;
 pub use clients::{ServedStream, Service};
 
 use super::body::PeerMessage;
@@ -284,4 +286,23 @@ impl SubjectMap {
             payload: message.payload,
         }
     }
+}
+
+/// Encodes headers as a NATS header block. async-nats does not keep their order, so they are sorted
+/// by name to make the encoding deterministic.
+#[doc(hidden)]
+pub fn header_block(fields: &HeaderMap) -> Bytes {
+    let mut sorted: Vec<(&str, _)> =
+        fields.iter().map(|(name, values)| (name.as_ref(), values)).collect();
+    sorted.sort_by_key(|(name, _)| *name);
+    let mut block = b"NATS/1.0\r\n".to_vec();
+    for (name, values) in sorted {
+        for value in values {
+            for part in [name, ": ", value.as_str(), "\r\n"] {
+                block.extend_from_slice(part.as_bytes());
+            }
+        }
+    }
+    block.extend_from_slice(b"\r\n");
+    block.into()
 }

@@ -26,6 +26,8 @@ impl Urls {
         let mut urls = Self::default();
         for group in entries.iter().flat_map(|entry| split_before_schemes(entry)) {
             let (scheme, rest) = split_scheme(group).unwrap_or(("nats", group));
+            // The configuration of a nats-server uses this scheme for leaf connections.
+            let scheme = if scheme == "nats-leaf" { "nats" } else { scheme };
             // An unescaped password may contain '@', '/', '#' or ','.
             let (user_info, hosts) = rest.rsplit_once('@').unwrap_or(("", rest));
             if !user_info.is_empty() {
@@ -71,14 +73,18 @@ impl UserInfo {
 }
 
 fn split_scheme(url: &str) -> Option<(&str, &str)> {
-    url.split_once("://").filter(|(scheme, _)| scheme.bytes().all(|it| it.is_ascii_alphabetic()))
+    url.split_once("://").filter(|(scheme, _)| scheme.chars().all(is_in_scheme))
+}
+
+const fn is_in_scheme(character: char) -> bool {
+    character.is_ascii_alphabetic() || character == '-'
 }
 
 /// Splits a list at each comma that a scheme follows.
 fn split_before_schemes(list: &str) -> Vec<&str> {
     let (mut groups, mut start) = (Vec::new(), 0);
     for (comma, _) in list.match_indices(',') {
-        let mut after = list[comma + 1..].trim_start().split(|it: char| !it.is_ascii_alphabetic());
+        let mut after = list[comma + 1..].trim_start().split(|it| !is_in_scheme(it));
         let scheme = after.next().unwrap_or_default();
         if list[comma + 1..].trim_start()[scheme.len()..].starts_with("://") {
             groups.push(list[start..comma].trim());
@@ -101,6 +107,7 @@ mod tests {
             ("tls://t%40ken@a,b", "tls://a tls://b t@ken None"),
             ("u:12,p/#?:%2C@a/?x", "nats://a u Some(\"12,p/#?:,\")"),
             ("nats://u:p@ss@a", "nats://a u Some(\"p@ss\")"),
+            ("nats-leaf://u:p@a,nats-leaf://u:p@b", "nats://a nats://b u Some(\"p\")"),
             ("u:p@a,u:p@b", "nats: servers: ambiguous list"),
             ("nats://u:p@a,nats://u:q@b", "nats: servers: the URLs have different credentials"),
             ("nats://u:secret", "nats: servers: invalid URL"),

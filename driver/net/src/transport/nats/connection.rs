@@ -1,0 +1,313 @@
+//! The task that keeps the connection for clients: it connects, reads, writes and reconnects.
+//!
+//! Each read becomes one batch of events for the event loop, in the order of arrival.
+
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bytes::BytesMut;
+use jetwake::event::ClientEvent;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
+use super::dial::{Address, Dialer, Failure, Handshake, Socket};
+use super::sender::{Output, Sender};
+use crate::LOG;
+use crate::text::printable;
+use crate::transport::backpressure::RequestWindow;
+use crate::transport::{Bounds, Drops};
+
+/// The size of a read buffer. A message that the node holds keeps its whole buffer alive.
+const READ_BUFFER: usize = 64 * 1024;
+/// Space behind a large message, for the line that follows it.
+const SPARE: usize = 4 * 1024;
+/// Bytes waiting for the event loop at which the task stops reading.
+pub(super) const MAX_UNTAKEN: usize = 512 * 1024;
+/// Bytes that a message may have beyond the server's `max_payload`: another server of its cluster
+/// may have a higher limit, and servers add headers.
+const EXCESS: usize = 64 * 1024 * 1024;
+/// Interval of the PONGs that the task sends while it does not read. The server's PINGs are stuck
+/// behind unread messages then, and any PONG answers them all.
+const PONG_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of unanswered PINGs after which the server counts as dead.
+const MAX_PINGS: u32 = 2;
+/// Timeout of a write that makes no progress. Upstream: `DEFAULT_FLUSH_DEADLINE`.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Input for the event loop.
+#[derive(Debug, Default)]
+pub(super) struct Batch {
+    pub(super) events: Vec<ClientEvent>,
+    /// On a client connection, the ID of each message's subscription.
+    pub(super) subscriptions: Vec<usize>,
+    /// The bytes that the events had on the wire.
+    pub(super) bytes: usize,
+    /// The sending side of a new connection, if the events begin with `Connected`.
+    pub(super) sender: Option<Box<Sender>>,
+}
+
+/// State that the task shares with the event loop.
+#[derive(Debug, Default)]
+pub(super) struct Status {
+    /// The batches that the event loop has not taken yet.
+    pub(super) untaken: RequestWindow,
+    problem: Mutex<Option<String>>,
+}
+
+impl Status {
+    /// The reason why there is no connection; `None` while there is one.
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_problem(&self, problem: Option<String>) {
+        *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
+    }
+}
+
+/// The task's state.
+pub(super) struct Connection {
+    pub(super) dialer: Dialer,
+    pub(super) batches: mpsc::UnboundedSender<Batch>,
+    pub(super) status: Arc<Status>,
+    pub(super) bounds: Arc<Bounds>,
+    pub(super) drops: Arc<Drops>,
+    /// The servers that the cluster has advertised.
+    pub(super) advertised: Vec<Address>,
+}
+
+impl Connection {
+    /// Keeps a connection until the task is aborted. `started` receives the failures of the first
+    /// attempt at each server, or none if an attempt succeeded.
+    pub(super) async fn run(mut self, started: oneshot::Sender<Vec<Failure>>) {
+        let mut started = Some(started);
+        let mut delay = self.bounds.reconnect_min;
+        let mut logged = Vec::new();
+        let mut lost = None;
+        loop {
+            let mut failures = Vec::new();
+            for address in self.addresses(lost.take()) {
+                let dialed = timeout(self.bounds.handshake, self.dialer.dial(&address)).await;
+                match dialed.unwrap_or_else(|_| Err(Failure::Unavailable("timed out".into()))) {
+                    Ok(link) => {
+                        started.take().map(|started| started.send(Vec::new()));
+                        logged.clear();
+                        let since = Instant::now();
+                        self.serve(&address, link).await;
+                        if since.elapsed() > self.bounds.reconnect_max {
+                            delay = self.bounds.reconnect_min;
+                        }
+                        lost = Some(address);
+                        break;
+                    }
+                    Err(failure) => {
+                        self.report(&address, &failure, &mut logged);
+                        failures.push(failure);
+                    }
+                }
+            }
+            started.take().map(|started| started.send(failures));
+            sleep(delay).await;
+            delay = delay.saturating_mul(2).min(self.bounds.reconnect_max);
+        }
+    }
+
+    /// The servers to try, in order: the configured ones, the advertised ones, and last the one
+    /// that was just lost.
+    fn addresses(&self, lost: Option<Address>) -> Vec<Address> {
+        let mut addresses = Vec::new();
+        for address in self.dialer.servers.iter().chain(&self.advertised) {
+            if !addresses.contains(address) && lost.as_ref() != Some(address) {
+                addresses.push(address.clone());
+            }
+        }
+        addresses.extend(lost);
+        addresses
+    }
+
+    /// Records a failed attempt, and logs it unless it has been logged since the last connection.
+    fn report(&self, address: &Address, failure: &Failure, logged: &mut Vec<String>) {
+        const REMEMBERED: usize = 64;
+        let problem = format!("NATS server {address}: {failure}");
+        if !logged.contains(&problem) {
+            match failure {
+                Failure::Unavailable(_) => tracing::warn!(target: LOG, "waiting for {problem}"),
+                _ => tracing::error!(target: LOG, "{problem}"),
+            }
+            logged.truncate(REMEMBERED);
+            logged.insert(0, problem.clone());
+        }
+        self.status.set_problem(Some(problem));
+    }
+
+    /// Serves one connection until it is lost.
+    async fn serve(&mut self, address: &Address, link: Handshake) {
+        let Handshake { socket, input, info, interest, .. } = link;
+        tracing::info!(target: LOG, "connected to the NATS server for clients at {address}");
+        self.status.set_problem(None);
+        self.dialer.probes = false;
+        self.advertised = address.advertised(&info);
+        let (dialect, max_payload) = (self.dialer.dialect, info.max_payload);
+        let (output, chunks) = Output::new();
+        let sender = Sender::new(dialect, info, output.clone(), Arc::clone(&self.drops));
+        let events = [ClientEvent::Connected { max_payload }].into_iter().chain(interest).collect();
+        self.push(Batch { events, sender: Some(Box::new(sender)), ..Batch::default() });
+        let (socket, writer) = tokio::io::split(socket);
+        let mut reader = Reader {
+            connection: self,
+            address,
+            socket,
+            input,
+            output: &output,
+            max_message: usize::try_from(max_payload).unwrap_or(usize::MAX).saturating_add(EXCESS),
+            last_pong: Instant::now(),
+            errors: 0,
+        };
+        let Err(why) = tokio::select! {
+            biased;
+            ended = write(writer, chunks, &output.unwritten) => ended,
+            ended = reader.run() => ended,
+        };
+        output.unwritten.wake();
+        tracing::warn!(target: LOG, "disconnected from the NATS server for clients at {address}: {why}");
+        self.drops.nats_disconnects.add(1);
+        self.status.set_problem(Some(format!("NATS server {address}: {why}")));
+        self.push(Batch { events: vec![ClientEvent::Disconnected], ..Batch::default() });
+    }
+
+    fn push(&self, batch: Batch) {
+        self.status.untaken.acquire(1, batch.bytes);
+        // The task is aborted when the receiver is dropped.
+        let _ = self.batches.send(batch);
+    }
+}
+
+/// Writes chunks until that fails.
+async fn write(
+    mut socket: WriteHalf<Box<dyn Socket>>,
+    mut chunks: mpsc::UnboundedReceiver<Vec<u8>>,
+    unwritten: &RequestWindow,
+) -> Result<Infallible, String> {
+    let stalled = |_| "the server does not read".to_owned();
+    while let Some(chunk) = chunks.recv().await {
+        for part in chunk.chunks(1024 * 1024) {
+            let written = async {
+                socket.write_all(part).await?;
+                socket.flush().await
+            };
+            timeout(WRITE_TIMEOUT, written).await.map_err(stalled)?.map_err(|it| it.to_string())?;
+        }
+        unwritten.release(chunk.len());
+    }
+    Err("the node is stopping".into())
+}
+
+/// The reading side of one connection.
+struct Reader<'a> {
+    connection: &'a mut Connection,
+    address: &'a Address,
+    socket: ReadHalf<Box<dyn Socket>>,
+    input: BytesMut,
+    output: &'a Output,
+    max_message: usize,
+    last_pong: Instant,
+    /// The number of errors that the server has sent.
+    errors: u64,
+}
+
+impl Reader<'_> {
+    /// Reads until that fails.
+    async fn run(&mut self) -> Result<Infallible, String> {
+        let mut expected = 0;
+        loop {
+            let mut batch = Batch { events: Vec::with_capacity(expected), ..Batch::default() };
+            let buffered = self.input.len();
+            let decoded = self.decode(&mut batch);
+            if !batch.events.is_empty() {
+                (expected, batch.bytes) = (batch.events.len(), buffered - self.input.len());
+                self.connection.push(batch);
+            }
+            let missing = decoded?;
+            self.wait_for_event_loop().await;
+            self.make_room(missing);
+            self.read().await?;
+        }
+    }
+
+    /// Decodes all complete operations. Returns the number of bytes that the next one lacks.
+    fn decode(&mut self, batch: &mut Batch) -> Result<usize, String> {
+        let dialect = self.connection.dialer.dialect;
+        loop {
+            let decoded = codec::decode(dialect, &mut self.input, self.max_message);
+            let op = match decoded.map_err(|why| why.to_string())? {
+                Decoded::Op(op) => op,
+                Decoded::Missing(length) => return Ok(length),
+            };
+            match op {
+                Op::Message(message, id) => {
+                    batch.events.push(ClientEvent::Message(message));
+                    batch.subscriptions.extend((dialect == Dialect::Client).then_some(id));
+                }
+                Op::Interest { subject, queue, present } => {
+                    batch.events.push(ClientEvent::Interest { subject, queue, present });
+                }
+                Op::Ping => self.output.push(PONG.to_vec()),
+                Op::Pong | Op::Ok => {}
+                Op::Info(json) => {
+                    if let Ok(info) = serde_json::from_slice(&json) {
+                        self.connection.advertised = self.address.advertised(&info);
+                    }
+                }
+                // If an error is fatal, the server closes the connection.
+                Op::Error(text) => {
+                    self.errors += 1;
+                    if self.errors <= 8 || self.errors.is_power_of_two() {
+                        tracing::warn!(target: LOG, "NATS server {}: {}", self.address, printable(&text));
+                    }
+                }
+            }
+        }
+    }
+
+    async fn wait_for_event_loop(&mut self) {
+        let untaken = &self.connection.status.untaken;
+        while untaken.weight() >= MAX_UNTAKEN {
+            if self.last_pong.elapsed() >= PONG_INTERVAL {
+                self.last_pong = Instant::now();
+                self.output.push(PONG.to_vec());
+            }
+            let _ = timeout(PONG_INTERVAL, untaken.wait(|_, bytes| bytes < MAX_UNTAKEN)).await;
+        }
+    }
+
+    /// Makes sure that the buffer can take the rest of the current operation. A large message gets
+    /// a buffer of its own size, so that memory stays close to the bytes that the node counts.
+    fn make_room(&mut self, missing: usize) {
+        if self.input.capacity() - self.input.len() >= missing {
+            return;
+        }
+        let size = (self.input.len() + missing + SPARE).max(READ_BUFFER);
+        if size > READ_BUFFER || !self.input.try_reclaim(size - self.input.len()) {
+            let mut next = BytesMut::with_capacity(size);
+            next.extend_from_slice(&self.input);
+            self.input = next;
+        }
+    }
+
+    /// Reads once, and sends PINGs while the server is silent.
+    async fn read(&mut self) -> Result<(), String> {
+        for _ in 0..=MAX_PINGS {
+            match timeout(self.connection.bounds.ping, self.socket.read_buf(&mut self.input)).await
+            {
+                Ok(Ok(0)) => return Err("the server closed the connection".into()),
+                Ok(Ok(_)) => return Ok(()),
+                Ok(Err(why)) => return Err(why.to_string()),
+                Err(_) => self.output.push(PING.to_vec()),
+            }
+        }
+        Err("the server does not answer PINGs".into())
+    }
+}

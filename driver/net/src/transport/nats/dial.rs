@@ -1,0 +1,454 @@
+//! Establishes a connection that serves clients: TCP, TLS, the login, and the checks that the
+//! JetStream API reaches this node and no other JetStream.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_nats::{ConnectErrorKind, ServerAddr};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
+use bytes::BytesMut;
+use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::wire::ApiError;
+use nkeys::KeyPair;
+use serde_json::{Value, json};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::rustls::{self, ClientConfig};
+
+use super::access::{self, Login, NatsAccess, NatsError};
+use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
+use super::info::Info;
+use super::tls;
+use super::urls::Urls;
+use crate::text::printable;
+use crate::transport::body::Hello;
+
+/// Timeout of the probe for another JetStream on the same API subjects.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The header of that probe. A jetwake node answers it with "bad request".
+const PROBE_HEADER: &str = "NATS/1.0\r\nJetwake-Probe: 1\r\n\r\n";
+/// Silence after which a server that must use TLS is taken to have `handshake_first`.
+const TLS_FIRST_DELAY: Duration = Duration::from_millis(500);
+/// Maximum size of a message during the handshake.
+const MAX_HANDSHAKE_MESSAGE: usize = 1024 * 1024;
+/// The nats-server release whose leaf protocol this node speaks. A server may demand a minimum.
+const LEAF_VERSION: &str = "2.15.3";
+
+/// A socket, with or without TLS.
+pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
+
+/// The address of one NATS server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Address {
+    host: String,
+    port: u16,
+    /// The name that the server's certificate must have.
+    tls_name: String,
+    requires_tls: bool,
+}
+
+impl std::fmt::Display for Address {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Self { host, port, .. } = self;
+        let (open, close) = if host.contains(':') { ("[", "]") } else { ("", "") };
+        write!(f, "{open}{}{close}:{port}", printable(host))
+    }
+}
+
+impl Address {
+    /// The servers of this server's cluster, as its `INFO` lists them for a client. A leaf uses only
+    /// configured addresses: even a single server advertises its own, which would bypass a proxy.
+    pub(super) fn advertised(&self, info: &Info) -> Vec<Self> {
+        let urls = info.connect_urls.iter().filter(|_| !info.is_from_leaf_port());
+        let to_address = |url: ServerAddr| {
+            let host = url.host().to_owned();
+            // Servers advertise IP addresses, which their certificates seldom have.
+            let is_ip = host.parse::<IpAddr>().is_ok();
+            let tls_name = if is_ip { self.tls_name.clone() } else { host.clone() };
+            Self { host, port: url.port(), tls_name, requires_tls: self.requires_tls }
+        };
+        urls.filter_map(|url| url.parse().ok()).map(to_address).collect()
+    }
+}
+
+/// The reason why an attempt to connect failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The server may be available later.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The server and this node's settings do not fit each other.
+    #[error("{0}")]
+    Rejected(String),
+    /// The server's configuration keeps the JetStream API from the leaf.
+    #[error("{0}")]
+    Withheld(String),
+    #[error("the account has JetStream, which answers at {api} ({found})")]
+    HasJetStream { api: String, found: String },
+    #[error(transparent)]
+    Settings(#[from] NatsError),
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
+            true => Self::Rejected(format!("TLS: {error}{}", access::hint(&error))),
+            false => Self::Unavailable(error.to_string()),
+        }
+    }
+}
+
+impl Failure {
+    /// The error with which a starting node gives up, unless it should keep trying.
+    pub(super) fn into_start_error(self, servers: String) -> Option<NatsError> {
+        match self {
+            Self::Unavailable(_) | Self::Withheld(_) => None,
+            Self::Rejected(why) if why == "authorization violation" => {
+                let why = ConnectErrorKind::AuthorizationViolation.into();
+                Some(NatsError::Connect { servers, why })
+            }
+            Self::Rejected(why) => Some(NatsError::Ended { servers, why }),
+            Self::HasJetStream { api, found } => {
+                Some(NatsError::HasJetStream { servers, api, found })
+            }
+            Self::Settings(error) => Some(error),
+        }
+    }
+}
+
+/// The settings for connecting to any server of one cluster.
+pub(super) struct Dialer {
+    pub(super) dialect: Dialect,
+    /// The configured servers.
+    pub(super) servers: Vec<Address>,
+    /// Whether to check for another JetStream. Only a client connection needs to: a server never
+    /// passes the API of its own JetStream to a leaf.
+    pub(super) probes: bool,
+    access: NatsAccess,
+    login: Option<Login>,
+    /// Built on first use, because loading the system's roots is slow.
+    tls: Option<Arc<ClientConfig>>,
+    name: String,
+    cluster: String,
+}
+
+impl Dialer {
+    /// Validates the settings and the files that they name.
+    pub(super) fn new(
+        access: &NatsAccess,
+        dialect: Dialect,
+        probes: bool,
+        hello: &Hello,
+    ) -> Result<Self, NatsError> {
+        let Urls { servers, user_info } = Urls::parse(&access.servers)?;
+        if servers.iter().any(ServerAddr::is_websocket) {
+            return Err(NatsError::Settings("servers: WebSocket URLs are not supported"));
+        }
+        let to_address = |url: ServerAddr| Address {
+            host: url.host().to_owned(),
+            tls_name: url.host().to_owned(),
+            requires_tls: url.tls_required() || access.ca.is_some(),
+            port: url.into_inner().port().unwrap_or(match dialect {
+                Dialect::Client => 4222,
+                Dialect::Leaf => 7422,
+            }),
+        };
+        let has_key = access.credentials.is_some() || access.nkey.is_some();
+        // A server passes nothing between leaves of one cluster name, and refuses its own name.
+        let cluster = ["jetwake", &hello.cluster].into_iter().chain(access.domain.as_deref());
+        let dialer = Self {
+            dialect,
+            servers: servers.into_iter().map(to_address).collect(),
+            probes,
+            access: access.clone(),
+            login: if has_key { None } else { access.login(user_info) },
+            tls: access.custom_tls()?.map(Arc::new),
+            name: hello.name.clone(),
+            cluster: cluster.collect::<Vec<_>>().join("-").replace(char::is_whitespace, "_"),
+        };
+        dialer.connect_options("")?;
+        Ok(dialer)
+    }
+
+    /// The prefix of the API's subjects, with its trailing dot.
+    fn api(&self) -> String {
+        let domain = self.access.domain.as_deref().filter(|domain| !domain.is_empty());
+        domain.map_or_else(|| "$JS.API.".into(), |domain| format!("$JS.{domain}.API."))
+    }
+
+    /// Connects to a server, and logs in.
+    pub(super) async fn dial(&mut self, address: &Address) -> Result<Handshake, Failure> {
+        let mut link = self.open(address).await?;
+        if link.info.is_from_leaf_port() != (self.dialect == Dialect::Leaf) {
+            return Err(Failure::Rejected(String::from(match self.dialect {
+                Dialect::Client => {
+                    "this is the server's port for leaves, expected that for clients"
+                }
+                Dialect::Leaf => {
+                    "this is not the server's port for leaves, which its configuration sets with \
+                     `leafnodes { listen: \"127.0.0.1:7422\" }`"
+                }
+            })));
+        }
+        if !link.info.headers {
+            return Err(Failure::Rejected("the server does not support headers".into()));
+        }
+        let options = self.connect_options(&link.info.nonce)?;
+        link.round_trip(&format!("CONNECT {options}\r\n")).await?;
+        match self.dialect {
+            Dialect::Leaf => self.check_api_reaches_leaf(&mut link).await?,
+            Dialect::Client => {
+                // The INFO with the account's own `max_payload` follows the first PONG.
+                link.round_trip("").await?;
+                if self.probes {
+                    self.check_no_jetstream(&mut link).await?;
+                }
+            }
+        }
+        Ok(link)
+    }
+
+    /// Opens the socket, starts TLS if either side requires it, and reads the server's `INFO`.
+    async fn open(&mut self, address: &Address) -> Result<Handshake, Failure> {
+        let tcp = TcpStream::connect((address.host.as_str(), address.port)).await?;
+        tcp.set_nodelay(true)?;
+        let tls_first =
+            address.requires_tls && timeout(TLS_FIRST_DELAY, tcp.peek(&mut [0])).await.is_err();
+        let mut link = Handshake::new(self.dialect, Box::new(tcp));
+        if tls_first {
+            // The server may only have been slow, so a failure is no rejection.
+            let secured = self.start_tls(address, link).await;
+            link = secured.map_err(|why| Failure::Unavailable(why.to_string()))?;
+        }
+        let Op::Info(json) = link.next().await? else {
+            return Err(Failure::Rejected("not a NATS server: expected INFO".into()));
+        };
+        link.info = parse_info(&json)?;
+        if tls_first || !(address.requires_tls || link.info.tls_required) {
+            return Ok(link);
+        }
+        if !link.info.tls_required && !link.info.tls_available {
+            return Err(Failure::Rejected("the server does not offer TLS on this port".into()));
+        }
+        self.start_tls(address, link).await
+    }
+
+    async fn start_tls(&mut self, to: &Address, link: Handshake) -> Result<Handshake, Failure> {
+        let config = match self.tls.take() {
+            Some(config) => config,
+            None => Arc::new(tls::config(None, None).map_err(NatsError::from)?),
+        };
+        self.tls = Some(Arc::clone(&config));
+        let name = ServerName::try_from(to.tls_name.clone())
+            .map_err(|why| Failure::Rejected(format!("TLS: {why}")))?;
+        let socket = TlsConnector::from(config).connect(name, link.socket).await?;
+        // Input that arrived before TLS is discarded.
+        Ok(Handshake { info: link.info, ..Handshake::new(self.dialect, Box::new(socket)) })
+    }
+
+    /// The argument of `CONNECT`. Each call reads the key files, so a reconnect uses renewed ones.
+    fn connect_options(&self, nonce: &str) -> Result<Value, NatsError> {
+        let mut options = match self.dialect {
+            Dialect::Client => json!({
+                "name": format!("{} for clients", self.name),
+                "lang": "rust",
+                "version": env!("CARGO_PKG_VERSION"),
+                "protocol": 1,
+                "verbose": false,
+                "pedantic": false,
+                "echo": true,
+                "headers": true,
+                "no_responders": true,
+            }),
+            // With a remote account, the server closes an earlier connection of the same node.
+            Dialect::Leaf => json!({
+                "name": self.name,
+                "server_id": self.name,
+                "cluster": self.cluster,
+                "remote_account": "$G",
+                "domain": self.access.domain.as_deref().unwrap_or_default(),
+                "version": LEAF_VERSION,
+                "headers": true,
+            }),
+        };
+        if let Some(file) = &self.access.credentials {
+            let text = access::read(file)?;
+            let lines: Vec<_> = text.lines().collect();
+            let is_rule = |line: &str| line.starts_with("---");
+            let sections = lines.windows(3).filter(|it| is_rule(it[0]) && is_rule(it[2]));
+            let mut values = sections.map(|it| it[1]).filter(|it| !it.contains([' ', '*']));
+            let (Some(jwt), Some(seed)) = (values.next(), values.next()) else {
+                return Err(invalid_file(file, "expected a user JWT and an nkey seed"));
+            };
+            (options["jwt"], options["sig"]) = (jwt.into(), sign(file, seed, nonce)?.1.into());
+        } else if let Some(file) = &self.access.nkey {
+            let (key, signature) = sign(file, access::read(file)?.trim(), nonce)?;
+            (options["nkey"], options["sig"]) = (key.into(), signature.into());
+        }
+        match &self.login {
+            Some(Login::Token(token)) => options["auth_token"] = json!(token),
+            Some(Login::User { name, password }) => {
+                (options["user"], options["pass"]) = (json!(name), json!(password));
+            }
+            None => {}
+        }
+        Ok(options)
+    }
+
+    /// Fails if the server withholds the API. It does so silently for a subscription with
+    /// wildcards, but refuses a literal one. Upstream: `addLeafNodeConnection`.
+    async fn check_api_reaches_leaf(&self, link: &mut Handshake) -> Result<(), Failure> {
+        let api = self.api();
+        let subject = format!("{api}PROBE");
+        if !link.info.import.allows(subject.as_bytes()) {
+            let why =
+                format!("the permissions of the leaf's user must allow subscribing to {api}>");
+            return Err(Failure::Withheld(why));
+        }
+        match link.round_trip(&format!("LS+ {subject}\r\nLS- {subject}\r\n")).await {
+            Err(Failure::Rejected(why)) if why.starts_with("permissions violation") => {}
+            result => {
+                if api != "$JS.API." {
+                    // The server may withhold these from a leaf with a domain.
+                    link.info.import.deny.extend(["$JS.API.>", "$KV.>", "$OBJ.>"].map(Into::into));
+                }
+                return result;
+            }
+        }
+        let Info { remote_account: account, domain, .. } = &link.info;
+        Err(Failure::Withheld(match api == format!("$JS.{domain}.API.") {
+            true => format!("the server's own JetStream has the domain {domain:?}: choose another"),
+            false => format!(
+                "the server withholds {api}> from this leaf: add the line `default_js_domain {{ \
+                 {account:?}: \"\" }}` to its configuration and restart it, or give jetwake a \
+                 domain if the account has JetStream"
+            ),
+        }))
+    }
+
+    /// Fails if another JetStream answers the API, because the two would give conflicting answers.
+    async fn check_no_jetstream(&self, link: &mut Handshake) -> Result<(), Failure> {
+        let (api, inbox) = (self.api(), format!("_INBOX.{:x}", crate::randomness::draw()));
+        let size = PROBE_HEADER.len();
+        let probe = format!("HPUB {api}INFO {inbox} {size} {size}\r\n{PROBE_HEADER}\r\n");
+        link.send(format!("SUB {inbox} 0\r\n{probe}").as_bytes()).await?;
+        let answer = timeout(PROBE_TIMEOUT, link.message()).await.ok().transpose()?;
+        link.round_trip("UNSUB 0\r\n").await?;
+        // Silence or a 503 means that no JetStream answers there.
+        let Some(answer) = answer.filter(|answer| !answer.payload.is_empty()) else {
+            return Ok(());
+        };
+        let harmless =
+            [ApiError::BAD_REQUEST, ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
+        match crate::client::refusal(&answer.payload) {
+            Some(error) if harmless.iter().any(|one| one.is(&error)) => Ok(()),
+            found => Err(Failure::HasJetStream {
+                api: format!("{api}>"),
+                found: found.map_or_else(|| "it is enabled".into(), |error| error.to_string()),
+            }),
+        }
+    }
+}
+
+/// Signs a nonce with an nkey from `file`. Returns the public key and the signature.
+fn sign(file: &Path, seed: &str, nonce: &str) -> Result<(String, String), NatsError> {
+    // The library's error could quote the seed.
+    let invalid = |_| invalid_file(file, "expected an nkey seed");
+    let key = KeyPair::from_seed(seed).map_err(invalid)?;
+    let signature = key.sign(nonce.as_bytes()).map_err(invalid)?;
+    Ok((key.public_key(), BASE64_URL_SAFE_NO_PAD.encode(signature)))
+}
+
+fn invalid_file(file: &Path, why: &str) -> NatsError {
+    NatsError::File { path: file.to_owned(), why: io::Error::new(io::ErrorKind::InvalidData, why) }
+}
+
+fn parse_info(json: &[u8]) -> Result<Info, Failure> {
+    serde_json::from_slice(json)
+        .map_err(|why| Failure::Rejected(format!("invalid INFO: {}", printable(&why.to_string()))))
+}
+
+/// A connection that does not carry clients' messages yet.
+pub(super) struct Handshake {
+    dialect: Dialect,
+    pub(super) socket: Box<dyn Socket>,
+    /// Input that is not decoded yet.
+    pub(super) input: BytesMut,
+    /// The server's latest `INFO`.
+    pub(super) info: Info,
+    /// The interest that the server has reported so far.
+    pub(super) interest: Vec<ClientEvent>,
+    /// The server's latest error, which explains why it closes the connection.
+    error: Option<String>,
+}
+
+impl Handshake {
+    fn new(dialect: Dialect, socket: Box<dyn Socket>) -> Self {
+        let (input, info) = (BytesMut::new(), Info::default());
+        Self { dialect, socket, input, info, interest: Vec::new(), error: None }
+    }
+
+    async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.socket.write_all(bytes).await?;
+        self.socket.flush().await
+    }
+
+    /// Sends operations, and waits until the server has processed them.
+    async fn round_trip(&mut self, operations: &str) -> Result<(), Failure> {
+        self.send(&[operations.as_bytes(), PING].concat()).await?;
+        while self.step().await? != Some(Op::Pong) {}
+        Ok(())
+    }
+
+    async fn message(&mut self) -> Result<ClientMessage, Failure> {
+        loop {
+            if let Some(Op::Message(message, _)) = self.step().await? {
+                return Ok(message);
+            }
+        }
+    }
+
+    /// Reads one operation, and returns it unless this function has handled it.
+    async fn step(&mut self) -> Result<Option<Op>, Failure> {
+        match self.next().await? {
+            Op::Info(json) => self.info = parse_info(&json)?,
+            Op::Ping => self.send(PONG).await?,
+            Op::Error(text) => self.error = Some(printable(&text).to_lowercase()),
+            Op::Interest { subject, queue, present } => {
+                self.interest.push(ClientEvent::Interest { subject, queue, present });
+            }
+            other => return Ok(Some(other)),
+        }
+        Ok(None)
+    }
+
+    async fn next(&mut self) -> Result<Op, Failure> {
+        loop {
+            match codec::decode(self.dialect, &mut self.input, MAX_HANDSHAKE_MESSAGE) {
+                Ok(Decoded::Op(op)) => return Ok(op),
+                Ok(Decoded::Missing(length)) => self.input.reserve(length.max(4096)),
+                Err(why) => return Err(Failure::Rejected(why.to_string())),
+            }
+            let read = self.socket.read_buf(&mut self.input).await;
+            if matches!(read, Ok(1..)) {
+                continue;
+            }
+            let is_temporary =
+                |text: &str| ["timeout", "maximum"].iter().any(|it| text.contains(it));
+            return Err(match (self.error.take(), read) {
+                (Some(text), _) if is_temporary(&text) => Failure::Unavailable(text),
+                (Some(text), _) => Failure::Rejected(text),
+                (None, Err(error)) => error.into(),
+                (None, Ok(_)) => Failure::Unavailable("the server closed the connection".into()),
+            });
+        }
+    }
+}
