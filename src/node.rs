@@ -20,6 +20,7 @@ mod assigned;
 mod consumer;
 mod contract;
 mod group;
+mod groups;
 mod info;
 mod info_requests;
 mod invariants;
@@ -33,6 +34,7 @@ mod plain;
 mod replica_gc;
 mod resizing;
 mod scale_up;
+mod server_report;
 mod service;
 mod state_machine_events;
 mod stream;
@@ -101,6 +103,8 @@ pub struct Node {
     usage: Usage,
     /// Indexed by [`GroupId`]; `None` for a closed group.
     groups: Vec<Option<Box<Group>>>,
+    /// The number of groups ever opened, which is the id of the next one.
+    groups_opened: u64,
     names: BTreeMap<GroupName, GroupId>,
     /// The names of all servers that are members of a group.
     peers: BTreeMap<PeerId, String>,
@@ -110,6 +114,8 @@ pub struct Node {
     /// The name of the meta group's cluster; empty without one.
     cluster: String,
     assigned: Assigned,
+    /// This server's last report to the meta group.
+    reported: Option<server_report::Reported>,
     /// Groups that have reached their target membership, which must be reported to the meta group.
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
@@ -146,6 +152,7 @@ impl Node {
             batches: OpenBatches::default(),
             usage: Usage::default(),
             groups: Vec::new(),
+            groups_opened: 0,
             names: BTreeMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
@@ -153,6 +160,7 @@ impl Node {
             meta: None,
             cluster: String::new(),
             assigned: Assigned::default(),
+            reported: None,
             resized: Vec::new(),
             service: Service::default(),
             config,
@@ -185,6 +193,7 @@ impl Node {
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
         self.groups.push(Some(Box::new(group)));
+        self.groups_opened += 1;
     }
 
     fn context(&mut self) -> Context<'_> {
@@ -295,6 +304,7 @@ impl Node {
         self.replace_meta_log();
         self.open_blank();
         self.erase_removed_replicas();
+        self.report_server();
         while let Some((group, token)) = self.budget.woken() {
             self.with(group, |group, cx| group.budget_available(cx, token));
         }
@@ -302,9 +312,7 @@ impl Node {
 
     /// Passes a server's support for binary snapshots to every group.
     fn announced(&mut self, peer: PeerId, binary_snapshots: bool) {
-        for index in 0..self.groups.len() {
-            // Groups are numbered by `u32`.
-            let group = GroupId(index as u32);
+        for group in self.groups().collect::<Vec<_>>() {
             self.with(group, |group, cx| group.announced(cx, peer, binary_snapshots));
         }
     }
@@ -321,7 +329,7 @@ impl Node {
     /// Moves the deadlines of all groups that depend on message timestamps.
     fn wall_clock_behind(&mut self, by: Duration) {
         self.pace.wall.behind = by;
-        for group in (0..).map(GroupId).take(self.groups.len()) {
+        for group in self.groups().collect::<Vec<_>>() {
             self.with(group, |group, cx| group.wall_clock_changed(cx));
         }
     }
@@ -462,6 +470,9 @@ impl Node {
         if found > limit {
             let why = format!("{subject}: message of {found} bytes exceeds the limit of {limit}");
             return self.out.report(id, Report::Refused { from, why });
+        }
+        if self.receive_server_report(id, from, subject, payload) {
+            return;
         }
         if self.group_at(id).is_some_and(|group| group.is_info_subject(subject)) {
             let started = self.started.unwrap_or(self.now);

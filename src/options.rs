@@ -3,9 +3,12 @@
 use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
+
 mod clients;
+mod server;
 
 pub use clients::{ClientOptions, ConfiguredStream};
+pub use server::ServerOptions;
 
 /// Settings that a driver passes with [`Event::Options`](crate::event::Event::Options). Start from
 /// [`Options::default`], which is how a node behaves without that event.
@@ -24,6 +27,9 @@ pub struct Options {
     /// Serves NATS clients through [`Event::Client`](crate::event::Event::Client) and
     /// [`Command::Client`](crate::command::Command::Client).
     pub clients: Option<ClientOptions>,
+    /// Reports this server to the other members of the meta group, so that the driver need not send
+    /// [`Event::ServerTold`](crate::event::Event::ServerTold).
+    pub server: Option<ServerOptions>,
 }
 
 impl Default for Options {
@@ -33,6 +39,7 @@ impl Default for Options {
             linearizable_reads: 4096,
             overdue_after: Duration::from_secs(30),
             clients: None,
+            server: None,
         }
     }
 }

@@ -348,7 +348,7 @@ impl Node {
         if self.names.contains_key(&name) {
             return Err(format!("this server already has a group named {name}"));
         }
-        let group = u32::try_from(self.groups.len())
+        let group = u32::try_from(self.groups_opened)
             .map(GroupId)
             .map_err(|_| String::from("this server has run out of group ids"))?;
         self.out.push(Command::OpenGroup { group, name: name.clone(), storage });

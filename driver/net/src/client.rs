@@ -34,6 +34,15 @@ use crate::transport::{
     Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
 };
 
+/// The name that addresses the meta group in place of a stream's. `STREAM.CONSUMER` addresses a
+/// consumer's group.
+pub const META_GROUP: &str = ".meta";
+/// The name whose info lists the addresses of a node's peers.
+#[doc(hidden)]
+pub const PEERS: &str = ".peers";
+/// Maximum number of addresses that a client learns from one node.
+const MAX_PEERS: usize = 64;
+
 /// Maximum size of an answer that a client accepts, in bytes.
 const MAX_ANSWER_BYTES: u64 = 64 * 1024 * 1024;
 /// Maximum bytes queued for writing to one node.
@@ -220,6 +229,25 @@ impl Client {
             .map_err(|_| self.failed(ConnectionError::Silent(NODE_TIMEOUT)))??;
         let leader = info.pointer("/cluster/leader").and_then(Value::as_str);
         Ok(leader.unwrap_or_default().to_owned())
+    }
+
+    /// Adds the peers of this node to `nodes`, unless their name or address is there already. Only
+    /// a node with a meta group names its peers, because its streams may be on any of them.
+    pub async fn add_peers(&mut self, nodes: &mut Vec<NodeAddress>) {
+        let Ok(Ok(info)) = timeout(NODE_TIMEOUT, self.info(PEERS)).await else { return };
+        for (name, address) in info["peers"].as_object().into_iter().flatten().take(MAX_PEERS) {
+            let Some(address) = address.as_str().filter(|address| has_port(address)) else {
+                continue;
+            };
+            let is_known = |node: &NodeAddress| {
+                node.address == address || node.name.as_deref() == Some(name.as_str())
+            };
+            if !nodes.iter().any(is_known)
+                && !name.chars().chain(address.chars()).any(char::is_control)
+            {
+                nodes.push(NodeAddress { name: Some(name.clone()), address: address.into() });
+            }
+        }
     }
 
     /// The name of the server at the other end.

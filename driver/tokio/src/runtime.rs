@@ -9,6 +9,7 @@
 //! responses to one client, and its writes share an fsync. A turn never blocks. Network and disk
 //! I/O happen between turns or on other threads.
 
+mod groups;
 mod monitoring;
 mod names;
 mod requests;
@@ -79,8 +80,8 @@ fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
 ///
 /// Results are sent as events on the `disk` channel of [`Runtime::run`].
 pub trait Storage {
-    /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. Must not
-    /// block.
+    /// Starts a `Write`, `Load`, `LoadSnapshot`, `Store`, `SyncStore` or `Read` command. If the node
+    /// has a meta group, also `OpenGroup`, `CloseGroup` and `EraseGroup`. Must not block.
     fn perform(&mut self, command: Command);
 
     /// Called after the last command of each turn. An implementation that batches commands can
@@ -245,7 +246,7 @@ impl<S: Storage> Runtime<S> {
     /// Steps down in every group, so that the other members need not wait for an election timeout.
     async fn step_down(&mut self) {
         let now = self.clock.now();
-        for group in (0..).map(GroupId).take(self.names.groups.len()) {
+        for group in self.node.groups().collect::<Vec<_>>() {
             let request = Request::StepDown { to: None };
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });
         }
@@ -319,19 +320,14 @@ impl<S: Storage> Runtime<S> {
 
     fn handle_request(&mut self, now: Time, client: &Arc<dyn Requester>, request: ClientRequest) {
         let ClientRequest { id, stream, request, weight } = request;
-        if let Some(group) = self.names.group(&stream) {
+        let group = self.names.group(&stream);
+        if let Some(group) = group.filter(|group| self.names.refusal(*group, &request).is_none()) {
             let publish = matches!(request, Request::Publish { .. })
                 .then_some(Publish { group, received: now });
             let id = self.requests.open(Arc::clone(client), id, weight, publish);
             return self.handle(now, Event::Request { id, group, request });
         }
-        let answer = Answer::Json(match request {
-            Request::Info if stream.is_empty() => {
-                let streams: Vec<_> = self.names.streams().collect();
-                serde_json::json!({ "streams": streams }).to_string().into()
-            }
-            _ => Bytes::from_static(STREAM_NOT_FOUND),
-        });
+        let answer = Answer::Json(self.own_answer(&stream, group, &request));
         client.answer(id, weight, &answer);
         if let Some(monitoring) = &mut self.monitoring {
             monitoring.answered(now, None, &answer);
@@ -382,6 +378,10 @@ impl<S: Storage> Runtime<S> {
                 | Command::Store { .. }
                 | Command::SyncStore { .. }
                 | Command::Read { .. } => self.storage.perform(command),
+                Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
+                    self.note_group(&command);
+                    self.storage.perform(command);
+                }
                 other => {
                     tracing::error!(target: LOG, "the driver does not support this command: {other:?}")
                 }
@@ -394,10 +394,6 @@ impl<S: Storage> Runtime<S> {
         self.storage.turn_ends();
     }
 }
-
-/// nats-server's error for an unknown stream. Upstream: `JSStreamNotFoundErr`.
-const STREAM_NOT_FOUND: &[u8] =
-    br#"{"error":{"code":404,"err_code":10059,"description":"stream not found"}}"#;
 
 #[cfg(test)]
 mod tests {

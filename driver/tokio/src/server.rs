@@ -119,7 +119,7 @@ impl Server {
         if let Err(error) = check_certificate(settings, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
-        let config = settings.config(seed);
+        let config = server.core(seed)?;
         #[cfg(feature = "nats")]
         let config = match &settings.way {
             PeerTransport::Nats(access) => {
@@ -138,7 +138,7 @@ impl Server {
             None => None,
         };
         let names: Vec<GroupName> =
-            settings.groups.iter().map(|group| group.name.clone()).collect();
+            node.config().groups.iter().map(|group| group.name.clone()).collect();
         let mut transport = settings.transport(security, seed);
         transport.bounds.clients = max_clients(&transport, names.len())?;
         let (events, disk_events) = mpsc::unbounded_channel();
@@ -166,7 +166,7 @@ impl Server {
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let initial_events = settings.assigned();
+        let initial_events = server.initial_events();
         let mut runtime =
             Runtime::new(node, Clock::start(), transport, disk, initial_events, opened, observer);
         if let Some(monitor) = monitor {

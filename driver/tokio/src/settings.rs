@@ -2,20 +2,23 @@
 //!
 //! Most applications call [`ServerConfig::read`], which reads and validates every option of a file.
 //! To configure a node in code, fill in a [`RawSettings`], which has the basic stream options, and
-//! validate it with `Settings::try_from`. [`ServerConfig::load`] combines both sources; the file
-//! has the lower precedence.
+//! validate it with `Settings::try_from`. [`Sources`] combines both; the file has the lower
+//! precedence.
 //!
 //! Every error names the file or flag, the field, the value found and the value expected.
 //! `docs/configuration.md` lists all keys.
 
+mod capacity;
 mod error;
 mod file;
 mod groups;
+mod jetstream;
 mod limits;
 #[cfg(feature = "nats")]
 mod nats_clients;
 mod paths;
 mod server_config;
+mod sources;
 mod stream;
 mod transport;
 mod units;
@@ -41,9 +44,11 @@ use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
 pub use error::SettingsError;
 use error::invalid_field;
+pub use jetstream::JetStream;
 #[doc(hidden)]
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;
+pub use sources::Sources;
 use stream::Stream;
 pub use transport::RawTransport;
 
@@ -165,8 +170,14 @@ impl RawSettings {
     /// [`ServerConfig::read`] can read.
     pub fn read(path: &Path) -> Result<Self, SettingsError> {
         let file = file::File::read(path)?;
-        if file.http.is_some() {
-            return invalid_field("http", NOT_IN_RAW_SETTINGS);
+        let others = [
+            ("http", file.http.is_some()),
+            ("jetstream", file.jetstream.is_some()),
+            #[cfg(feature = "nats")]
+            ("nats_leaf", file.nats_leaf.is_some()),
+        ];
+        if let Some((key, _)) = others.into_iter().find(|(_, is_set)| *is_set) {
+            return invalid_field(key, NOT_IN_RAW_SETTINGS);
         }
         let streams = file.streams.into_iter().map(Stream::into_raw).collect::<Result<_, _>>()?;
         Ok(Self { streams, ..file.raw })
@@ -249,20 +260,25 @@ impl TryFrom<RawSettings> for Settings {
 
     fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
         let streams = raw.take_streams();
-        raw.with_streams(&streams)
+        raw.with_streams(&streams, false)
     }
 }
 
 impl RawSettings {
-    /// Validates the settings, with these streams in place of its own.
-    fn with_streams(self, streams: &[Stream]) -> Result<Settings, SettingsError> {
+    /// Validates the settings, with these streams in place of its own. A node with a meta group
+    /// needs no stream.
+    fn with_streams(self, streams: &[Stream], has_meta: bool) -> Result<Settings, SettingsError> {
         #[cfg(feature = "nats")]
         let access = self.nats_clients.clone();
         let mut settings = self.without_streams()?;
+        if streams.is_empty() && !has_meta {
+            return invalid_field("stream", "missing, expected at least one stream, or jetstream");
+        }
         settings.groups = groups::groups(streams, &settings)?;
         #[cfg(feature = "nats")]
         if let Some(access) = access {
-            settings.nats_clients = Some(nats_clients::service(access, streams, &settings)?);
+            settings.nats_clients =
+                Some(nats_clients::service("nats_clients", access, streams, &settings)?);
         }
         Ok(settings)
     }

@@ -47,17 +47,22 @@ pub(super) struct NatsArguments {
 impl NatsArguments {
     /// Returns the connection settings, or `None` without `--server`.
     pub(super) fn access(self) -> Option<NatsAccess> {
-        (!self.servers.is_empty()).then_some(NatsAccess {
-            servers: self.servers,
-            credentials: self.credentials,
-            nkey: self.nkey,
-            user: self.user,
-            password: self.password,
+        self.with_servers(self.servers.clone())
+    }
+
+    /// Returns the settings for other URLs than those of `--server`, or `None` if there are none.
+    pub(super) fn with_servers(&self, servers: Vec<String>) -> Option<NatsAccess> {
+        (!servers.is_empty()).then(|| NatsAccess {
+            servers,
+            credentials: self.credentials.clone(),
+            nkey: self.nkey.clone(),
+            user: self.user.clone(),
+            password: self.password.clone(),
             prefix: None,
             domain: None,
-            ca: self.server_ca,
-            certificate: self.server_certificate,
-            key: self.server_key,
+            ca: self.server_ca.clone(),
+            certificate: self.server_certificate.clone(),
+            key: self.server_key.clone(),
         })
     }
 }

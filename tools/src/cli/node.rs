@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::server::{Reloader, Server};
 use crate::settings::{
-    RawSettings, RawStream, RawTransport, ServerConfig, SettingsError, Span, resolve_path,
+    RawSettings, RawStream, RawTransport, ServerConfig, SettingsError, Sources, Span, resolve_path,
 };
 #[cfg(feature = "nats")]
 use crate::transport::nats::NatsAccess;
@@ -58,6 +58,32 @@ pub(super) struct NodeArguments {
     /// Transport between the servers: tcp, or nats to go through a NATS server [default: tcp]
     #[arg(long, value_name = "TRANSPORT")]
     transport: Option<RawTransport>,
+
+    /// Run the meta group with the peers, or alone, so that clients can create streams and consumers
+    /// at run time.
+    #[arg(long, help_heading = "JetStream")]
+    jetstream: bool,
+
+    /// Serve the clients of a NATS server over a leaf connection to this URL, such as
+    /// nats://127.0.0.1:7422 (may be repeated, for servers of one cluster). The flags under "NATS
+    /// server", other than --server, give the credentials.
+    #[cfg(feature = "nats")]
+    #[arg(long, value_name = "URL", conflicts_with = "nats_clients", help_heading = "JetStream")]
+    nats_leaf: Vec<String>,
+
+    /// The JetStream domain in which NATS clients find the streams. With a domain, the NATS server
+    /// can run a JetStream of its own.
+    #[cfg(feature = "nats")]
+    #[arg(long, value_name = "NAME", help_heading = "JetStream")]
+    domain: Option<String>,
+
+    /// A tag of this server, such as az:1, which a stream's placement can require (may be repeated).
+    #[arg(long = "tag", value_name = "TAG", help_heading = "JetStream")]
+    tags: Vec<String>,
+
+    /// Wait to be added to the running meta group of the peers, by `jetwake peer add --meta`.
+    #[arg(long, help_heading = "JetStream")]
+    joins: bool,
 
     #[cfg(feature = "nats")]
     #[command(flatten)]
@@ -115,6 +141,8 @@ name = "n1"
 listen = "127.0.0.1:4101"
 dir = "data/n1"
 # http = "127.0.0.1:8222"       # /healthz and /metrics
+# jetstream = true              # clients create streams; [[stream]] is then optional
+# nats_leaf = "nats://127.0.0.1:7422"
 # insecure_plaintext = true     # instead of [tls]; must come before the first [section]
 
 [peers]
@@ -143,6 +171,12 @@ key = "certs/n1.key"
 
 # [limits]                      # as for --limit
 # message = "1MiB"
+
+# [jetstream]                   # instead of jetstream = true
+# tags = ["az:1"]               # also joins, unique_tag, max_file_store, max_memory_store, ...
+
+# [nats_leaf]                   # instead of the URL above; as [nats], with domain instead of prefix
+# servers = ["nats://127.0.0.1:7422"]
 
 # [nats]                        # needs transport = "nats" above [peers]
 # servers = ["nats://127.0.0.1:4222"]   # also credentials, nkey, user, password, ca,
@@ -199,7 +233,7 @@ pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
     let trace = arguments.trace.take().map(|path| flag_path("trace", &path)).transpose()?;
     let until_stdin_closes = arguments.until_stdin_closes;
     let sources = sources(arguments)?;
-    let config = sources.load().map_err(|error| sources.failure(error))?;
+    let config = sources.load().map_err(|error| failure(&sources, error))?;
     block_on(async {
         let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
         let server = Server::start_with(&config, trace.as_deref()).await?;
@@ -247,33 +281,17 @@ pub(super) async fn reload_on(
     }
 }
 
-/// The files and flags that a node's settings come from.
-struct Sources {
-    file: Option<PathBuf>,
-    flags: RawSettings,
-    stream_files: Vec<PathBuf>,
-    http: Option<String>,
-}
-
-impl Sources {
-    fn load(&self) -> Result<ServerConfig, SettingsError> {
-        let mut config =
-            ServerConfig::load(self.file.as_deref(), self.flags.clone(), &self.stream_files)?;
-        config.http = self.http.clone().or(config.http);
-        Ok(config)
-    }
-
-    fn failure(&self, error: SettingsError) -> Failure {
-        match (&error, &self.file) {
-            (SettingsError::Field { .. }, None) => {
-                Failure::Usage(format!("{error} (set it with a flag or in the --config file)"))
-            }
-            (SettingsError::Field { .. }, Some(file)) => {
-                let file = format!("config file {}, with flags", file.display());
-                Failure::Other(anyhow::Error::new(error).context(file))
-            }
-            _ => error.into(),
+/// Adds the place of a wrong setting to its error.
+fn failure(sources: &Sources, error: SettingsError) -> Failure {
+    match (&error, &sources.file) {
+        (SettingsError::Field { .. }, None) => {
+            Failure::Usage(format!("{error} (set it with a flag or in the --config file)"))
         }
+        (SettingsError::Field { .. }, Some(file)) => {
+            let file = format!("config file {}, with flags", file.display());
+            Failure::Other(anyhow::Error::new(error).context(file))
+        }
+        _ => error.into(),
     }
 }
 
@@ -286,10 +304,16 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
         }
     }
     let insecure_plaintext = arguments.tls.insecure_plaintext;
+    let mut sources = Sources::default();
+    #[cfg(feature = "nats")]
+    {
+        sources.nats_leaf = arguments.nats.with_servers(arguments.nats_leaf);
+        sources.domain = arguments.domain;
+    }
     #[cfg(feature = "nats")]
     let (nats, nats_clients) =
         nats_flags(arguments.transport, arguments.nats, arguments.nats_clients);
-    let flags = RawSettings {
+    sources.overrides = RawSettings {
         name: arguments.name,
         cluster: arguments.cluster,
         listen: arguments.listen,
@@ -307,7 +331,10 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
         timers: arguments.timers.into_iter().collect::<BTreeMap<_, _>>(),
         limits: arguments.limits.into_iter().collect(),
     };
-    Ok(Sources { file: arguments.config, flags, stream_files, http: arguments.http })
+    (sources.file, sources.stream_files) = (arguments.config, stream_files);
+    (sources.http, sources.tags) = (arguments.http, arguments.tags);
+    (sources.jetstream, sources.joins) = (arguments.jetstream, arguments.joins);
+    Ok(sources)
 }
 
 /// Returns the NATS access for peer traffic and for client traffic. Flags configure the same

@@ -45,7 +45,8 @@ impl ClientError {
 }
 
 impl Client {
-    /// Finds the node that leads a stream, and connects to it.
+    /// Finds the node that leads a stream, and connects to it. If the nodes have a meta group, the
+    /// search includes their peers.
     ///
     /// # Errors
     /// [`ClientError::NoLeader`] if that takes longer than `patience`. If every reachable node
@@ -73,10 +74,14 @@ pub(super) async fn find(
     let started = Instant::now();
     let mut last = None;
     let search = async {
+        let named = nodes.len();
+        let mut nodes = nodes.to_vec();
         loop {
-            let mut misses = Vec::new();
-            for node in nodes {
-                match connect_if_leader(node, access, stream).await {
+            let (mut misses, mut place) = (Vec::new(), 0);
+            while let Some(node) = nodes.get(place).cloned() {
+                let learn = (place < named && nodes.len() == named).then_some(&mut nodes);
+                place += 1;
+                match connect_if_leader(&node, access, stream, learn).await {
                     Ok(client) => return Ok(client),
                     Err((miss, error)) => {
                         if misses.iter().all(|(earlier, _)| *earlier <= miss) {
@@ -102,23 +107,32 @@ pub(super) async fn find(
     })
 }
 
+/// Connects to a node if it leads the stream. Otherwise adds its peers to `learn`.
 async fn connect_if_leader(
     node: &NodeAddress,
     access: &Access,
     stream: &str,
+    learn: Option<&mut Vec<NodeAddress>>,
 ) -> Result<Client, (Miss, ClientError)> {
     let mut client = Client::connect(node, access).await.map_err(|error| {
         (if error.is_rejected_handshake() { Miss::Rejected } else { Miss::Unreachable }, error)
     })?;
-    let leader = client.leader(stream).await.map_err(|error| match &error {
+    let leader = client.leader(stream).await;
+    // An older node reports a leader that joined later by its peer id.
+    let own = [client.server.clone(), PeerId::from_name(&client.server).to_string()];
+    if leader.as_ref().is_ok_and(|leader| own.contains(leader)) {
+        return Ok(client);
+    }
+    if let (Some(nodes), Ok(_) | Err(ClientError::Refused(ApiError { code: 404, .. }))) =
+        (learn, &leader)
+    {
+        client.add_peers(nodes).await;
+    }
+    let leader = leader.map_err(|error| match &error {
         ClientError::Refused(why) if why.is(&ApiError::STREAM_NOT_FOUND) => (Miss::NoStream, error),
         ClientError::Refused(ApiError { code: 401 | 403, .. }) => (Miss::Rejected, error),
         _ => (Miss::NotLeader, error),
     })?;
-    // An older node reports a leader that joined later by its peer id.
-    if leader == client.server || leader == PeerId::from_name(&client.server).to_string() {
-        return Ok(client);
-    }
     let (found, expected) = match &*leader {
         "" => ("a replica without a leader".into(), "the leader"),
         leader => {

@@ -29,6 +29,12 @@ impl Transport {
         let changed = self.peer_names.has_changed().unwrap_or(false);
         changed.then(|| self.peer_names.borrow_and_update().clone())
     }
+
+    /// The names and addresses of the peers that this node dials.
+    pub fn peer_addresses(&self) -> BTreeMap<String, String> {
+        let peers = self.shared.peers.borrow();
+        peers.values().map(|peer| (peer.name.clone(), peer.address.clone())).collect()
+    }
 }
 
 impl Reloader {

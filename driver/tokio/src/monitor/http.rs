@@ -122,7 +122,14 @@ impl Server {
         let line = |group: &GroupSample| {
             Some(format!("{}: {}\n", printable(&group.name), group.problem.as_ref()?))
         };
-        let problems: String = self.sample(false).await?.groups.iter().filter_map(line).collect();
+        let Sample { groups, totals, problems, .. } = self.sample(false).await?;
+        let others = problems.iter().map(|problem| format!("{}\n", printable(problem)));
+        let mut lines: Vec<_> = others.chain(groups.iter().filter_map(line)).collect();
+        let unhealthy: u64 = totals.values().map(|totals| totals.unhealthy).sum();
+        if unhealthy > lines.len() as u64 {
+            lines.push(format!("{unhealthy} replicas are unhealthy in all\n"));
+        }
+        let problems = lines.concat();
         if problems.is_empty() { Ok(response(StatusCode::OK, TEXT, "ok\n")) } else { Err(problems) }
     }
 
@@ -151,8 +158,11 @@ impl Server {
                 break;
             }
             sleep(APPLY_WAIT).await;
-            for (group, later) in sample.groups.iter_mut().zip(self.probe(false).await?.groups) {
-                if is_applying(group) && later.status.machine_applied >= group.status.commit {
+            let later = self.probe(false).await?.groups;
+            for group in sample.groups.iter_mut().filter(|group| is_applying(group)) {
+                // A group that is no longer sampled is healthy or closed.
+                let place = later.binary_search_by_key(&group.id, |later| later.id).ok();
+                if place.is_none_or(|at| later[at].status.machine_applied >= group.status.commit) {
                     group.problem = None;
                 }
             }
@@ -243,21 +253,17 @@ mod tests {
         tokio::spawn(async move {
             for round in 0.. {
                 let Some(probe) = probes.recv().await else { break };
-                let group = |name: &str, applied| {
+                let group = |id, name: &str, applied| {
                     let mut status = status.clone();
                     status.commit = Index::new(round + 3);
                     status.machine_applied = Index::new(applied);
                     let (name, health) = (name.to_owned(), Health::Applying { left: 3 });
                     let (problem, (info, commits)) = (Some("behind".into()), Default::default());
-                    GroupSample { name, status, health, problem, info, commits }
+                    let (id, has_metrics) = (GroupId(id), true);
+                    GroupSample { id, name, has_metrics, status, health, problem, info, commits }
                 };
-                let sample = Sample {
-                    groups: vec![group("busy", round), group("stuck\"\n", 0)],
-                    counters: Arc::default(),
-                    drops: Arc::default(),
-                    open_requests: 0,
-                    certificate_expires: None,
-                };
+                let groups = vec![group(0, "busy", round), group(1, "stuck\"\n", 0)];
+                let sample = Sample { groups, ..Sample::default() };
                 probe.reply.send(sample).unwrap();
             }
         });

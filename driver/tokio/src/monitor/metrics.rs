@@ -10,7 +10,7 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use serde_json::Value;
 
-use super::{Fsyncs, GroupSample, Latencies, Sample};
+use super::{Fsyncs, GroupSample, Kind, Latencies, Sample};
 use crate::disk::Usage;
 use crate::transport::Counters;
 
@@ -86,7 +86,8 @@ impl Scrape {
     fn streams(&self, out: &mut Families<'_>) -> fmt::Result {
         let parse = |group: &GroupSample| serde_json::from_slice(&group.info).unwrap_or_default();
         let infos: Vec<Value> = self.sample.groups.iter().map(parse).collect();
-        let groups = || self.sample.groups.iter().zip(&infos);
+        let groups =
+            || self.sample.groups.iter().zip(&infos).filter(|(group, _)| group.has_metrics);
         for (name, help, value) in STREAM_GAUGES {
             let rows = groups().filter_map(|(group, info)| {
                 Some(([("stream", &*group.name)], value(group, info)?))
@@ -128,6 +129,25 @@ impl Scrape {
 
         let commits = groups().map(|(group, _)| ([("stream", &*group.name)], &group.commits));
         out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits)
+    }
+
+    fn totals(&self, out: &mut Families<'_>) -> fmt::Result {
+        let label = |kind| match kind {
+            Kind::Stream => [("kind", "stream")],
+            Kind::Consumer => [("kind", "consumer")],
+            Kind::Meta => [("kind", "meta")],
+            Kind::Other => [("kind", "other")],
+        };
+        let totals = [Kind::Stream, Kind::Consumer, Kind::Meta]
+            .map(|kind| (label(kind), self.sample.totals.get(&kind).copied().unwrap_or_default()));
+        let replicas = totals.map(|(label, totals)| (label, totals.replicas));
+        out.gauge("replicas", "Replicas on this node.", replicas)?;
+        let led = totals.map(|(label, totals)| (label, totals.led));
+        out.gauge("replicas_leading", "Replicas on this node that lead their group.", led)?;
+        let unhealthy = totals.map(|(label, totals)| (label, totals.unhealthy));
+        out.gauge("replicas_unhealthy", "Unhealthy replicas on this node.", unhealthy)?;
+        let assigned = self.sample.assigned.iter().map(|(kind, count)| (label(*kind), *count));
+        out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned)
     }
 
     fn disk(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -204,6 +224,7 @@ impl Collector for Scrape {
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
         out.gauge("build_info", "Always 1.", version)?;
         self.streams(&mut out)?;
+        self.totals(&mut out)?;
         self.disk(&mut out)?;
         self.transport(&mut out)
     }

@@ -9,6 +9,7 @@ mod http;
 mod latency;
 mod metrics;
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
 use std::path::Path;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use bytes::Bytes;
+use jetwake::ids::GroupId;
 use jetwake::raft::{Health, Status};
 use jetwake::time::Time;
 use tokio::sync::{mpsc, oneshot};
@@ -47,20 +49,48 @@ pub(crate) struct Probe {
 }
 
 /// The state of a node between two iterations of its event loop.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Sample {
+    /// The configured groups and some of the assigned ones, by ascending ID.
     pub(crate) groups: Vec<GroupSample>,
+    /// Counts of all groups on the node.
+    pub(crate) totals: BTreeMap<Kind, Totals>,
+    /// The number of streams and of consumers that the meta group has assigned to any server.
+    pub(crate) assigned: Vec<(Kind, u64)>,
+    /// The reasons, other than an open group's, why the node is unhealthy.
+    pub(crate) problems: Vec<String>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,
     pub(crate) certificate_expires: Option<Time>,
 }
 
+/// What a group replicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Kind {
+    Stream,
+    Consumer,
+    Meta,
+    Other,
+}
+
+/// Counts of a node's groups of one kind.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Totals {
+    pub(crate) replicas: u64,
+    pub(crate) led: u64,
+    /// Excludes groups that only have committed records to apply.
+    pub(crate) unhealthy: u64,
+}
+
 /// The state of one group.
 #[derive(Debug)]
 pub(crate) struct GroupSample {
-    /// The name of the stream, or of the group if it is not a stream's.
+    pub(crate) id: GroupId,
+    /// The name by which clients address the group.
     pub(crate) name: String,
+    /// Whether the group has metrics of its own. If not, it is sampled because it is unhealthy.
+    pub(crate) has_metrics: bool,
     pub(crate) status: Status,
     pub(crate) health: Health,
     /// The health in words, unless the group is healthy.

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::Answer;
+use jetwake::command::{Answer, Role};
 use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::raft::Health;
@@ -12,14 +13,20 @@ use jetwake::time::Time;
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
-use crate::monitor::{GroupSample, Latencies, Monitor, Probe, Sample};
+use crate::monitor::{GroupSample, Kind, Latencies, Monitor, Probe, Sample};
 use crate::transport::{Drops, Requester};
+
+/// Maximum number of created streams with metrics of their own, and of further unhealthy groups
+/// that a health check names.
+const MAX_ASSIGNED_SAMPLES: usize = 256;
+/// The time after its creation for which a stream or consumer counts as healthy.
+const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
     monitor: Monitor,
     /// Commit latencies by group.
-    commits: Vec<Latencies>,
+    commits: BTreeMap<GroupId, Latencies>,
     drops: Arc<Drops>,
 }
 
@@ -39,6 +46,11 @@ impl Monitoring {
         self.monitor.probes().try_recv().ok()
     }
 
+    /// Drops the statistics of a closed group.
+    pub(super) fn closed(&mut self, group: GroupId) {
+        self.commits.remove(&group);
+    }
+
     /// Counts an answer that the loop gives in the turn that began at `now`.
     pub(super) fn answered(&mut self, now: Time, publish: Option<Publish>, answer: &Answer) {
         let (Answer::Json(json) | Answer::Silent(json)) = answer else { return };
@@ -46,9 +58,7 @@ impl Monitoring {
         if let Some(Publish { group, received }) = publish
             && json.starts_with(br#"{"stream""#)
         {
-            if let Some(commits) = self.commits.get_mut(group.0 as usize) {
-                commits.observe(now.since(received));
-            }
+            self.commits.entry(group).or_default().observe(now.since(received));
         } else if !json.is_empty() {
             self.drops.count_refusal(json);
         }
@@ -70,57 +80,124 @@ impl Requester for Infos {
 impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
-        let commits = vec![Latencies::default(); self.names.groups.len()];
         let drops = Arc::clone(self.transport.drops());
-        self.monitoring = Some(Monitoring { monitor, commits, drops });
+        self.monitoring = Some(Monitoring { monitor, commits: BTreeMap::new(), drops });
     }
 
     pub(super) fn answer_probe(&mut self, probe: Probe) {
-        if probe.reply.is_closed() {
+        let Some(monitoring) = self.monitoring.as_ref().filter(|_| !probe.reply.is_closed()) else {
             return;
-        }
-        let now = self.clock.now();
-        let mut infos = if probe.with_info { self.infos(now) } else { BTreeMap::new() };
-        let Some(monitoring) = &self.monitoring else { return };
-        let me = PeerId::from_name(&self.node.config().name);
-        let groups = (0..).map(GroupId).zip(&self.names.groups).zip(&monitoring.commits);
-        let groups = groups.filter_map(|((group, name), commits)| {
-            let status = self.node.status(group)?;
-            let is_outside = !status.observer && !status.members.contains(&me);
-            let health = match self.node.health(group, now)? {
-                // Through a NATS server, a removed node still receives the leader's heartbeats.
-                Health::Healthy | Health::Applying { .. } if is_outside => Health::NotAMember,
-                health => health,
-            };
-            Some(GroupSample {
-                name: name.clone(),
-                status,
-                problem: (!health.is_healthy()).then(|| self.names.readable(&health)),
-                health,
-                info: infos.remove(&group.0.into()).unwrap_or_default(),
-                commits: commits.clone(),
-            })
-        });
-        let sample = Sample {
-            groups: groups.collect(),
+        };
+        let mut sample = Sample {
             counters: Arc::clone(self.transport.counters()),
             drops: Arc::clone(&monitoring.drops),
             open_requests: self.requests.len(),
             certificate_expires: self.transport.certificate_expires(),
+            ..Sample::default()
         };
+        let now = self.clock.now();
+        self.sample_groups(now, &monitoring.commits, &mut sample);
+        self.sample_assignments(&mut sample);
+        if probe.with_info {
+            self.add_infos(now, &mut sample.groups);
+        }
         // The HTTP client may have left meanwhile.
         let _ = probe.reply.send(sample);
     }
 
-    /// Asks each group for its info. These are ordinary requests, so a trace records them and
-    /// replays with the same result.
-    fn infos(&mut self, now: Time) -> BTreeMap<u64, Bytes> {
+    /// Counts all groups, and describes the configured ones and a limited number of the others.
+    fn sample_groups(
+        &self,
+        now: Time,
+        commits: &BTreeMap<GroupId, Latencies>,
+        sample: &mut Sample,
+    ) {
+        let me = PeerId::from_name(&self.node.config().name);
+        let (mut detailed, mut unhealthy) = (0, 0);
+        for (id, named) in self.names.groups() {
+            let Some((status, health)) = self.node.status(id).zip(self.node.health(id, now)) else {
+                continue;
+            };
+            let is_outside = !named.assigned && !status.observer && !status.members.contains(&me);
+            let health = match health {
+                // Through a NATS server, a removed node still receives the leader's heartbeats.
+                Health::Healthy | Health::Applying { .. } if is_outside => Health::NotAMember,
+                health => health,
+            };
+            let is_healthy = health.is_healthy() || self.is_starting(id, now);
+            let totals = sample.totals.entry(named.kind).or_default();
+            totals.replicas += 1;
+            totals.led += u64::from(status.role == Some(Role::Leader));
+            totals.unhealthy +=
+                u64::from(!is_healthy && !matches!(health, Health::Applying { .. }));
+            let has_room = named.kind == Kind::Stream && detailed < MAX_ASSIGNED_SAMPLES;
+            let has_metrics = !named.assigned || has_room;
+            if has_metrics {
+                detailed += usize::from(named.assigned);
+            } else if !is_healthy && unhealthy < MAX_ASSIGNED_SAMPLES {
+                unhealthy += 1;
+            } else {
+                continue;
+            }
+            sample.groups.push(GroupSample {
+                id,
+                name: named.name.clone(),
+                has_metrics,
+                status,
+                problem: (!is_healthy).then(|| self.names.readable(&health)),
+                health,
+                info: Bytes::new(),
+                commits: commits.get(&id).cloned().unwrap_or_default(),
+            });
+        }
+    }
+
+    /// Whether a client created this group so recently that it need not have a leader yet.
+    fn is_starting(&self, group: GroupId, now: Time) -> bool {
+        let created = || {
+            let (key, consumer) = self.node.assigned_to(group)?;
+            let stream = self.node.assignments()?.stream(key)?;
+            let created = match consumer {
+                Some(name) => stream.consumer(name)?.assignment.created,
+                None => stream.assignment.created,
+            };
+            u64::try_from(created.unix_nanos()?).ok().map(Time::from_nanos)
+        };
+        created().is_some_and(|created| now.since(created) < STARTUP_GRACE)
+    }
+
+    /// Counts the cluster's streams and consumers, and names those that should run here but cannot.
+    fn sample_assignments(&self, sample: &mut Sample) {
+        let Some(assignments) = self.node.assignments() else { return };
+        let me = PeerId::from_name(&self.node.config().name);
+        let (mut streams, mut consumers) = (0, 0);
+        for (key, stream) in assignments.streams() {
+            streams += 1;
+            consumers += stream.consumers().len() as u64;
+            if let Some(why) = stream.offline()
+                && stream.assignment.group.peers.contains(&me)
+            {
+                sample.totals.entry(Kind::Stream).or_default().unhealthy += 1;
+                if sample.problems.len() < MAX_ASSIGNED_SAMPLES {
+                    sample.problems.push(format!("{}: {why}", key.name));
+                }
+            }
+        }
+        sample.assigned = vec![(Kind::Stream, streams), (Kind::Consumer, consumers)];
+    }
+
+    /// Asks each group with metrics for its info. These are ordinary requests, so a trace records
+    /// them and replays with the same result.
+    fn add_infos(&mut self, now: Time, groups: &mut [GroupSample]) {
         let infos = Arc::new(Infos::default());
-        for group in (0..).map(GroupId).take(self.names.groups.len()) {
-            let id = self.requests.open(infos.clone(), group.0.into(), 0, None);
-            self.handle(now, Event::Request { id, group, request: Request::Info });
+        for group in groups.iter().filter(|group| group.has_metrics) {
+            let id = self.requests.open(infos.clone(), group.id.0.into(), 0, None);
+            self.handle(now, Event::Request { id, group: group.id, request: Request::Info });
         }
         self.perform(now);
-        std::mem::take(&mut infos.0.lock().unwrap_or_else(PoisonError::into_inner))
+        let mut infos = infos.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for group in groups {
+            group.info = infos.remove(&group.id.0.into()).unwrap_or_default();
+        }
     }
 }

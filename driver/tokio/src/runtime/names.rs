@@ -1,68 +1,116 @@
 //! Names of groups and servers, and the log lines for the node's reports.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use jetwake::command::Report;
+use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
-use jetwake::ids::{GroupId, PeerId};
+use jetwake::event::Request;
+use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::node::Node;
 
 use crate::LOG;
+use crate::client::META_GROUP;
+use crate::monitor::Kind;
 use crate::text::printable;
 
 /// Maps group and peer IDs to their names.
+#[derive(Default)]
 pub(super) struct Names {
-    streams: BTreeMap<String, GroupId>,
-    pub(super) groups: Vec<String>,
-    /// The groups that this server joins, because it is not an initial member.
-    joined: BTreeSet<GroupId>,
+    /// The groups that clients can address. A stream's name has no dot, so names cannot collide.
+    by_name: BTreeMap<String, GroupId>,
+    groups: BTreeMap<GroupId, Named>,
     servers: BTreeMap<PeerId, String>,
+}
+
+/// An open group.
+pub(super) struct Named {
+    /// `STREAM`, `STREAM.CONSUMER` or [`META_GROUP`]; the group's own name for any other.
+    pub(super) name: String,
+    pub(super) kind: Kind,
+    /// Whether the meta group assigned the group to this server.
+    pub(super) assigned: bool,
+    /// Whether an empty disk is expected although the group has data: this server is not an initial
+    /// member, or the meta group may have assigned it later.
+    joins: bool,
 }
 
 impl Names {
     pub(super) fn new(node: &Node) -> Self {
         let own = &node.config().name;
-        let mut names = Self {
-            streams: BTreeMap::new(),
-            groups: Vec::new(),
-            joined: BTreeSet::new(),
-            // A joining server is not among its group's configured members.
-            servers: BTreeMap::from([(PeerId::from_name(own), own.clone())]),
-        };
+        let mut names = Self::default();
+        // A joining server is not among its group's configured members.
+        names.add_servers(std::slice::from_ref(own));
         for (id, group) in (0..).map(GroupId).zip(&node.config().groups) {
-            let name = match &group.kind {
-                GroupKind::Stream(stream) => {
-                    names.streams.insert(stream.name.clone(), id);
-                    stream.name.clone()
-                }
-                GroupKind::Plain | GroupKind::Consumer(_) | GroupKind::Meta(_) => {
-                    group.name.as_str().to_owned()
-                }
+            let (name, kind) = match &group.kind {
+                GroupKind::Stream(stream) => (stream.name.as_str(), Kind::Stream),
+                GroupKind::Meta(_) => (META_GROUP, Kind::Meta),
+                GroupKind::Plain | GroupKind::Consumer(_) => (group.name.as_str(), Kind::Other),
             };
-            names.groups.push(name);
-            if !group.members.contains(own) {
-                names.joined.insert(id);
-            }
-            for member in &group.members {
-                names.servers.insert(PeerId::from_name(member), member.clone());
-            }
+            let joins = !group.members.contains(own);
+            names.add(id, Named { name: name.into(), kind, assigned: false, joins });
+            names.add_servers(&group.members);
         }
         names
     }
 
-    pub(super) fn group(&self, stream: &[u8]) -> Option<GroupId> {
-        self.streams.get(std::str::from_utf8(stream).ok()?).copied()
+    fn add(&mut self, id: GroupId, named: Named) {
+        if named.kind != Kind::Other {
+            self.by_name.entry(named.name.clone()).or_insert(id);
+        }
+        self.groups.insert(id, named);
+    }
+
+    /// Names a group that the meta group has assigned. The node may have closed it again already.
+    pub(super) fn opened(&mut self, node: &Node, id: GroupId, group: &GroupName) {
+        let (name, kind) = match node.assigned_to(id) {
+            Some((stream, None)) => (stream.name.clone(), Kind::Stream),
+            Some((stream, Some(consumer))) => {
+                (format!("{}.{consumer}", stream.name), Kind::Consumer)
+            }
+            None => (group.as_str().into(), Kind::Other),
+        };
+        self.add(id, Named { name, kind, assigned: true, joins: true });
+    }
+
+    /// Forgets a closed group, and returns its name.
+    pub(super) fn closed(&mut self, id: GroupId) -> Option<Named> {
+        let named = self.groups.remove(&id)?;
+        if self.by_name.get(&named.name) == Some(&id) {
+            self.by_name.remove(&named.name);
+        }
+        Some(named)
+    }
+
+    pub(super) fn group(&self, name: &[u8]) -> Option<GroupId> {
+        self.by_name.get(std::str::from_utf8(name).ok()?).copied()
     }
 
     pub(super) fn stream(&self, group: GroupId) -> Option<&str> {
-        let name = self.groups.get(usize::try_from(group.0).ok()?)?;
-        (self.streams.get(name) == Some(&group)).then_some(name)
+        self.groups.get(&group).filter(|named| named.kind == Kind::Stream).map(|named| &*named.name)
     }
 
-    /// The names of all streams, sorted.
-    pub(super) fn streams(&self) -> impl Iterator<Item = &str> {
-        self.streams.keys().map(String::as_str)
+    /// The open groups, in the order in which they were opened.
+    pub(super) fn groups(&self) -> impl Iterator<Item = (GroupId, &Named)> {
+        self.groups.iter().map(|(id, named)| (*id, named))
+    }
+
+    /// The reason why a client may not make this request, which would interfere with the meta group
+    /// or with a consumer's delivery.
+    pub(super) fn refusal(&self, group: GroupId, request: &Request) -> Option<&'static str> {
+        match request {
+            Request::AddPeer { .. } | Request::RemovePeer { .. } => {
+                self.groups.get(&group)?.assigned.then_some(
+                    "the meta group assigns its servers: change the replicas or the placement, or \
+                     remove the peer, through the JetStream API",
+                )
+            }
+            Request::Consumer(_) | Request::Forward { .. } => {
+                let is_internal = self.groups.get(&group)?.kind != Kind::Stream;
+                is_internal.then_some("only the servers make this request")
+            }
+            _ => None,
+        }
     }
 
     /// Learns the names of servers. Earlier names stay, as the log may still mention them.
@@ -85,7 +133,7 @@ impl Names {
         printable(&named).into_owned()
     }
 
-    fn server(&self, id: Option<PeerId>) -> String {
+    pub(super) fn server(&self, id: Option<PeerId>) -> String {
         id.map_or_else(
             || "none".into(),
             |id| self.servers.get(&id).cloned().unwrap_or_else(|| id.to_string()),
@@ -94,10 +142,14 @@ impl Names {
 
     /// Logs a report from the node.
     pub(super) fn log_report(&self, group: Option<GroupId>, report: &Report) {
-        let joined = group.is_some_and(|group| self.joined.contains(&group));
-        let group = group.and_then(|group| self.groups.get(usize::try_from(group.0).ok()?));
-        let group = group.map_or("", String::as_str);
+        let named = group.and_then(|group| self.groups.get(&group));
+        let joined = named.is_some_and(|named| named.joins);
+        let group = printable(named.map_or("", |named| &named.name));
+        let group = &*group;
         match report {
+            _ if named.is_some_and(|named| named.is_routine(report)) => {
+                tracing::debug!(target: LOG, group, "{}", self.readable(&format_args!("{report:?}")));
+            }
             Report::Role { role, term, leader } => {
                 let leader = self.server(*leader);
                 tracing::info!(target: LOG, group, ?role, %term, leader, "role");
@@ -166,14 +218,28 @@ impl Names {
     }
 }
 
+impl Named {
+    /// Whether a report is too common for the log of a node with thousands of assigned groups. Of
+    /// their elections, the log shows only those that a stream's replica on this node wins.
+    fn is_routine(&self, report: &Report) -> bool {
+        self.assigned
+            && match report {
+                Report::Role { role, term, .. } => {
+                    *role != Role::Leader || term.get() == 1 || self.kind != Kind::Stream
+                }
+                Report::Opened { .. } => true,
+                _ => false,
+            }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn known_peer_ids_in_a_text_become_names() {
-        let (streams, groups, joined, servers) = Default::default();
-        let mut names = Names { streams, groups, joined, servers };
+        let mut names = Names::default();
         names.add_servers(&["n4".into()]);
         let [known, unknown] = ["n4", "n5"].map(PeerId::from_name);
         let text = format!("{known}: ({known}, {unknown}) x{known} ä\x1b{known}");

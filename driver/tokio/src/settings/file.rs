@@ -10,8 +10,10 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use super::stream::{Stream, toml_keys};
-use super::{RawSettings, SettingsError, resolve_path};
+use super::{JetStream, RawSettings, SettingsError, resolve_path};
 use crate::text::read_file;
+#[cfg(feature = "nats")]
+use crate::transport::nats::NatsAccess;
 
 /// The contents of a settings file, not yet validated.
 #[derive(Default)]
@@ -20,6 +22,9 @@ pub(super) struct File {
     pub(super) raw: RawSettings,
     pub(super) streams: Vec<Stream>,
     pub(super) http: Option<String>,
+    pub(super) jetstream: Option<JetStream>,
+    #[cfg(feature = "nats")]
+    pub(super) nats_leaf: Option<NatsAccess>,
     /// Whether the file is one stream in JSON.
     pub(super) is_json: bool,
 }
@@ -59,17 +64,51 @@ impl Toml<'_> {
         let root = document.get_mut();
         let http = root.remove("http").map(|value| self.value(value)).transpose()?;
         let streams = root.remove("stream").map(|value| self.streams(value)).transpose()?;
-        for section in ["nats", "nats_clients"] {
-            if let Some(DeValue::Table(access)) = root.get_mut(section).map(Spanned::get_mut)
-                && let Some(servers) = access.get_mut("servers")
+        let lists =
+            ["nats", "nats_clients", "nats_leaf", "jetstream"].map(|name| (name, "servers"));
+        for (section, key) in lists.into_iter().chain([("jetstream", "tags")]) {
+            if let Some(DeValue::Table(table)) = root.get_mut(section).map(Spanned::get_mut)
+                && let Some(list) = table.get_mut(key)
             {
-                string_to_list(servers);
+                string_to_list(list);
             }
         }
+        let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
+        #[cfg(feature = "nats")]
+        let nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
         let mut raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
         raw.resolve_paths(self.base)?;
-        Ok(File { raw, streams: streams.unwrap_or_default(), http, is_json: false })
+        Ok(File {
+            raw,
+            streams: streams.unwrap_or_default(),
+            http,
+            jetstream: jetstream.flatten(),
+            #[cfg(feature = "nats")]
+            nats_leaf,
+            is_json: false,
+        })
+    }
+
+    /// Reads `true`, `false` or a section.
+    fn jetstream(&self, value: Spanned<DeValue<'_>>) -> Result<Option<JetStream>, SettingsError> {
+        match value.get_ref() {
+            DeValue::Boolean(enabled) => Ok(enabled.then(JetStream::default)),
+            DeValue::Table(_) => self.value(value).map(Some),
+            _ => Err(self.at(value.span(), "jetstream: expected true, false or a section")),
+        }
+    }
+
+    /// Reads a URL, a list of URLs or a section.
+    #[cfg(feature = "nats")]
+    fn leaf(&self, mut value: Spanned<DeValue<'_>>) -> Result<NatsAccess, SettingsError> {
+        string_to_list(&mut value);
+        let mut access = match value.get_ref() {
+            DeValue::Array(_) => NatsAccess { servers: self.value(value)?, ..Default::default() },
+            _ => self.value(value)?,
+        };
+        super::paths::resolve_access("nats_leaf", self.base, Some(&mut access))?;
+        Ok(access)
     }
 
     fn streams(&self, value: Spanned<DeValue<'_>>) -> Result<Vec<Stream>, SettingsError> {

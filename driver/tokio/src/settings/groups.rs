@@ -6,16 +6,13 @@ use jetwake::subject::{collide, is_valid_filter};
 use jetwake::wire::StreamConfig;
 
 use super::stream::Stream;
-use super::{Settings, SettingsError, invalid_field};
+use super::{Settings, SettingsError};
 
 /// The groups of the streams that this node stores or waits to join.
 pub(super) fn groups(
     streams: &[Stream],
     settings: &Settings,
 ) -> Result<Vec<GroupConfig>, SettingsError> {
-    if streams.is_empty() {
-        return invalid_field("stream", "missing, expected at least one stream");
-    }
     check_distinct(streams)?;
     let mut servers: Vec<String> = settings.peers.keys().chain([&settings.name]).cloned().collect();
     servers.sort();
@@ -52,7 +49,7 @@ fn members(stream: &Stream, servers: &[String]) -> Result<Vec<String>, SettingsE
 }
 
 /// Splits a comma-separated list.
-fn split_list(list: &str) -> Vec<String> {
+pub(super) fn split_list(list: &str) -> Vec<String> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
 }
 

@@ -36,14 +36,27 @@ impl RawSettings {
             let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
             paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
         }
-        #[cfg(feature = "nats")]
-        for (field, access) in [("nats", &mut self.nats), ("nats_clients", &mut self.nats_clients)]
-        {
-            paths.extend(access.iter_mut().flat_map(|one| one.paths()).map(|path| (field, path)));
-        }
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
         }
+        #[cfg(feature = "nats")]
+        for (field, access) in [("nats", &mut self.nats), ("nats_clients", &mut self.nats_clients)]
+        {
+            resolve_access(field, base, access.as_mut())?;
+        }
         Ok(())
     }
+}
+
+/// Applies [`resolve_path`] to the files of a NATS connection.
+#[cfg(feature = "nats")]
+pub(super) fn resolve_access(
+    field: &str,
+    base: &Path,
+    access: Option<&mut crate::transport::nats::NatsAccess>,
+) -> Result<(), SettingsError> {
+    for path in access.into_iter().flat_map(|access| access.paths()) {
+        *path = resolve_path(field, base, path)?;
+    }
+    Ok(())
 }

@@ -3,12 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use jetwake::config::{ConfigError, GroupKind};
+use jetwake::config::{Config, ConfigError, GroupKind};
+use jetwake::event::Event;
+use jetwake::ids::GroupId;
+use jetwake::options::Options;
 use serde_json::{Value, json};
 
-use super::file::{File, read_stream};
 use super::stream::Stream;
-use super::{RawSettings, Settings, SettingsError, check_address, resolve_path};
+use super::{JetStream, RawSettings, Settings, SettingsError, Sources};
+#[cfg(feature = "nats")]
+use crate::transport::nats::{NatsAccess, ServedStream};
 
 /// The validated configuration of a server: [`Settings`], and the options that it has no field for.
 ///
@@ -20,11 +24,29 @@ pub struct ServerConfig {
     pub settings: Settings,
     /// The host and port on which to serve `/healthz` and `/metrics`, if any.
     pub http: Option<String>,
+    /// The node's membership in the meta group, if clients may create streams at run time.
+    pub jetstream: Option<JetStream>,
+    /// The NATS server whose clients the node serves over a leaf connection. It excludes
+    /// `settings.nats_clients`.
+    #[cfg(feature = "nats")]
+    pub nats_leaf: Option<NatsAccess>,
+    /// The streams of the settings file, including those that this node does not store. Empty
+    /// without `nats_leaf`.
+    #[cfg(feature = "nats")]
+    pub(crate) leaf_streams: Vec<ServedStream>,
 }
 
 impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
-        Self { settings, http: None }
+        Self {
+            settings,
+            http: None,
+            jetstream: None,
+            #[cfg(feature = "nats")]
+            nats_leaf: None,
+            #[cfg(feature = "nats")]
+            leaf_streams: Vec::new(),
+        }
     }
 }
 
@@ -47,30 +69,46 @@ impl ServerConfig {
     /// [`SettingsError`] names the file and line, or the field.
     pub fn load(
         file: Option<&Path>,
-        mut overrides: RawSettings,
+        overrides: RawSettings,
         stream_files: &[PathBuf],
     ) -> Result<Self, SettingsError> {
-        let here = Path::new("");
-        let file = match file {
-            Some(path) => File::read(&resolve_path("config", here, path)?)?,
-            None => File::default(),
-        };
-        overrides.resolve_paths(here)?;
-        let mut streams = overrides.take_streams();
-        for path in stream_files {
-            streams.push(read_stream(&resolve_path("stream", here, path)?)?);
+        let (file, stream_files) = (file.map(Path::to_owned), stream_files.to_vec());
+        Sources { file, overrides, stream_files, ..Sources::default() }.load()
+    }
+
+    /// Builds the core's configuration. The meta group follows the groups of the streams.
+    pub(crate) fn core(&self, seed: u64) -> Result<Config, ConfigError> {
+        let mut config = self.settings.config(seed);
+        if let Some(jetstream) = &self.jetstream {
+            config.groups.push(jetstream.group(&self.settings)?);
         }
-        if streams.is_empty() || file.is_json {
-            streams.extend(file.streams);
+        #[cfg(feature = "nats")]
+        if let Some(leaf) = &self.nats_leaf {
+            config.domain = leaf.domain.clone().unwrap_or_default();
         }
-        let settings = overrides.or(file.raw).with_streams(&streams)?;
-        file.http.iter().try_for_each(|address| check_address("http", address))?;
-        Ok(Self { settings, http: file.http })
+        Ok(config)
+    }
+
+    /// The events that the node must handle before [`Event::Opened`]. The data directory must exist.
+    pub(crate) fn initial_events(&self) -> Vec<Event> {
+        let mut events = vec![Event::Options(Box::new(self.options()))];
+        events.extend(self.settings.assigned());
+        if self.jetstream.is_some() {
+            let group = GroupId(u32::try_from(self.settings.groups.len()).unwrap_or(u32::MAX));
+            events.push(Event::SelfManaged { group });
+        }
+        events
+    }
+
+    fn options(&self) -> Options {
+        let mut options = Options::default();
+        options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
+        options
     }
 
     /// Names the settings that differ in `new` and that a running server cannot change.
     pub(crate) fn needing_restart(&self, new: &Self) -> Vec<String> {
-        let (old_http, new_http) = (&self.http, &new.http);
+        let (old_server, new_server) = (self, new);
         let (old, new) = (&self.settings, &new.settings);
         let same_way = std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way);
         #[cfg(feature = "nats")]
@@ -78,7 +116,10 @@ impl ServerConfig {
         let differences = [
             ("cluster", old.cluster != new.cluster),
             ("listen", old.listen != new.listen),
-            ("http", old_http != new_http),
+            ("http", old_server.http != new_server.http),
+            ("jetstream", old_server.meta_options() != new_server.meta_options()),
+            #[cfg(feature = "nats")]
+            ("nats_leaf", old_server.nats_leaf != new_server.nats_leaf),
             ("dir", old.dir != new.dir),
             ("seed", old.seed != new.seed),
             ("insecure_plaintext", old.tls.is_some() != new.tls.is_some()),
@@ -101,6 +142,11 @@ impl ServerConfig {
         }
         names
     }
+
+    /// The options of the meta group, without its initial members: the log overrides those.
+    fn meta_options(&self) -> Option<JetStream> {
+        self.jetstream.clone().map(|all| JetStream { servers: Vec::new(), joins: false, ..all })
+    }
 }
 
 impl Settings {
@@ -122,9 +168,12 @@ impl Settings {
     pub(crate) fn name_field(&self, mut error: ConfigError) -> ConfigError {
         let renamed = || {
             let (place, field) = error.field.strip_prefix("groups[")?.split_once(']')?;
-            let group = self.groups.get(place.parse::<usize>().ok()?)?;
-            let GroupKind::Stream(stream) = &group.kind else { return None };
             let key = if field == ".members" { ".servers" } else { field };
+            let Some(group) = self.groups.get(place.parse::<usize>().ok()?) else {
+                let is_cluster = field == ".kind.cluster";
+                return Some(if is_cluster { "cluster".into() } else { format!("jetstream{key}") });
+            };
+            let GroupKind::Stream(stream) = &group.kind else { return None };
             Some(format!("stream {}{}", stream.name, key.trim_start_matches(".kind")))
         };
         if let Some(field) = renamed() {
