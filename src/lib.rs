@@ -141,6 +141,7 @@ pub mod event;
 pub mod ids;
 mod internal;
 pub mod limits;
+pub mod machine;
 pub mod memory;
 pub mod node;
 pub mod options;

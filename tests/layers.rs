@@ -21,6 +21,7 @@ const LAYERS: &[&str] = &[
     "event",
     "command",
     "memory",
+    "machine",
     // State that the groups of a node share.
     "budget",
     "open_batches",

@@ -1,0 +1,294 @@
+//! Replicates an application's state: the [`StateMachine`] trait, and the [`Adapter`] that performs
+//! the commands of a plain group for it.
+//!
+//! `docs/embedding.md` and the crate's `examples/` show complete drivers.
+
+mod snapshot;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::command::{CheckpointUpdate, Command, Outcome, RequestError, Success};
+use crate::event::{CheckpointStep, Event, Query, Request, StateMachineEvent};
+use crate::ids::{GroupId, Index, RequestId};
+use crate::limits::Limits;
+
+use snapshot::SnapshotWriter;
+
+/// The reason why a state machine cannot restore a snapshot.
+pub type RestoreError = Box<dyn core::error::Error + Send + Sync>;
+
+/// A state as a sequence of parts of any size. The snapshot is their concatenation.
+pub type SnapshotParts = Box<dyn Iterator<Item = Bytes> + Send>;
+
+/// An application's replicated state.
+///
+/// A state machine starts empty each time its node starts. It then restores the latest snapshot,
+/// if there is one, and applies the committed entries after it.
+pub trait StateMachine {
+    /// The result of applying an entry, which its proposer receives.
+    type Output;
+
+    /// Applies a committed entry. Entries that were batched into one log record share an `index`.
+    ///
+    /// Every replica applies the same entries in the same order, so the new state must depend only
+    /// on the old state and the entry. Report an invalid entry in the output: a panic would recur
+    /// on every replica and after every restart.
+    fn apply(&mut self, index: Index, entry: &[u8]) -> Self::Output;
+
+    /// Encodes the whole state, so that the log can be compacted.
+    fn snapshot(&self) -> Vec<u8>;
+
+    /// Replaces the whole state with a snapshot, which another replica may have taken.
+    ///
+    /// # Errors
+    /// If the snapshot cannot be decoded. The replica then stops applying: see
+    /// [`Adapter::failure`].
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError>;
+
+    /// Encodes a large state in parts, in place of [`snapshot`](Self::snapshot).
+    ///
+    /// The adapter takes parts at the pace of the disk and applies further entries meanwhile, so
+    /// the iterator must own a view of the state as it is now, such as a copy-on-write map.
+    fn snapshot_parts(&self) -> SnapshotParts {
+        Box::new(core::iter::once(self.snapshot().into()))
+    }
+
+    /// Restores a large state in parts, in place of [`restore`](Self::restore).
+    ///
+    /// The adapter appends each chunk of the snapshot to `buffer` and then calls this method, which
+    /// may decode and remove the complete items at its front. Chunks do not end where the parts of
+    /// [`snapshot_parts`](Self::snapshot_parts) did.
+    ///
+    /// `first` starts a snapshot and abandons any incomplete one. The snapshot is verified only
+    /// with the `last` chunk, so build the new state beside the old one and replace it then.
+    ///
+    /// # Errors
+    /// As for [`restore`](Self::restore).
+    fn restore_part(
+        &mut self,
+        buffer: &mut Vec<u8>,
+        first: bool,
+        last: bool,
+    ) -> Result<(), RestoreError> {
+        let _ = first;
+        if last { self.restore(buffer) } else { Ok(()) }
+    }
+}
+
+/// The result of a successful request.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Reply<'a, M: StateMachine> {
+    /// The proposed entry is committed, and this replica has applied it.
+    Applied {
+        /// The log record that holds the entry.
+        index: Index,
+        /// The result of [`StateMachine::apply`].
+        output: M::Output,
+    },
+    /// The state for a linearizable read. It contains every entry that was acknowledged, on any
+    /// node, before the read was submitted.
+    Read(&'a M),
+    /// The result of any other request, such as a change of members.
+    Done(Success),
+}
+
+/// A [`Reply`] that does not borrow the state yet.
+#[derive(Debug)]
+enum Queued<O> {
+    Applied(Index, O),
+    Other(Outcome),
+}
+
+/// Runs a [`StateMachine`] for one plain group: applies entries, takes and restores snapshots, and
+/// matches results with requests. It does no I/O.
+///
+/// A driver creates a new adapter with each new node, and then:
+///
+/// 1. passes every command to [`perform`](Self::perform), in order;
+/// 2. passes the events from [`poll`](Self::poll) to the node, in order;
+/// 3. takes the result of each [`Event::Submit`] for the group from
+///    [`poll_reply`](Self::poll_reply).
+#[derive(Debug)]
+pub struct Adapter<M: StateMachine> {
+    group: GroupId,
+    machine: M,
+    applied: Index,
+    /// The bytes of an incoming snapshot that the state machine has not consumed.
+    incoming: Vec<u8>,
+    writer: SnapshotWriter,
+    failure: Option<RestoreError>,
+    /// Committed proposals that are not applied yet, by record and position in the record.
+    committed: BTreeMap<(Index, usize), RequestId>,
+    events: VecDeque<Event>,
+    replies: VecDeque<(RequestId, Queued<M::Output>)>,
+}
+
+impl<M: StateMachine> Adapter<M> {
+    /// Connects an empty state machine to a group of a node that has these limits.
+    pub fn new(group: GroupId, machine: M, limits: &Limits) -> Self {
+        Self {
+            group,
+            machine,
+            applied: Index::ZERO,
+            incoming: Vec::new(),
+            writer: SnapshotWriter::new(limits),
+            failure: None,
+            committed: BTreeMap::new(),
+            events: VecDeque::new(),
+            replies: VecDeque::new(),
+        }
+    }
+
+    /// Returns the event that proposes an entry. Its reply is [`Reply::Applied`].
+    pub fn propose(&self, id: RequestId, entry: impl Into<Bytes>) -> Event {
+        Event::Submit { id, group: self.group, request: Request::Propose { entry: entry.into() } }
+    }
+
+    /// Returns the event that requests a linearizable read. Its reply is [`Reply::Read`].
+    pub fn read(&self, id: RequestId) -> Event {
+        Event::Submit { id, group: self.group, request: Request::Linearizable(Query::Barrier) }
+    }
+
+    /// Starts a snapshot now, unless one is in progress. The adapter also does so whenever the log
+    /// has grown by [`Limits::log_before_snapshot`].
+    pub fn take_snapshot(&mut self) {
+        if self.failure.is_none() && self.writer.is_idle() {
+            self.writer.begin(self.applied, self.machine.snapshot_parts());
+            self.send(StateMachineEvent::Checkpoint(CheckpointStep::Begin { force: true }));
+        }
+    }
+
+    /// Performs a command for the group's state machine, or takes the outcome of one of the
+    /// group's requests. Returns any other command.
+    pub fn perform(&mut self, command: Command) -> Option<Command> {
+        match command {
+            Command::Apply { group, index, entries } if group == self.group => {
+                self.apply(index, &entries);
+            }
+            Command::ApplySnapshot { group, index, data } if group == self.group => {
+                self.restore(index, 0, &data, true);
+            }
+            Command::ApplySnapshotPart { group, index, offset, part, last }
+                if group == self.group =>
+            {
+                self.restore(index, offset, &part, last);
+            }
+            Command::Checkpoint { group, news } if group == self.group => match news {
+                CheckpointUpdate::Wanted { .. } => self.take_snapshot(),
+                update => self.writer.update(&update),
+            },
+            Command::Outcome { id, group, outcome } if group == self.group => match outcome {
+                Ok(Success::Committed { index, position }) => {
+                    self.committed.insert((index, position), id);
+                }
+                outcome => self.replies.push_back((id, Queued::Other(outcome))),
+            },
+            other => return Some(other),
+        }
+        None
+    }
+
+    /// Returns the next event for the node.
+    pub fn poll(&mut self) -> Option<Event> {
+        self.events.pop_front().or_else(|| {
+            let says = StateMachineEvent::Checkpoint(self.writer.next_step()?);
+            Some(Event::Machine { group: self.group, says })
+        })
+    }
+
+    /// Returns the next finished request, and its result.
+    pub fn poll_reply(&mut self) -> Option<(RequestId, Result<Reply<'_, M>, RequestError>)> {
+        let (id, queued) = self.replies.pop_front()?;
+        let reply = match queued {
+            Queued::Applied(index, output) => Ok(Reply::Applied { index, output }),
+            Queued::Other(Ok(Success::Readable { .. })) => match self.failure {
+                None => Ok(Reply::Read(&self.machine)),
+                Some(_) => Err(RequestError::NotLeader { leader: None }),
+            },
+            Queued::Other(outcome) => outcome.map(Reply::Done),
+        };
+        Some((id, reply))
+    }
+
+    /// The group.
+    pub const fn group(&self) -> GroupId {
+        self.group
+    }
+
+    /// This replica's state, which may lag behind the leader's.
+    pub const fn state(&self) -> &M {
+        &self.machine
+    }
+
+    /// The last record with entries, or the snapshot, that the state contains.
+    pub const fn applied(&self) -> Index {
+        self.applied
+    }
+
+    /// The error of a snapshot that the state machine could not restore.
+    ///
+    /// The adapter has then paused the group: the replica still votes and stores records, but
+    /// neither applies them nor leads until its node restarts.
+    pub const fn failure(&self) -> Option<&RestoreError> {
+        self.failure.as_ref()
+    }
+
+    fn apply(&mut self, index: Index, entries: &[Bytes]) {
+        for (position, entry) in entries.iter().enumerate() {
+            let reply = match self.failure {
+                None => Queued::Applied(index, self.machine.apply(index, entry)),
+                Some(_) => Queued::Other(Err(RequestError::Unknown)),
+            };
+            if let Some(id) = self.committed.remove(&(index, position)) {
+                self.replies.push_back((id, reply));
+            }
+        }
+        self.report_applied(index);
+    }
+
+    fn restore(&mut self, index: Index, offset: u64, part: &[u8], last: bool) {
+        if self.failure.is_some() {
+            return;
+        }
+        if offset == 0 {
+            self.incoming.clear();
+        }
+        self.incoming.extend_from_slice(part);
+        let restored = self.machine.restore_part(&mut self.incoming, offset == 0, last);
+        if last || restored.is_err() {
+            self.incoming = Vec::new();
+        }
+        match restored {
+            Ok(()) if last => self.report_applied(index),
+            Ok(()) => {
+                let through = offset.saturating_add(part.len() as u64);
+                self.send(StateMachineEvent::TookPart { index, through });
+            }
+            Err(error) => {
+                self.failure = Some(error);
+                self.send(StateMachineEvent::Paused);
+            }
+        }
+    }
+
+    fn report_applied(&mut self, through: Index) {
+        if self.failure.is_some() {
+            return;
+        }
+        self.applied = through;
+        self.writer.applied(through);
+        if let Some(Event::Applied { .. }) = self.events.back() {
+            self.events.pop_back();
+        }
+        self.events.push_back(Event::Applied { group: self.group, through });
+    }
+
+    fn send(&mut self, says: StateMachineEvent) {
+        self.events.push_back(Event::Machine { group: self.group, says });
+    }
+}
