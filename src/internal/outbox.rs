@@ -228,6 +228,12 @@ impl Outbox {
         self.push(Command::Report { group: Some(group), report });
     }
 
+    /// An id that no command has.
+    pub(crate) fn unused_load(&mut self) -> LoadId {
+        self.last_load = self.last_load.next();
+        self.last_load
+    }
+
     fn next_load(&mut self, group: GroupId) -> LoadId {
         self.last_load = self.last_load.next();
         self.loads.insert(self.last_load, group);

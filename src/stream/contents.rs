@@ -106,8 +106,8 @@ impl Contents {
     }
 
     /// Clears everything derived from the messages, before they are read again.
-    pub(super) fn forget_messages(&mut self, key: u64) {
-        self.index = StreamIndex::new(key);
+    pub(super) fn forget_messages(&mut self) {
+        self.index.reset();
         self.dedupe.clear();
         self.lifetimes.clear();
         self.schedules.clear();

@@ -23,7 +23,7 @@
 //! * Recovery: `restore` rebuilds the index from the store, `catchup` fetches a snapshot's
 //!   messages, `repair` fetches lost or wrong ones, `scrub` finds replicas that differ, and `space`
 //!   applies the storage limit to fetched messages.
-//! * Helpers: `duration`, `read`, `state` and `invariants`.
+//! * Helpers: `duration`, `fetch`, `read`, `state` and `invariants`.
 
 pub mod catchup;
 pub mod dedupe;
@@ -32,6 +32,7 @@ pub mod index;
 mod apply;
 mod contents;
 mod duration;
+mod fetch;
 mod invariants;
 mod peer_completeness;
 mod publish;
@@ -79,6 +80,7 @@ use restore::Restore;
 use scrub::ScrubState;
 
 pub use crate::internal::open_batches::OpenBatches;
+pub(crate) use fetch::{Fetched, Reader};
 pub use publish::Proposal;
 pub(crate) use reconfigure::check_described;
 pub use scrub::{Compared, Difference};

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use super::Stream;
+use super::fetch::Fetches;
 use super::publish::refusal;
 use crate::command::{Answer, Message};
 use crate::context::Context;
@@ -19,7 +20,10 @@ const MAX_PENDING_READS: usize = 1024;
 
 /// The reads that wait for the store.
 #[derive(Debug, Default)]
-pub(super) struct Reads(BTreeMap<LoadId, RequestId>);
+pub(super) struct Reads {
+    requests: BTreeMap<LoadId, RequestId>,
+    pub(super) fetches: Fetches,
+}
 
 impl Stream {
     /// Reads from `first` on, up to `max` messages and `bytes` bytes, but at least one message if
@@ -61,13 +65,13 @@ impl Stream {
         if self.is_not_readable() {
             return self.answer_nothing(context, request);
         }
-        if self.reads.0.len() >= MAX_PENDING_READS {
+        if self.reads.requests.len() >= MAX_PENDING_READS {
             let answer = refusal(&self.acks, &ApiError::INSUFFICIENT_RESOURCES);
             return context.out.answer(request, answer);
         }
         let max = max.min(context.limits.read_messages);
         let load = context.out.read(self.group, range, max, bytes.min(context.limits.load));
-        self.reads.0.insert(load, request);
+        self.reads.requests.insert(load, request);
     }
 
     const fn is_not_readable(&self) -> bool {
@@ -92,8 +96,10 @@ impl Stream {
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) {
-        let Some(request) = self.reads.0.remove(&load) else { return };
-        let messages = messages.iter().map(|stored| message(stored, context.limits));
+        let Some(request) = self.reads.requests.remove(&load) else {
+            return self.fetch_read(context, load, messages, next);
+        };
+        let messages = messages.iter().map(|stored| decode(stored, context.limits));
         let answer = match messages.collect() {
             Ok(messages) => Answer::Messages { messages, next },
             Err(error) => {
@@ -106,7 +112,8 @@ impl Stream {
 
     /// Fails all pending reads.
     pub(super) fn close_reads(&mut self, context: &mut Context<'_>) {
-        for request in core::mem::take(&mut self.reads.0).into_values() {
+        self.reads.fetches.close();
+        for request in core::mem::take(&mut self.reads.requests).into_values() {
             let answer = refusal(&self.acks, &ApiError::CLUSTER_NOT_AVAIL);
             context.out.answer(request, answer);
         }
@@ -119,14 +126,16 @@ impl Stream {
         load: LoadId,
         why: &str,
     ) {
-        let Some(request) = self.reads.0.remove(&load) else { return };
+        let Some(request) = self.reads.requests.remove(&load) else {
+            return self.reads.fetches.read_failed(load, why);
+        };
         let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
         context.out.answer(request, refusal(&self.acks, &error));
     }
 }
 
 /// Decodes a stored message for a client.
-fn message(stored: &StoredMessage, limits: &Limits) -> Result<Message, WireError> {
+pub(super) fn decode(stored: &StoredMessage, limits: &Limits) -> Result<Message, WireError> {
     let message = StreamMessage::decode(&stored.record, limits)?;
     Ok(Message {
         sequence: stored.sequence,

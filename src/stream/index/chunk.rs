@@ -6,6 +6,8 @@
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use super::rows::{Column, Row, Rows, Values};
+
 /// The number of sequences in a chunk.
 pub(super) const CHUNK: u64 = 2048;
 /// [`CHUNK`] as a `usize`.
@@ -13,249 +15,169 @@ const LENGTH: usize = CHUNK as usize;
 /// A bit for each sequence of a chunk.
 pub(in crate::stream) type Bits = [u64; LENGTH / 64];
 
-/// The metadata of one message: 24 bytes.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Slot {
-    /// The message's timestamp, in nanoseconds since the epoch.
-    pub(super) timestamp: i64,
-    /// Its subject's number.
-    pub(super) subject: u32,
-    /// The message's size in bytes, or zero for an empty slot.
-    pub(super) size: u32,
-    /// The distance to the subject's previous message, or zero if there is none.
-    pub(super) before: u32,
-    /// The distance to the subject's next message, or zero if there is none.
-    pub(super) after: u32,
-}
-
-impl Slot {
-    const NONE: Self = Self { timestamp: 0, subject: 0, size: 0, before: 0, after: 0 };
-}
-
-/// One chunk, in dense or sparse form.
+/// One chunk.
 #[derive(Debug)]
-pub(super) enum Chunk {
-    /// A slot for each sequence from the first message on.
-    Dense(Dense),
-    /// Only the existing messages, by offset.
-    Sparse(Vec<(u16, Slot)>),
+pub(super) struct Chunk {
+    rows: Rows,
+    layout: Layout,
+}
+
+/// The relation between a chunk's offsets and its rows.
+#[derive(Debug)]
+enum Layout {
+    /// A row for each sequence from `start` on. `holes` has a bit for each row without a message,
+    /// and is `None` while there is no such row.
+    Dense { start: usize, holes: Option<Box<Bits>>, holes_set: usize },
+    /// A row for each of these offsets.
+    Sparse(Vec<u16>),
 }
 
 impl Chunk {
+    /// Creates an empty chunk whose next message has this offset.
+    pub(super) fn new(start: usize) -> Self {
+        Self { rows: Rows::default(), layout: Layout::Dense { start, holes: None, holes_set: 0 } }
+    }
+
     /// The number of messages.
     pub(super) fn live(&self) -> usize {
-        match self {
-            Self::Dense(dense) => dense.live(),
-            Self::Sparse(messages) => messages.len(),
+        match &self.layout {
+            Layout::Dense { holes_set, .. } => self.rows.len() - holes_set,
+            Layout::Sparse(offsets) => offsets.len(),
         }
     }
 
-    pub(super) fn get(&self, offset: usize) -> Option<&Slot> {
-        match self {
-            Self::Dense(dense) => dense.get(offset),
-            Self::Sparse(messages) => {
-                let found =
-                    messages.binary_search_by_key(&offset, |(at, _)| usize::from(*at)).ok()?;
-                messages.get(found).map(|(_, slot)| slot)
+    /// Appends a message to a chunk that is not sealed.
+    pub(super) fn push(&mut self, values: Values) {
+        self.rows.push(values);
+    }
+
+    /// Extends a chunk that is not sealed, so that its next message has the offset `end`.
+    pub(super) fn skip_to(&mut self, end: usize) {
+        let Layout::Dense { start, holes, holes_set } = &mut self.layout else { return };
+        if self.rows.len() == 0 {
+            *start = end;
+            return;
+        }
+        let skipped = *start + self.rows.len()..end;
+        *holes_set += skipped.len();
+        self.rows.grow(skipped.len());
+        skipped.for_each(|at| set(holes.get_or_insert_default(), at));
+    }
+
+    fn row_number(&self, offset: usize) -> Option<usize> {
+        match &self.layout {
+            Layout::Dense { start, holes, .. } => {
+                let word = holes.as_ref().and_then(|holes| holes.get(offset / 64));
+                let hole = word.is_some_and(|word| word >> (offset % 64) & 1 == 1);
+                offset.checked_sub(*start).filter(|number| !hole && *number < self.rows.len())
             }
+            Layout::Sparse(offsets) => offsets.binary_search(&(offset as u16)).ok(),
         }
     }
 
-    pub(super) fn get_mut(&mut self, offset: usize) -> Option<&mut Slot> {
-        match self {
-            Self::Dense(dense) => dense.get_mut(offset),
-            Self::Sparse(messages) => {
-                let found =
-                    messages.binary_search_by_key(&offset, |(at, _)| usize::from(*at)).ok()?;
-                messages.get_mut(found).map(|(_, slot)| slot)
-            }
+    pub(super) fn get(&self, offset: usize) -> Option<Row<'_>> {
+        self.rows.get(self.row_number(offset)?)
+    }
+
+    pub(super) fn set(&mut self, offset: usize, column: Column, value: u64) {
+        if let Some(number) = self.row_number(offset) {
+            self.rows.set(number, column, value);
         }
     }
 
     /// Releases spare memory, once no more messages will be added.
     pub(super) fn seal(&mut self) {
-        let Self::Dense(dense) = self else { return };
-        if dense.is_sparse() {
-            *self = Self::Sparse(dense.messages());
-        } else {
-            dense.slots.shrink_to_fit();
+        if self.is_mostly_holes() {
+            let (mut rows, mut offsets) = (Rows::default(), Vec::with_capacity(self.live()));
+            for (offset, row) in self.oldest_first(0) {
+                rows.push(row.values());
+                // Offsets end at 2,047.
+                offsets.push(offset as u16);
+            }
+            *self = Self { rows, layout: Layout::Sparse(offsets) };
         }
+        self.rows.shrink();
     }
 
-    /// Removes a message and returns its slot, if it existed.
-    pub(super) fn remove(&mut self, offset: usize) -> Option<Slot> {
-        match self {
-            Self::Dense(dense) => {
-                let removed = dense.remove(offset)?;
-                if dense.is_sparse() {
-                    *self = Self::Sparse(dense.messages());
-                }
-                Some(removed)
+    /// Removes a message, if it exists.
+    pub(super) fn remove(&mut self, offset: usize) {
+        let Some(number) = self.row_number(offset) else { return };
+        match &mut self.layout {
+            Layout::Dense { holes, holes_set, .. } => {
+                set(holes.get_or_insert_default(), offset);
+                *holes_set += 1;
             }
-            Self::Sparse(messages) => {
-                let found =
-                    messages.binary_search_by_key(&offset, |(at, _)| usize::from(*at)).ok()?;
-                let (_, removed) = messages.remove(found);
-                if messages.len() * 4 <= messages.capacity() {
-                    messages.shrink_to(messages.len() * 2);
+            Layout::Sparse(offsets) => {
+                self.rows.remove(number);
+                offsets.remove(number);
+                if offsets.len() * 2 <= offsets.capacity() {
+                    offsets.shrink_to_fit();
                 }
-                Some(removed)
             }
         }
     }
 
     /// The first message at or after the offset.
     pub(super) fn at_or_after(&self, offset: usize) -> Option<usize> {
-        match self {
-            Self::Dense(dense) => dense.at_or_after(offset),
-            Self::Sparse(messages) => {
-                let from = messages.partition_point(|(at, _)| usize::from(*at) < offset);
-                messages.get(from).map(|(at, _)| usize::from(*at))
+        match &self.layout {
+            Layout::Dense { start, holes, .. } => {
+                let mut found = offset.max(*start);
+                if let Some(holes) = holes {
+                    let mut word = found / 64;
+                    let mut messages = !*holes.get(word)? & (u64::MAX << (found % 64));
+                    while messages == 0 {
+                        word += 1;
+                        messages = !*holes.get(word)?;
+                    }
+                    found = word * 64 + messages.trailing_zeros() as usize;
+                }
+                (found < start + self.rows.len()).then_some(found)
+            }
+            Layout::Sparse(offsets) => {
+                let from = offsets.partition_point(|at| usize::from(*at) < offset);
+                offsets.get(from).copied().map(usize::from)
             }
         }
+    }
+
+    /// The messages from an offset on, with their offsets.
+    pub(super) fn oldest_first(&self, from: usize) -> impl Iterator<Item = (usize, Row<'_>)> {
+        core::iter::successors(self.at_or_after(from), |at| self.at_or_after(at + 1))
+            .filter_map(|at| Some((at, self.get(at)?)))
     }
 
     /// The messages with their offsets, newest first.
-    pub(super) fn newest_first(&self) -> impl Iterator<Item = (usize, &Slot)> {
-        let (dense, sparse) = match self {
-            Self::Dense(dense) => (Some(dense), &[][..]),
-            Self::Sparse(messages) => (None, messages.as_slice()),
-        };
-        let dense = dense.into_iter().flat_map(Dense::newest_first);
-        dense.chain(sparse.iter().rev().map(|(at, slot)| (usize::from(*at), slot)))
-    }
-
-    /// The offset of the message that has `later` messages after it in the chunk.
-    pub(super) fn nth_last(&self, later: usize) -> Option<usize> {
-        match self {
-            Self::Dense(dense) => dense.nth_last(later),
-            Self::Sparse(messages) => {
-                let at = messages.len().checked_sub(later + 1)?;
-                messages.get(at).map(|(at, _)| usize::from(*at))
-            }
-        }
+    pub(super) fn newest_first(&self) -> impl Iterator<Item = (usize, Row<'_>)> {
+        (0..self.rows.len()).rev().filter_map(|number| {
+            let offset = match &self.layout {
+                Layout::Dense { start, .. } => start + number,
+                Layout::Sparse(offsets) => usize::from(*offsets.get(number)?),
+            };
+            Some((offset, self.get(offset)?))
+        })
     }
 
     /// A set bit for each sequence with a message.
     pub(super) fn bits(&self) -> Bits {
-        match self {
-            Self::Dense(dense) => dense.bits(),
-            Self::Sparse(messages) => {
-                let mut bits = [0; _];
-                for (at, _) in messages {
-                    set(&mut bits, usize::from(*at));
+        match &self.layout {
+            Layout::Dense { start, holes, .. } => {
+                let mut bits = ones(*start, start + self.rows.len());
+                for (bits, holes) in bits.iter_mut().zip(holes.iter().flat_map(|it| it.iter())) {
+                    *bits &= !holes;
                 }
+                bits
+            }
+            Layout::Sparse(offsets) => {
+                let mut bits = [0; _];
+                offsets.iter().for_each(|at| set(&mut bits, usize::from(*at)));
                 bits
             }
         }
     }
-}
 
-/// A slot for each sequence from `start` to the last one added.
-#[derive(Debug, Default)]
-pub(super) struct Dense {
-    start: usize,
-    slots: Vec<Slot>,
-    /// A set bit for each empty slot. `None` while no slot is empty.
-    holes: Option<Box<Bits>>,
-    holes_set: usize,
-}
-
-impl Dense {
-    /// Creates an empty chunk whose next message has this offset.
-    pub(super) const fn new(start: usize) -> Self {
-        Self { start, slots: Vec::new(), holes: None, holes_set: 0 }
-    }
-
-    pub(super) fn live(&self) -> usize {
-        self.slots.len() - self.holes_set
-    }
-
-    /// Whether so few messages are left that the sparse form is smaller.
-    fn is_sparse(&self) -> bool {
-        self.live() * 4 <= self.slots.len()
-    }
-
-    /// The offset of the next message.
-    pub(super) fn end(&self) -> usize {
-        self.start + self.slots.len()
-    }
-
-    pub(super) fn push(&mut self, slot: Slot) {
-        self.slots.push(slot);
-    }
-
-    /// Adds slots without a message.
-    pub(super) fn push_holes(&mut self, count: usize) {
-        let holes = self.holes.get_or_insert_with(|| Box::new([0; _]));
-        let first = self.start + self.slots.len();
-        for at in first..first + count {
-            set(holes, at);
-        }
-        self.holes_set += count;
-        self.slots.resize(self.slots.len() + count, Slot::NONE);
-    }
-
-    fn get(&self, offset: usize) -> Option<&Slot> {
-        self.slots.get(offset.checked_sub(self.start)?).filter(|slot| slot.size > 0)
-    }
-
-    fn get_mut(&mut self, offset: usize) -> Option<&mut Slot> {
-        self.slots.get_mut(offset.checked_sub(self.start)?).filter(|slot| slot.size > 0)
-    }
-
-    pub(super) fn remove(&mut self, offset: usize) -> Option<Slot> {
-        let slot = self.get_mut(offset)?;
-        let removed = core::mem::replace(slot, Slot::NONE);
-        set(self.holes.get_or_insert_with(|| Box::new([0; _])), offset);
-        self.holes_set += 1;
-        Some(removed)
-    }
-
-    fn at_or_after(&self, offset: usize) -> Option<usize> {
-        let offset = offset.max(self.start);
-        let end = self.start + self.slots.len();
-        if offset >= end {
-            return None;
-        }
-        let Some(holes) = &self.holes else { return Some(offset) };
-        let mut word = offset / 64;
-        let mut messages = !*holes.get(word)? & (u64::MAX << (offset % 64));
-        while messages == 0 {
-            word += 1;
-            messages = !*holes.get(word)?;
-        }
-        Some(word * 64 + messages.trailing_zeros() as usize).filter(|found| *found < end)
-    }
-
-    fn newest_first(&self) -> impl Iterator<Item = (usize, &Slot)> {
-        let slots = self.slots.iter().enumerate().rev().filter(|(_, slot)| slot.size > 0);
-        slots.map(|(at, slot)| (self.start + at, slot))
-    }
-
-    fn nth_last(&self, later: usize) -> Option<usize> {
-        self.newest_first().nth(later).map(|(at, _)| at)
-    }
-
-    fn bits(&self) -> Bits {
-        let mut bits = ones(self.start, self.start + self.slots.len());
-        if let Some(holes) = &self.holes {
-            for (bits, holes) in bits.iter_mut().zip(holes.iter()) {
-                *bits &= !holes;
-            }
-        }
-        bits
-    }
-
-    fn messages(&self) -> Vec<(u16, Slot)> {
-        let mut messages = Vec::with_capacity(self.live());
-        for (at, slot) in self.slots.iter().enumerate() {
-            if slot.size > 0 {
-                // Offsets end at 2,047.
-                messages.push(((self.start + at) as u16, *slot));
-            }
-        }
-        messages
+    /// Whether so few messages are left that [`seal`](Self::seal) would free most of the rows.
+    pub(super) fn is_mostly_holes(&self) -> bool {
+        self.live() * 4 <= self.rows.len()
     }
 }
 
@@ -282,61 +204,44 @@ pub(super) fn ones(from: usize, to: usize) -> Bits {
 mod tests {
     use super::*;
 
-    fn slot(size: u32) -> Slot {
-        Slot { size, ..Slot::NONE }
+    fn sizes(chunk: &Chunk) -> Vec<(usize, u64)> {
+        let sizes: Vec<_> =
+            chunk.oldest_first(0).map(|(at, row)| (at, row.get(Column::Size))).collect();
+        assert!(chunk.newest_first().map(|(at, _)| at).eq(sizes.iter().rev().map(|(at, _)| *at)));
+        sizes
     }
 
     #[test]
-    fn a_slot_takes_24_bytes() {
-        assert_eq!(size_of::<Slot>(), 24);
-    }
-
-    #[test]
-    fn a_chunk_stays_the_same_when_it_turns_sparse() {
-        let mut dense = Dense::new(10);
-        for size in 1..=100 {
-            dense.push(slot(size));
+    fn a_busy_stream_takes_at_most_ten_bytes_per_message() {
+        // 100,000 messages a second, of varying sizes, on 100 subjects.
+        let mut chunk = Chunk::new(0);
+        for at in 0..CHUNK {
+            chunk.push([1_800_000_000_000_000_000 + at * 10_000, at % 100, 300 + at % 500, 100, 0]);
+            chunk.set(at.saturating_sub(100) as usize, Column::After, 100);
         }
-        dense.push_holes(28);
-        assert_eq!((dense.live(), dense.end()), (100, 138));
-        let mut chunk = Chunk::Dense(dense);
-        for at in 0..80 {
-            assert_eq!(chunk.remove(10 + at).map(|slot| slot.size), Some(at as u32 + 1));
-            assert!(chunk.remove(10 + at).is_none() && chunk.get(10 + at).is_none());
-            assert_eq!(chunk.at_or_after(0), Some(11 + at));
-        }
-        assert!(matches!(chunk, Chunk::Sparse(_)));
-        assert_eq!(chunk.live(), 20);
-        assert_eq!(chunk.get_mut(95).map(|slot| slot.size), Some(86));
-        assert_eq!((chunk.nth_last(0), chunk.nth_last(19)), (Some(109), Some(90)));
-        assert_eq!((chunk.nth_last(20), chunk.at_or_after(110)), (None, None));
-        assert_eq!(chunk.bits(), ones(90, 110));
-    }
-
-    #[test]
-    fn a_chunk_that_grew_by_holes_keeps_only_its_messages() {
-        let mut dense = Dense::new(0);
-        for size in 1..=512 {
-            dense.push(slot(size));
-            dense.push_holes(3);
-        }
-        let mut chunk = Chunk::Dense(dense);
-        let before: Vec<_> = (0..LENGTH).map(|at| chunk.get(at).map(|slot| slot.size)).collect();
         chunk.seal();
-        let Chunk::Sparse(messages) = &chunk else { panic!("{chunk:?}") };
-        assert_eq!((messages.len(), messages.capacity()), (512, 512));
-        let after: Vec<_> = (0..LENGTH).map(|at| chunk.get(at).map(|slot| slot.size)).collect();
-        assert_eq!(before, after);
+        let bytes = chunk.rows.capacity() + size_of::<Chunk>();
+        assert!(bytes <= 10 * LENGTH, "{bytes} bytes");
     }
 
     #[test]
-    fn holes_are_passed_over() {
-        let mut dense = Dense::new(0);
-        dense.push(slot(1));
-        dense.push_holes(200);
-        dense.push(slot(2));
-        assert_eq!((dense.at_or_after(1), dense.at_or_after(202)), (Some(201), None));
-        assert_eq!((dense.nth_last(0), dense.nth_last(1)), (Some(201), Some(0)));
+    fn a_chunk_keeps_its_messages_when_it_becomes_sparse() {
+        let mut chunk = Chunk::new(10);
+        for size in 1..=100 {
+            chunk.push([0, 0, size, 0, 0]);
+        }
+        chunk.skip_to(338);
+        chunk.push([0, 0, 7, 0, 0]);
+        (10..90).for_each(|at| chunk.remove(at));
+        let mut wanted: Vec<_> = (90..110).zip(81..).chain([(338, 7)]).collect();
+        assert_eq!(sizes(&chunk), wanted);
+        let bits = chunk.bits();
+        chunk.seal();
+        assert_eq!((chunk.rows.len(), chunk.bits(), sizes(&chunk)), (21, bits, wanted.clone()));
+        chunk.remove(91);
+        wanted.remove(1);
+        assert_eq!((chunk.live(), sizes(&chunk)), (20, wanted));
+        assert_eq!((chunk.at_or_after(110), chunk.at_or_after(339)), (Some(338), None));
     }
 
     #[test]

@@ -1,23 +1,30 @@
 //! The in-memory index of a stream's messages: sequences, timestamps, sizes, subjects and deletes.
 //!
-//! It takes 24 bytes per message and one entry per subject. Messages are only appended, but may be
+//! It takes about 5 to 15 bytes per message, and one entry per subject. Messages are only appended, but may be
 //! removed anywhere. Runs of deleted sequences cost nothing, whatever their length. All counts are
 //! maintained incrementally.
 
 mod chunk;
+mod cursor;
+mod query;
+mod removals;
+mod rows;
 mod subjects;
+mod tokens;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 pub(super) use self::chunk::Bits;
-use self::chunk::{CHUNK, Chunk, Dense, Slot, ones};
-use self::subjects::{Subjects, is_wild};
+use self::chunk::{CHUNK, Chunk, ones};
+pub(crate) use self::cursor::Cursor;
+pub(crate) use self::query::Filters;
+pub(crate) use self::removals::Version;
+use self::removals::{Removal, Removals};
+use self::rows::{Column, Row};
+use self::subjects::Subjects;
 use crate::ids::Sequence;
 use crate::wire::StorageType;
-
-/// Marks a distance that is too large for its slot, and is kept in a separate map.
-const FAR: u32 = u32::MAX;
 
 /// The index of one stream.
 #[derive(Debug)]
@@ -32,10 +39,7 @@ pub struct StreamIndex {
     messages: u64,
     bytes: u64,
     subjects: Subjects,
-    /// Distances of [`FAR`] or more to the previous or next message of the same subject, by
-    /// sequence.
-    far_before: BTreeMap<u64, u64>,
-    far_after: BTreeMap<u64, u64>,
+    removals: Removals,
 }
 
 /// The metadata of one message.
@@ -147,15 +151,14 @@ impl StreamIndex {
     pub fn new(key: u64) -> Self {
         Self {
             sealed: BTreeMap::new(),
-            tail: Chunk::Dense(Dense::new(1)),
+            tail: Chunk::new(1),
             tail_number: 0,
             first: 0,
             last: 0,
             messages: 0,
             bytes: 0,
             subjects: Subjects::new(key),
-            far_before: BTreeMap::new(),
-            far_after: BTreeMap::new(),
+            removals: Removals::new(key),
         }
     }
 
@@ -193,47 +196,32 @@ impl StreamIndex {
 
     /// The metadata of a message.
     pub fn get(&self, sequence: Sequence) -> Option<IndexedMessage> {
-        let slot = self.slot(sequence.get())?;
-        Some(IndexedMessage { timestamp: slot.timestamp, size: slot.size })
+        let row = self.slot(sequence.get())?;
+        let (timestamp, size) = (row.get(Column::Timestamp), row.get(Column::Size));
+        Some(IndexedMessage { timestamp: timestamp.cast_signed(), size: size as u32 })
     }
 
-    /// The newest message that matches a filter. A literal filter takes one lookup. A wildcard
-    /// tests few subjects if the match is among the stream's newest messages.
-    pub fn last_of(&self, filter: &[u8]) -> Option<Sequence> {
-        if !is_wild(filter) {
-            let number = self.subjects.find(filter)?;
-            return self.subjects.get(number).map(|subject| subject.last);
-        }
-        self.newest_of(|subject| crate::subject::matches(filter, subject))
+    /// The messages from a sequence on, each with its subject's number.
+    fn oldest_first(&self, from: u64) -> impl Iterator<Item = (u64, u32)> {
+        let (first, offset) = place(from);
+        let tail = (self.tail_number >= first).then_some((&self.tail_number, &self.tail));
+        self.sealed.range(first..).chain(tail).flat_map(move |(number, chunk)| {
+            let rows = chunk.oldest_first(if *number == first { offset } else { 0 });
+            rows.map(move |(at, row)| (number * CHUNK + at as u64, row.subject()))
+        })
     }
 
-    /// The newest message whose subject satisfies `takes`. Tests no subject twice, and visits no
-    /// more messages than there are subjects.
-    fn newest_of(&self, mut takes: impl FnMut(&[u8]) -> bool) -> Option<Sequence> {
-        let mut seen = Sequence::MAX;
-        for (sequence, slot) in self.newest_first().take(self.subjects.len()) {
-            seen = sequence;
-            // Only a subject's newest message matters.
-            let subject = self.subjects.get(slot.subject).filter(|_| slot.after == 0);
-            if subject.is_some_and(|subject| takes(subject.text())) {
-                return Some(sequence);
-            }
-        }
-        let others = self.subjects.all().filter(|subject| subject.last < seen);
-        others.filter(|subject| takes(subject.text())).map(|subject| subject.last).max()
-    }
-
-    fn newest_first(&self) -> impl Iterator<Item = (Sequence, &Slot)> {
+    fn newest_first(&self) -> impl Iterator<Item = (Sequence, u32)> {
         let tail = core::iter::once((&self.tail_number, &self.tail));
         tail.chain(self.sealed.iter().rev()).flat_map(|(number, chunk)| {
             let sequence = move |at: usize| Sequence::new(number * CHUNK + at as u64);
-            chunk.newest_first().map(move |(at, slot)| (sequence(at), slot))
+            chunk.newest_first().map(move |(at, row)| (sequence(at), row.subject()))
         })
     }
 
     /// A message's subject, and the number of messages on that subject.
     pub fn subject_of(&self, sequence: Sequence) -> Option<(&[u8], u64)> {
-        let subject = self.subjects.get(self.slot(sequence.get())?.subject)?;
+        let subject = self.subjects.get(self.slot(sequence.get())?.subject())?;
         Some((subject.text(), subject.messages))
     }
 
@@ -245,7 +233,7 @@ impl StreamIndex {
 
     /// The oldest message of this message's subject, if the subject has more than `max`.
     pub fn oldest_beyond(&self, sequence: Sequence, max: u64) -> Option<Sequence> {
-        let subject = self.subjects.get(self.slot(sequence.get())?.subject)?;
+        let subject = self.subjects.get(self.slot(sequence.get())?.subject())?;
         (subject.messages > max).then_some(subject.first)
     }
 
@@ -319,10 +307,7 @@ impl StreamIndex {
         self.grow_to(sequence);
         let number = self.subjects.intern(subject);
         let before = self.link_after(number, sequence);
-        let slot = Slot { timestamp: time, subject: number, size, before, after: 0 };
-        if let Chunk::Dense(dense) = &mut self.tail {
-            dense.push(slot);
-        }
+        self.tail.push([time.cast_unsigned(), number.into(), size.into(), before, 0]);
         if self.messages == 0 {
             self.first = sequence;
         }
@@ -344,11 +329,7 @@ impl StreamIndex {
             self.sealed.clear();
             self.start_tail(last.saturating_add(1));
         } else if number == self.tail_number {
-            if let Chunk::Dense(dense) = &mut self.tail {
-                // The tail ends after the last sequence, or starts there if that one ended its
-                // chunk.
-                dense.push_holes(offset + 1 - dense.end());
-            }
+            self.tail.skip_to(offset + 1);
         } else {
             self.seal_tail(last.saturating_add(1));
         }
@@ -387,12 +368,18 @@ impl StreamIndex {
         before - self.messages
     }
 
+    /// Returns to the state of a stream that never had a message.
+    pub(super) fn reset(&mut self) {
+        self.last = 0;
+        self.clear();
+        self.first = 0;
+    }
+
     /// Removes every message.
     pub fn clear(&mut self) {
         self.sealed.clear();
         self.subjects.clear();
-        self.far_before.clear();
-        self.far_after.clear();
+        self.removals.lose_track();
         self.messages = 0;
         self.bytes = 0;
         self.first = self.last.saturating_add(1);
@@ -414,7 +401,7 @@ impl StreamIndex {
             let live = chunk.live() as u64;
             if later < live {
                 // A chunk has at most 2,048 messages.
-                let found = chunk.nth_last(later as usize)?;
+                let (found, _) = chunk.newest_first().nth(later as usize)?;
                 return Some(Sequence::new(number * CHUNK + found as u64));
             }
             later -= live;
@@ -435,7 +422,7 @@ impl StreamIndex {
     /// except the newest `keep` of them. The cost grows with the number of matches.
     pub fn remove_matching(&mut self, filter: &[u8], before: Sequence, keep: u64) -> Ranges {
         let mut sequences = Vec::new();
-        for (_, subject) in self.subjects.matching(filter) {
+        for subject in self.subjects_matching(filter) {
             let mut next = Some(subject.first.get());
             while let Some(sequence) = next {
                 if before > Sequence::ZERO && sequence >= before.get() {
@@ -455,7 +442,7 @@ impl StreamIndex {
     /// the number of subjects and removed messages.
     pub fn remove_beyond(&mut self, max: u64) -> Ranges {
         let mut sequences = Vec::new();
-        for (_, subject) in self.subjects.matching(b">") {
+        for subject in self.subjects.all() {
             let mut next = Some(subject.first.get());
             for _ in max..subject.messages {
                 let Some(sequence) = next else { break };
@@ -554,17 +541,18 @@ impl StreamIndex {
         if number == self.tail_number { Some(&self.tail) } else { self.sealed.get(&number) }
     }
 
-    fn slot(&self, sequence: u64) -> Option<&Slot> {
+    fn slot(&self, sequence: u64) -> Option<Row<'_>> {
+        self.subjects.step();
         let (number, offset) = place(sequence);
         self.chunk(number)?.get(offset)
     }
 
-    fn slot_mut(&mut self, sequence: u64) -> Option<&mut Slot> {
+    /// Sets the distance from a message to a neighbour on its subject.
+    fn link(&mut self, sequence: u64, column: Column, neighbour: Option<u64>) {
         let (number, offset) = place(sequence);
-        if number == self.tail_number {
-            self.tail.get_mut(offset)
-        } else {
-            self.sealed.get_mut(&number)?.get_mut(offset)
+        let tail = (number == self.tail_number).then_some(&mut self.tail);
+        if let Some(chunk) = tail.or_else(|| self.sealed.get_mut(&number)) {
+            chunk.set(offset, column, neighbour.map_or(0, |other| other.abs_diff(sequence)));
         }
     }
 
@@ -577,7 +565,7 @@ impl StreamIndex {
 
     fn seal_tail(&mut self, next: u64) {
         let (number, offset) = place(next);
-        let mut tail = core::mem::replace(&mut self.tail, Chunk::Dense(Dense::new(offset)));
+        let mut tail = core::mem::replace(&mut self.tail, Chunk::new(offset));
         if tail.live() > 0 {
             tail.seal();
             self.sealed.insert(self.tail_number, tail);
@@ -587,12 +575,12 @@ impl StreamIndex {
 
     fn start_tail(&mut self, next: u64) {
         let (number, offset) = place(next);
-        self.tail = Chunk::Dense(Dense::new(offset));
+        self.tail = Chunk::new(offset);
         self.tail_number = number;
     }
 
     /// Links a message after its subject's newest, and returns the distance to that one.
-    fn link_after(&mut self, number: u32, sequence: u64) -> u32 {
+    fn link_after(&mut self, number: u32, sequence: u64) -> u64 {
         let Some(subject) = self.subjects.get_mut(number) else { return 0 };
         let newest = Sequence::new(sequence);
         subject.messages += 1;
@@ -601,86 +589,50 @@ impl StreamIndex {
             return 0;
         }
         let before = core::mem::replace(&mut subject.last, newest).get();
-        self.set_after(before, Some(sequence));
-        self.far_or(sequence, sequence - before, true)
-    }
-
-    /// Encodes a distance for a slot, storing it separately if it is too large.
-    fn far_or(&mut self, sequence: u64, distance: u64, before: bool) -> u32 {
-        let far = if before { &mut self.far_before } else { &mut self.far_after };
-        match u32::try_from(distance) {
-            Ok(near) if near != FAR => near,
-            _ => {
-                far.insert(sequence, distance);
-                FAR
-            }
-        }
+        self.link(before, Column::After, Some(sequence));
+        sequence - before
     }
 
     fn before(&self, sequence: u64) -> Option<u64> {
-        match self.slot(sequence)?.before {
-            0 => None,
-            FAR => Some(sequence - self.far_before.get(&sequence)?),
-            near => Some(sequence - u64::from(near)),
-        }
+        let distance = self.slot(sequence)?.get(Column::Before);
+        (distance > 0).then(|| sequence - distance)
     }
 
     fn after(&self, sequence: u64) -> Option<u64> {
-        match self.slot(sequence)?.after {
-            0 => None,
-            FAR => Some(sequence + self.far_after.get(&sequence)?),
-            near => Some(sequence + u64::from(near)),
-        }
-    }
-
-    fn set_before(&mut self, sequence: u64, before: Option<u64>) {
-        self.far_before.remove(&sequence);
-        let kept = before.map_or(0, |before| self.far_or(sequence, sequence - before, true));
-        if let Some(slot) = self.slot_mut(sequence) {
-            slot.before = kept;
-        }
-    }
-
-    fn set_after(&mut self, sequence: u64, after: Option<u64>) {
-        self.far_after.remove(&sequence);
-        let kept = after.map_or(0, |after| self.far_or(sequence, after - sequence, false));
-        if let Some(slot) = self.slot_mut(sequence) {
-            slot.after = kept;
-        }
+        let distance = self.slot(sequence)?.get(Column::After);
+        (distance > 0).then(|| sequence + distance)
     }
 
     /// Removes a message from its chunk and its subject, without moving the first sequence.
     fn take(&mut self, sequence: u64) -> bool {
-        let Some(subject) = self.slot(sequence).map(|slot| slot.subject) else { return false };
-        self.unlink(sequence, subject);
+        let Some(row) = self.slot(sequence) else { return false };
+        let [_, subject, size, before, after] = row.values();
+        let before = (before > 0).then(|| sequence - before);
+        self.unlink(sequence, subject as u32, before, (after > 0).then(|| sequence + after));
         let (number, offset) = place(sequence);
-        let removed = if number == self.tail_number {
-            let Chunk::Dense(tail) = &mut self.tail else { return false };
+        if number == self.tail_number {
             // The tail grows, so it stays dense.
-            tail.remove(offset)
-        } else {
-            let Some(chunk) = self.sealed.get_mut(&number) else { return false };
-            let removed = chunk.remove(offset);
+            self.tail.remove(offset);
+        } else if let Some(chunk) = self.sealed.get_mut(&number) {
+            chunk.remove(offset);
             if chunk.live() == 0 {
                 self.sealed.remove(&number);
+            } else if chunk.is_mostly_holes() {
+                chunk.seal();
             }
-            removed
-        };
+        }
         self.messages -= 1;
-        self.bytes -= removed.map_or(0, |slot| u64::from(slot.size));
+        self.bytes -= size;
         true
     }
 
-    fn unlink(&mut self, sequence: u64, number: u32) {
-        let (before, after) = (self.before(sequence), self.after(sequence));
+    fn unlink(&mut self, sequence: u64, number: u32, before: Option<u64>, after: Option<u64>) {
         if let Some(before) = before {
-            self.set_after(before, after);
+            self.link(before, Column::After, after);
         }
         if let Some(after) = after {
-            self.set_before(after, before);
+            self.link(after, Column::Before, before);
         }
-        self.far_before.remove(&sequence);
-        self.far_after.remove(&sequence);
         let Some(subject) = self.subjects.get_mut(number) else { return };
         subject.messages -= 1;
         if before.is_none() {
@@ -689,9 +641,12 @@ impl StreamIndex {
         if after.is_none() {
             subject.last = Sequence::new(before.unwrap_or(0));
         }
-        if subject.messages == 0 {
+        let emptied = subject.messages == 0;
+        if emptied {
             self.subjects.forget(number);
         }
+        let (before, after) = (before.unwrap_or(0), after.unwrap_or(0));
+        self.record(Removal { sequence, before, after, subject: number, emptied });
     }
 
     /// Moves the first sequence to the first remaining message.
@@ -708,5 +663,7 @@ impl StreamIndex {
     }
 }
 
+#[cfg(test)]
+mod query_tests;
 #[cfg(test)]
 mod tests;

@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 use hashbrown::HashTable;
 use siphasher::sip::SipHasher13;
 
+use super::tokens::Tokens;
 use crate::ids::Sequence;
 
 /// Every subject that has a message.
@@ -18,6 +19,10 @@ pub(super) struct Subjects {
     numbers: HashTable<u32>,
     subjects: Vec<Subject>,
     free: Vec<u32>,
+    tokens: Tokens,
+    /// The number of subjects and messages that were looked at.
+    #[cfg(test)]
+    pub(super) steps: core::cell::Cell<u64>,
 }
 
 /// One subject.
@@ -46,11 +51,15 @@ pub(super) fn is_wild(filter: &[u8]) -> bool {
 impl Subjects {
     /// Creates an empty set that hashes with this key.
     pub(super) fn new(key: u64) -> Self {
+        let hasher = SipHasher13::new_with_keys(key, 0);
         Self {
-            hasher: SipHasher13::new_with_keys(key, 0),
+            hasher,
             numbers: HashTable::new(),
             subjects: Vec::new(),
             free: Vec::new(),
+            tokens: Tokens::new(hasher),
+            #[cfg(test)]
+            steps: core::cell::Cell::default(),
         }
     }
 
@@ -86,6 +95,7 @@ impl Subjects {
                 number
             }
         };
+        self.tokens.insert(text, number);
         let (hasher, subjects) = (self.hasher, &self.subjects);
         self.numbers.insert_unique(hash, number, |number| {
             subjects.get(*number as usize).map_or(0, |subject| hasher.hash(&subject.text))
@@ -94,6 +104,7 @@ impl Subjects {
     }
 
     pub(super) fn get(&self, number: u32) -> Option<&Subject> {
+        self.step();
         self.subjects.get(number as usize)
     }
 
@@ -101,14 +112,27 @@ impl Subjects {
         self.subjects.get_mut(number as usize)
     }
 
-    /// Forgets a subject without messages.
+    /// Counts one step of a query, for the tests of its cost.
+    pub(super) fn step(&self) {
+        #[cfg(test)]
+        self.steps.update(|steps| steps + 1);
+    }
+
+    /// Hides a subject without messages from lookups. Its number and text stay valid until
+    /// [`release`](Self::release).
     pub(super) fn forget(&mut self, number: u32) {
-        let Some(subject) = self.subjects.get_mut(number as usize) else { return };
-        let text = core::mem::take(subject).text;
-        if let Ok(entry) =
-            self.numbers.find_entry(self.hasher.hash(&text), |found| *found == number)
+        let Some(Subject { text, .. }) = self.subjects.get(number as usize) else { return };
+        if let Ok(entry) = self.numbers.find_entry(self.hasher.hash(text), |found| *found == number)
         {
             entry.remove();
+            self.tokens.remove(text, number);
+        }
+    }
+
+    /// Frees the number of a forgotten subject.
+    pub(super) fn release(&mut self, number: u32) {
+        if let Some(subject) = self.subjects.get_mut(number as usize) {
+            *subject = Subject::default();
             self.free.push(number);
         }
     }
@@ -118,6 +142,7 @@ impl Subjects {
         self.numbers = HashTable::new();
         self.subjects = Vec::new();
         self.free = Vec::new();
+        self.tokens = Tokens::new(self.hasher);
     }
 
     /// Every subject that has a message, in order of their numbers.
@@ -125,21 +150,20 @@ impl Subjects {
         self.subjects.iter().filter(|subject| subject.messages > 0)
     }
 
-    /// The subjects that match a filter, in order of their numbers. Tests every subject, unless the
-    /// filter is literal.
-    pub(super) fn matching<'a>(
-        &'a self,
-        filter: &'a [u8],
-    ) -> impl Iterator<Item = (u32, &'a Subject)> + 'a {
-        let wild = is_wild(filter);
-        let literal = if wild { None } else { self.find(filter) };
-        let all = if wild { self.subjects.as_slice() } else { &[] };
-        let all = all.iter().enumerate().filter(move |(_, subject)| {
-            subject.messages > 0 && crate::subject::matches(filter, &subject.text)
-        });
-        // Numbers are 32 bits wide.
-        all.map(|(number, subject)| (number as u32, subject))
-            .chain(literal.and_then(|number| Some((number, self.get(number)?))))
+    /// The numbers of the subjects that match a filter, in no particular order. Each item is one
+    /// step of the search, and `None` is a step that found nothing.
+    pub(super) fn matching(&self, filter: &[u8]) -> impl Iterator<Item = Option<u32>> {
+        let mut candidates = is_wild(filter).then(|| self.tokens.candidates(filter));
+        let literal = candidates.is_none().then(|| self.find(filter));
+        literal.into_iter().chain(core::iter::from_fn(move || {
+            let candidates = candidates.as_mut()?;
+            let number = candidates.next()?;
+            let found = crate::subject::matches(filter, &self.get(number)?.text);
+            if !found {
+                candidates.rejected(number);
+            }
+            Some(found.then_some(number))
+        }))
     }
 
     fn is(&self, number: u32, text: &[u8]) -> bool {
@@ -149,8 +173,6 @@ impl Subjects {
 
 #[cfg(test)]
 mod tests {
-    use alloc::vec::Vec;
-
     use super::*;
 
     #[test]
@@ -162,24 +184,9 @@ mod tests {
         );
         subjects.forget(0);
         assert_eq!((subjects.find(b"a"), subjects.len()), (None, 1));
-        subjects.forget(0);
-        assert_eq!((subjects.intern(b"c"), subjects.intern(b"d")), (0, 2));
+        assert_eq!(subjects.intern(b"c"), 2);
+        subjects.release(0);
+        assert_eq!(subjects.intern(b"d"), 0);
         assert_eq!(subjects.find(b"b"), Some(1));
-    }
-
-    #[test]
-    fn a_filter_takes_subjects_with_messages() {
-        let mut subjects = Subjects::new(7);
-        for text in [&b"a.1"[..], b"a.2", b"b.1", b"a.3"] {
-            let number = subjects.intern(text);
-            if text != b"a.2" {
-                subjects.get_mut(number).expect("just given").messages = 1;
-            }
-        }
-        let numbers = |filter| subjects.matching(filter).map(|(n, _)| n).collect::<Vec<_>>();
-        assert_eq!(numbers(b"a.*"), [0, 3]);
-        assert_eq!(numbers(b">"), [0, 2, 3]);
-        assert_eq!(numbers(b"b.1"), [2]);
-        assert_eq!(numbers(b"c"), [0_u32; 0]);
     }
 }

@@ -236,30 +236,6 @@ fn a_skip_goes_on_behind_one_that_ended_with_its_chunk() {
     check(&index, &model);
 }
 
-/// Red when each subject is asked although a recent message answers, or asked twice if none does.
-#[test]
-fn the_newest_message_of_many_subjects_is_looked_for_from_the_end() {
-    let mut index = StreamIndex::new(1);
-    for sequence in 1..=5000_u64 {
-        // All subjects have a message, and then a tenth of them the newest.
-        let subject = if sequence <= 1000 { sequence } else { sequence % 100 };
-        let subject = alloc::format!("s.{subject}");
-        assert!(index.append(Sequence::new(sequence), subject.as_bytes(), 30, 0));
-    }
-    let look = |wanted: &[u8]| {
-        let mut asked = 0;
-        let found = index.newest_of(|subject| {
-            asked += 1;
-            subject == wanted
-        });
-        (found.map(Sequence::get), asked)
-    };
-    assert_eq!(look(b"s.0"), (Some(5000), 1));
-    assert_eq!(look(b"s.95"), (Some(4995), 6));
-    assert_eq!(look(b"s.500"), (Some(500), 1001));
-    assert_eq!(look(b"s.x"), (None, 1001));
-}
-
 #[test]
 fn a_stream_that_never_had_a_message_begins_with_zero() {
     let mut index = StreamIndex::new(1);

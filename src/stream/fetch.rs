@@ -1,0 +1,197 @@
+//! Reads chosen messages from the store, for consumers and direct gets.
+//!
+//! The store reads ranges. A fetch covers its sequences with few of them, and collects the results.
+
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use super::Stream;
+use super::index::StreamIndex;
+use super::read::decode;
+use crate::command::Message;
+use crate::context::Context;
+use crate::event::StoredMessage;
+use crate::ids::{GroupId, LoadId, Sequence};
+use crate::wire::ApiError;
+
+/// Maximum bytes of unwanted messages that a range includes to reach the next wanted one.
+const MAX_GAP_BYTES: u64 = 2048;
+/// Maximum ranges of one fetch.
+const MAX_RANGES: usize = 256;
+
+/// The recipient of a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reader {
+    Consumer(GroupId),
+    /// A direct get or a message get.
+    Get,
+}
+
+/// The result of a fetch.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    pub(crate) id: LoadId,
+    pub(crate) reader: Reader,
+    /// The last of the requested sequences that the fetch covers.
+    pub(crate) through: Sequence,
+    /// The requested messages up to `through` that still exist, in ascending order.
+    pub(crate) messages: Result<Vec<Message>, ApiError>,
+}
+
+/// A fetch that waits for the store.
+#[derive(Debug)]
+struct Fetch {
+    result: Fetched,
+    wanted: Vec<Sequence>,
+    loads: usize,
+}
+
+/// A stream's fetches. Each reader limits its own.
+#[derive(Debug, Default)]
+pub(super) struct Fetches {
+    waiting: BTreeMap<LoadId, Fetch>,
+    /// For each read of the store, its fetch and the end of its range.
+    loads: BTreeMap<LoadId, (LoadId, Sequence)>,
+    done: VecDeque<Fetched>,
+}
+
+/// The bytes of the messages between two sequences, or `None` if one range should not span them.
+fn gap(index: &StreamIndex, mut after: Sequence, before: Sequence) -> Option<u64> {
+    let mut bytes = 0;
+    while after.next() < before
+        && let Some(found) = index.at_or_after(after.next()).filter(|found| *found < before)
+    {
+        bytes += u64::from(index.get(found)?.size);
+        if bytes > MAX_GAP_BYTES {
+            return None;
+        }
+        after = found;
+    }
+    Some(bytes)
+}
+
+impl Stream {
+    /// The metadata of this replica's messages. It is complete only while the replica
+    /// [`is_current`](Self::is_current).
+    pub(crate) const fn index(&self) -> &StreamIndex {
+        &self.contents.index
+    }
+
+    /// Starts to read the first of `sequences`, which must be ascending: as many as fit into
+    /// `max_bytes` and the limits of one read, but at least one.
+    /// [`take_fetched`](Self::take_fetched) returns the result, possibly at once.
+    pub(crate) fn fetch(
+        &mut self,
+        context: &mut Context<'_>,
+        reader: Reader,
+        sequences: &[Sequence],
+        max_bytes: u64,
+    ) -> LoadId {
+        let (index, limits) = (&self.contents.index, context.limits);
+        let (mut wanted, mut ranges) = (Vec::new(), Vec::<(Sequence, Sequence)>::new());
+        let (mut left, mut through) = (max_bytes.min(limits.load.get()), Sequence::ZERO);
+        for &sequence in sequences.iter().take(limits.read_messages.max(1)) {
+            if let Some(message) = index.get(sequence) {
+                let skipped = ranges.last().and_then(|(_, last)| gap(index, *last, sequence));
+                let bytes = u64::from(message.size) + skipped.unwrap_or(0);
+                let full = bytes > left || skipped.is_none() && ranges.len() == MAX_RANGES;
+                match ranges.last_mut() {
+                    Some(_) if full => break,
+                    Some((_, last)) if skipped.is_some() => *last = sequence,
+                    _ => ranges.push((sequence, sequence)),
+                }
+                left = left.saturating_sub(bytes);
+                wanted.push(sequence);
+            }
+            through = sequence;
+        }
+        let id = context.out.unused_load();
+        let mut result = Fetched { id, reader, through, messages: Ok(Vec::new()) };
+        if !self.is_current() {
+            result.messages = Err(ApiError::CLUSTER_NOT_AVAIL);
+        }
+        if ranges.is_empty() || result.messages.is_err() {
+            self.reads.fetches.done.push_back(result);
+            return id;
+        }
+        self.reads.fetches.waiting.insert(id, Fetch { result, wanted, loads: ranges.len() });
+        for range in ranges {
+            self.read_range(context, id, range);
+        }
+        id
+    }
+
+    /// Returns the oldest finished fetch whose reader satisfies `accepts`.
+    pub(crate) fn take_fetched(&mut self, accepts: impl Fn(Reader) -> bool) -> Option<Fetched> {
+        let done = &mut self.reads.fetches.done;
+        done.remove(done.iter().position(|fetched| accepts(fetched.reader))?)
+    }
+
+    fn read_range(&mut self, context: &mut Context<'_>, id: LoadId, range: (Sequence, Sequence)) {
+        let (messages, bytes) = (context.limits.read_messages, context.limits.load);
+        let load = context.out.read(self.group, range, messages, bytes);
+        self.reads.fetches.loads.insert(load, (id, range.1));
+    }
+
+    /// Adds the result of a read to its fetch, if it has one.
+    pub(super) fn fetch_read(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        messages: &[StoredMessage],
+        next: Option<Sequence>,
+    ) {
+        let (current, fetches) = (self.is_current(), &mut self.reads.fetches);
+        let Some((id, last)) = fetches.loads.remove(&load) else { return };
+        let Some(fetch) = fetches.waiting.get_mut(&id) else { return };
+        let Fetch { result: Fetched { messages: Ok(found), .. }, wanted, loads } = fetch else {
+            return;
+        };
+        if !current {
+            return fetches.fail(id, ApiError::CLUSTER_NOT_AVAIL);
+        }
+        for stored in messages.iter().filter(|it| wanted.binary_search(&it.sequence).is_ok()) {
+            match decode(stored, context.limits) {
+                Ok(message) => found.push(message),
+                Err(why) => {
+                    return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+                }
+            }
+        }
+        if let Some(next) = next.filter(|next| *next <= last) {
+            return self.read_range(context, id, (next, last));
+        }
+        *loads -= 1;
+        if *loads == 0 {
+            found.sort_unstable_by_key(|message| message.sequence);
+            let exists = |sequence: Sequence| self.contents.index.get(sequence).is_some();
+            found.retain(|message| exists(message.sequence));
+            if found.len() != wanted.iter().filter(|sequence| exists(**sequence)).count() {
+                let why = "the store did not return a message that the stream has";
+                return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+            }
+            fetches.done.extend(fetches.waiting.remove(&id).map(|fetch| fetch.result));
+        }
+    }
+}
+
+impl Fetches {
+    fn fail(&mut self, id: LoadId, error: ApiError) {
+        if let Some(Fetch { result, .. }) = self.waiting.remove(&id) {
+            self.done.push_back(Fetched { messages: Err(error), ..result });
+        }
+    }
+
+    /// Fails the fetch that a failed read belongs to, if there is one.
+    pub(super) fn read_failed(&mut self, load: LoadId, why: &str) {
+        if let Some((id, _)) = self.loads.remove(&load) {
+            self.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
+        }
+    }
+
+    pub(super) fn close(&mut self) {
+        for (id, _) in core::mem::take(&mut self.loads).into_values() {
+            self.fail(id, ApiError::CLUSTER_NOT_AVAIL);
+        }
+    }
+}

@@ -1,0 +1,340 @@
+//! Queries by subject filter and by time.
+//!
+//! A filtered query has two plans: test the messages in sequence order, which is quick if many
+//! match, or find the matching subjects and follow their links, which is quick if few do. It
+//! alternates between them with a growing budget, so it costs a small multiple of the cheaper one.
+
+use alloc::boxed::Box;
+use alloc::collections::{BinaryHeap, VecDeque};
+use alloc::vec::Vec;
+use core::cmp::Reverse;
+
+use super::subjects::{Subject, is_wild};
+use super::{Deleted, StreamIndex};
+use crate::ids::Sequence;
+use crate::subject;
+
+/// The steps that each plan gets in the first round.
+const FIRST_BUDGET: usize = 16;
+/// Maximum matches that a search returns beyond those requested, to repay an expensive start.
+const MAX_EXTRA: usize = 32_768;
+
+/// A set of subject filters, which may overlap.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Filters {
+    /// Sorted.
+    literal: Vec<Box<[u8]>>,
+    wild: Vec<Box<[u8]>>,
+}
+
+impl Filters {
+    /// No filter, an empty filter and `>` each match every subject.
+    pub(crate) fn new(filters: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut set = Self::default();
+        for filter in filters {
+            match filter.as_ref() {
+                b"" | b">" => return Self::default(),
+                filter if is_wild(filter) => set.wild.push(filter.into()),
+                filter => set.literal.push(filter.into()),
+            }
+        }
+        set.literal.sort_unstable();
+        set
+    }
+
+    pub(crate) fn matches_all(&self) -> bool {
+        self.literal.is_empty() && self.wild.is_empty()
+    }
+
+    pub(crate) fn matches(&self, subject: &[u8]) -> bool {
+        self.matches_all()
+            || self.literal.binary_search_by(|filter| (**filter).cmp(subject)).is_ok()
+            || self.wild.iter().any(|filter| subject::matches(filter, subject))
+    }
+
+    fn iter(&self) -> impl Iterator<Item = &[u8]> {
+        let all = self.matches_all().then_some(&b">"[..]);
+        self.literal.iter().chain(&self.wild).map(|filter| &**filter).chain(all)
+    }
+}
+
+/// The messages that a query selects.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Selection<'a> {
+    pub(super) filters: &'a Filters,
+    /// Of a subject's messages up to this sequence, only the newest is selected.
+    pub(super) newest_through: u64,
+}
+
+/// The steps that a plan has left.
+struct Budget(usize);
+
+impl Budget {
+    fn spend(&mut self) -> Option<()> {
+        self.0 = self.0.checked_sub(1)?;
+        Some(())
+    }
+}
+
+/// The budgets of successive rounds.
+fn rounds() -> impl Iterator<Item = usize> {
+    core::iter::successors(Some(FIRST_BUDGET), |steps| Some(steps.saturating_mul(2)))
+}
+
+/// A subject's messages, divided at a sequence.
+#[derive(Default)]
+struct Split {
+    /// The newest message below the sequence.
+    below: Option<u64>,
+    /// The oldest of the others, and their number.
+    above: Option<u64>,
+    count: u64,
+}
+
+impl StreamIndex {
+    /// The newest message that matches a filter.
+    pub fn last_of(&self, filter: &[u8]) -> Option<Sequence> {
+        match is_wild(filter) {
+            true => self.last_matching(&Filters::new([filter])),
+            false => Some(self.subjects.get(self.subjects.find(filter)?)?.last),
+        }
+    }
+
+    /// The newest message that matches.
+    pub(crate) fn last_matching(&self, filters: &Filters) -> Option<Sequence> {
+        let mut messages = self.newest_first();
+        for steps in rounds() {
+            for _ in 0..steps {
+                let (sequence, subject) = messages.next()?;
+                if self.subject_matches(filters, subject) {
+                    return Some(sequence);
+                }
+            }
+            if let Some(subjects) = self.find_subjects(filters, &mut Budget(steps)) {
+                return subjects.iter().map(|subject| subject.last).max();
+            }
+        }
+        None
+    }
+
+    /// The first message at or after `from` that matches.
+    pub(crate) fn next_matching(&self, filters: &Filters, from: Sequence) -> Option<Sequence> {
+        let mut found = VecDeque::new();
+        self.search(Selection { filters, newest_through: 0 }, from.get(), 1, &mut found);
+        found.pop_front().map(Sequence::new)
+    }
+
+    /// The number of messages at or after `from` that match.
+    pub(crate) fn count_matching(&self, filters: &Filters, from: Sequence) -> u64 {
+        self.count_selected(Selection { filters, newest_through: 0 }, from.get())
+    }
+
+    /// The first message whose timestamp is at least `nanos`, or the next sequence if there is
+    /// none. Like nats-server, the search assumes that timestamps do not decrease.
+    pub(crate) fn first_at_or_after_time(&self, nanos: i64) -> Sequence {
+        let (mut low, mut high) = (self.first, self.last.saturating_add(1));
+        while low < high {
+            let middle = low + (high - low) / 2;
+            let earlier = |at: &Sequence| self.get(*at).is_some_and(|it| it.timestamp < nanos);
+            match self.at_or_after(Sequence::new(middle)).filter(earlier) {
+                Some(found) => low = found.get().saturating_add(1),
+                None => high = middle,
+            }
+        }
+        self.at_or_after(Sequence::new(low)).unwrap_or(self.last().next())
+    }
+
+    /// The number of subjects that match a filter, and one page of them in byte order, each with
+    /// its number of messages.
+    pub(crate) fn subject_counts(
+        &self,
+        filter: &[u8],
+        offset: usize,
+        limit: usize,
+    ) -> (usize, Vec<(&[u8], u64)>) {
+        let matching = self.subjects_matching(filter);
+        let mut page: Vec<_> = matching.map(|subject| (subject.text(), subject.messages)).collect();
+        let (total, end) = (page.len(), offset.saturating_add(limit));
+        if end < total {
+            page.select_nth_unstable(end);
+            page.truncate(end);
+        }
+        if offset < page.len() {
+            page.select_nth_unstable(offset);
+        }
+        page.drain(..offset.min(page.len()));
+        page.sort_unstable();
+        (total, page)
+    }
+
+    /// The deleted sequences between the first and the last, in ascending order.
+    pub(crate) fn deleted_sequences(&self) -> impl Iterator<Item = Sequence> {
+        self.deleted_parts().flat_map(|part| {
+            let (first, last, bits) = match part {
+                Deleted::Run(first, last) => (first.get(), last.get(), None),
+                Deleted::Bits { base, bits } => (base.get(), base.get() + 2047, Some(bits)),
+            };
+            let deleted = move |at: &u64| {
+                let word = bits.as_ref().and_then(|bits| bits.get(((at - first) / 64) as usize));
+                word.is_none_or(|word| word >> (at % 64) & 1 == 1)
+            };
+            (first..=last).filter(deleted).map(Sequence::new)
+        })
+    }
+
+    /// For each matching subject, its newest message up to `through`, in ascending order. `None` if
+    /// there are more than `max`.
+    pub(crate) fn last_per_subject(
+        &self,
+        filters: &Filters,
+        through: Sequence,
+        max: usize,
+    ) -> Option<Vec<Sequence>> {
+        let mut found = alloc::collections::BTreeSet::new();
+        for subject in filters.iter().flat_map(|filter| self.subjects_matching(filter)) {
+            let split = self.split(subject, through.next().get(), &mut Budget(usize::MAX))?;
+            found.extend(split.below.map(Sequence::new));
+            if found.len() > max {
+                return None;
+            }
+        }
+        Some(found.into_iter().collect())
+    }
+
+    pub(super) fn subjects_matching(&self, filter: &[u8]) -> impl Iterator<Item = &Subject> {
+        self.subjects.matching(filter).filter_map(|number| self.subjects.get(number?))
+    }
+
+    pub(super) fn subject_matches(&self, filters: &Filters, number: u32) -> bool {
+        filters.matches_all()
+            || self.subjects.get(number).is_some_and(|subject| filters.matches(subject.text()))
+    }
+
+    fn selects(&self, selection: Selection<'_>, (sequence, subject): (u64, u32)) -> bool {
+        let Selection { filters, newest_through } = selection;
+        let replaced = sequence < newest_through
+            && self.after(sequence).is_some_and(|after| after <= newest_through);
+        !replaced && self.subject_matches(filters, subject)
+    }
+
+    /// The number of selected messages at or after `from`.
+    pub(super) fn count_selected(&self, selection: Selection<'_>, from: u64) -> u64 {
+        if selection.filters.matches_all() && selection.newest_through < from.max(1) {
+            return self.count(Sequence::new(from), self.last());
+        }
+        let (mut messages, mut count) = (self.oldest_first(from), 0);
+        for steps in rounds() {
+            for _ in 0..steps {
+                let Some(message) = messages.next() else { return count };
+                count += u64::from(self.selects(selection, message));
+            }
+            if let Some(count) = self.count_by_subject(selection, from, &mut Budget(steps)) {
+                return count;
+            }
+        }
+        count
+    }
+
+    fn count_by_subject(&self, of: Selection<'_>, from: u64, budget: &mut Budget) -> Option<u64> {
+        let subjects = self.find_subjects(of.filters, budget)?;
+        if subjects.len() == self.subjects.len() && of.newest_through < from.max(1) {
+            return Some(self.count(Sequence::new(from), self.last()));
+        }
+        subjects.iter().map(|subject| Some(self.start_of(subject, of, from, budget)?.1)).sum()
+    }
+
+    /// Appends the next `wanted` selected messages at or after `from` to `found`, or all if there
+    /// are fewer, and possibly more. Returns the sequence at which the next search continues.
+    pub(super) fn search(
+        &self,
+        selection: Selection<'_>,
+        mut from: u64,
+        wanted: usize,
+        found: &mut VecDeque<u64>,
+    ) -> u64 {
+        let end = from.max(self.last.saturating_add(1));
+        let enough = found.len().saturating_add(wanted);
+        let mut messages = self.oldest_first(from);
+        for steps in rounds() {
+            for _ in 0..steps {
+                if found.len() >= enough {
+                    return from;
+                }
+                let Some(message) = messages.next() else { return end };
+                from = message.0.saturating_add(1);
+                found.extend(self.selects(selection, message).then_some(message.0));
+            }
+            let Some(mut heads) = self.heads(selection, from, &mut Budget(steps)) else { continue };
+            while let Some(Reverse(sequence)) = heads.pop() {
+                if found.len() >= enough.saturating_add(steps.min(MAX_EXTRA)) {
+                    return sequence;
+                }
+                found.push_back(sequence);
+                heads.extend(self.after(sequence).map(Reverse));
+            }
+            break;
+        }
+        end
+    }
+
+    /// The first selected message at or after `from` of each subject.
+    fn heads(
+        &self,
+        selection: Selection<'_>,
+        from: u64,
+        budget: &mut Budget,
+    ) -> Option<BinaryHeap<Reverse<u64>>> {
+        let mut heads = Vec::new();
+        for subject in self.find_subjects(selection.filters, budget)? {
+            heads.extend(self.start_of(subject, selection, from, budget)?.0.map(Reverse));
+        }
+        Some(heads.into())
+    }
+
+    /// The first of a subject's selected messages at or after `from`, and their number.
+    fn start_of(
+        &self,
+        subject: &Subject,
+        selection: Selection<'_>,
+        from: u64,
+        budget: &mut Budget,
+    ) -> Option<(Option<u64>, u64)> {
+        let at = from.max(selection.newest_through.saturating_add(1));
+        let Split { below, above, count } = self.split(subject, at, budget)?;
+        let newest = below.filter(|below| *below >= from);
+        Some((newest.or(above), count + u64::from(newest.is_some())))
+    }
+
+    /// Walks a subject's messages from both ends until one side passes `at`.
+    fn split(&self, subject: &Subject, at: u64, budget: &mut Budget) -> Option<Split> {
+        let (mut front, mut back) = (subject.first.get(), subject.last.get());
+        let (mut below, mut above) = (None, None);
+        for passed in 0..subject.messages {
+            if front >= at {
+                return Some(Split { below, above: Some(front), count: subject.messages - passed });
+            }
+            if back < at {
+                return Some(Split { below: Some(back), above, count: passed });
+            }
+            budget.spend()?;
+            (below, above) = (Some(front), Some(back));
+            (front, back) = (self.after(front).unwrap_or(at), self.before(back).unwrap_or(0));
+        }
+        Some(Split::default())
+    }
+
+    /// The matching subjects, each once, or `None` if the budget does not suffice.
+    fn find_subjects(&self, filters: &Filters, budget: &mut Budget) -> Option<Vec<&Subject>> {
+        let mut numbers = Vec::new();
+        for filter in filters.iter() {
+            budget.spend()?;
+            for step in self.subjects.matching(filter) {
+                budget.spend()?;
+                numbers.extend(step);
+            }
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        Some(numbers.into_iter().filter_map(|number| self.subjects.get(number)).collect())
+    }
+}

@@ -1,0 +1,151 @@
+//! Tests the queries against a scan of all messages, and their cost on a million subjects.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use proptest::prelude::*;
+
+use super::*;
+
+const FILTERS: [&[&str]; 9] = [
+    &[],
+    &["a.1.x"],
+    &["a.>"],
+    &["*.2.*"],
+    &["*.*"],
+    &["b.*.y", "b.3.>", "a.0"],
+    &["*.*.>"],
+    &["none.*"],
+    &["c.1.1.1.1.1.1.1.1.1.1.1.1.1.1.*.x"],
+];
+
+fn subject(number: u8) -> String {
+    let long = "c.1.1.1.1.1.1.1.1.1.1.1.1.1.1";
+    let number = usize::from(number);
+    let (first, last) = (["a", "b", long][number % 3], ["", ".x", ".y"][number / 3 % 3]);
+    format!("{first}.{}{last}", number / 9 % 4)
+}
+
+fn append(index: &mut StreamIndex, subject: &str) {
+    let sequence = index.last().next();
+    assert!(index.append(sequence, subject.as_bytes(), 30, 10 * sequence.get() as i64));
+}
+
+/// The matching messages from `from` on, of which those up to `through` are their subject's newest.
+fn scan(index: &StreamIndex, filters: &[&str], from: Sequence, through: Sequence) -> Vec<Sequence> {
+    let mut seen = alloc::collections::BTreeSet::new();
+    let selected = |sequence: &Sequence| {
+        let Some((subject, _)) = index.subject_of(*sequence) else { return false };
+        let matches = |filter: &&str| crate::subject::matches(filter.as_bytes(), subject);
+        (filters.is_empty() || filters.iter().any(matches))
+            && (*sequence > through || seen.insert(subject))
+    };
+    let all = (from.get()..=index.last().get()).rev().map(Sequence::new);
+    let mut found: Vec<_> = all.filter(selected).collect();
+    found.reverse();
+    found
+}
+
+fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
+    let (filters, zero) = (Filters::new(texts), Sequence::ZERO);
+    let (all, later) = (scan(index, texts, zero, zero), scan(index, texts, from, zero));
+    assert_eq!(index.last_matching(&filters), all.last().copied());
+    assert_eq!(index.next_matching(&filters, from), later.first().copied());
+    assert_eq!(index.count_matching(&filters, from), later.len() as u64);
+    let mut newest = scan(index, texts, zero, from);
+    newest.retain(|sequence| *sequence <= from);
+    assert_eq!(index.last_per_subject(&filters, from, 5), (newest.len() <= 5).then_some(newest));
+    let by_time = index.first_at_or_after_time(10 * from.get() as i64 - 3);
+    assert_eq!(by_time, index.at_or_after(from).unwrap_or(index.last().next()));
+    if let [filter] = texts {
+        let mut counts: Vec<_> = all.iter().filter_map(|at| index.subject_of(*at)).collect();
+        counts.sort_unstable();
+        counts.dedup();
+        let page = counts.iter().copied().skip(2).take(3).collect();
+        assert_eq!(index.subject_counts(filter.as_bytes(), 2, 3), (counts.len(), page));
+    }
+    let span = (index.first().get().max(1)..=index.last().get()).map(Sequence::new);
+    assert!(index.deleted_sequences().eq(span.filter(|at| index.get(*at).is_none())));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(96))]
+
+    #[test]
+    fn queries_and_cursors_agree_with_a_scan(
+        filters in prop::sample::select(&FILTERS[..]),
+        through in prop_oneof![Just(0), 0..300_u64],
+        steps in prop::collection::vec((0..40_u8, any::<u8>(), any::<u16>()), 1..120),
+    ) {
+        let (mut index, through) = (StreamIndex::new(1), Sequence::new(through));
+        let mut cursor = Cursor::new(Filters::new(filters), Sequence::ZERO).last_per_subject(through);
+        for (kind, small, large) in steps {
+            let some = Sequence::new(u64::from(large) % (index.last().get() + 2));
+            match kind {
+                0..6 => append(&mut index, &subject(small)),
+                6..12 => (0..small % 64).for_each(|n| {
+                    append(&mut index, &subject(n.wrapping_mul(small) ^ large as u8));
+                }),
+                12..22 => drop(index.remove(some)),
+                22 => drop(index.compact(some)),
+                23 => drop(index.remove_matching(subject(small).as_bytes(), Sequence::ZERO, 1)),
+                24 if small < 40 => index.reset(),
+                24 => cursor.advance(&index, some),
+                25..28 => check_queries(&index, filters, some),
+                _ => {
+                    let wanted = scan(&index, filters, cursor.position(), through);
+                    assert_eq!(cursor.pending(&index), wanted.len() as u64);
+                    let later = wanted.iter().copied().filter(|at| *at >= some).take(7);
+                    assert_eq!(cursor.peek(&index, some, 7), later.collect::<Vec<_>>());
+                    let next = cursor.peek(&index, Sequence::ZERO, usize::from(small % 4));
+                    assert_eq!(next, wanted[..wanted.len().min(usize::from(small % 4))]);
+                    next.into_iter().for_each(|sequence| cursor.advance(&index, sequence));
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn wildcard_queries_on_a_million_subjects_cost_as_much_as_their_matches() {
+    let mut index = StreamIndex::new(1);
+    for number in 0..1_000_000 {
+        // Ten subjects near the start end in `rare`, and the same ten have a third token.
+        match number {
+            1000..1010 => append(&mut index, &format!("k.{number}.rare")),
+            500_000 => append(&mut index, "other.5"),
+            _ => append(&mut index, &format!("k.{number}")),
+        }
+    }
+    let steps = |index: &StreamIndex| index.subjects.steps.take();
+    for (filter, matches) in
+        [("k.*.rare", 10), ("*.*.*", 10), ("k.*.>", 10), ("*.5", 2), ("other.>", 1), ("x.*", 0)]
+    {
+        let (filters, zero) = (Filters::new([filter]), Sequence::ZERO);
+        let mut cursor = Cursor::new(filters.clone(), zero);
+        steps(&index);
+        let found = cursor.peek(&index, zero, 100);
+        assert_eq!((found.len(), cursor.pending(&index)), (matches, matches as u64), "{filter}");
+        assert_eq!(index.last_of(filter.as_bytes()), found.last().copied());
+        assert_eq!(index.next_matching(&filters, zero), found.first().copied());
+        assert_eq!(index.subject_counts(filter.as_bytes(), 0, 100).0, matches);
+        assert_eq!(index.last_per_subject(&filters, index.last(), 100), Some(found));
+        let spent = steps(&index);
+        assert!(spent < 300, "{filter}: {spent} steps");
+    }
+    // A filter that most subjects match is answered from the nearest messages.
+    assert_eq!(index.last_of(b"k.*"), Some(index.last()));
+    assert_eq!(index.first_at_or_after_time(7_000_001).get(), 700_001);
+    assert!(steps(&index) < 50);
+    assert_eq!(index.remove_matching(b"*.*.rare", Sequence::ZERO, 0).into_vec().len(), 1);
+    assert!(steps(&index) < 100);
+    // A cursor follows changes without counting again.
+    let mut cursor = Cursor::new(Filters::new(["k.*"]), Sequence::ZERO);
+    assert_eq!(cursor.pending(&index), 999_989);
+    steps(&index);
+    index.compact(Sequence::new(11));
+    append(&mut index, "k.new");
+    assert_eq!(cursor.pending(&index), 999_980);
+    assert!(steps(&index) < 100);
+}
