@@ -163,6 +163,10 @@ impl Server {
         if let Some(service) = &settings.nats_clients {
             transport.serve_nats_clients(service.clone()).await?;
         }
+        #[cfg(feature = "nats")]
+        if let Some(leaf) = &server.nats_leaf {
+            transport.serve_nats_leaf(leaf).await?;
+        }
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
