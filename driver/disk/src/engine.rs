@@ -47,6 +47,9 @@ const BACKLOG_POLL: Duration = Duration::from_millis(5);
 /// Number of such checks after which the committing thread runs a compaction itself.
 const POLLS_PER_COMPACTION: u32 = 400;
 
+/// Maximum keys deleted in one batch.
+pub(super) const MAX_DELETES_PER_BATCH: usize = 4096;
+
 /// Size of fjall's `version` file, in bytes.
 const VERSION_BYTES: u64 = 4;
 
@@ -240,6 +243,21 @@ impl Engine {
     ) -> Result<u64, Failure> {
         let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
         catch_panic(&self.dir, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
+    }
+
+    /// Deletes the keys that start with `prefix`, in several batches.
+    pub(super) fn remove_prefix(&self, keyspace: &Keyspace, prefix: &[u8]) -> Result<(), Failure> {
+        catch_panic(&self.dir, || {
+            let mut keys = keyspace.prefix(prefix).peekable();
+            while keys.peek().is_some() {
+                let mut batch = self.batch();
+                for found in keys.by_ref().take(MAX_DELETES_PER_BATCH) {
+                    batch.remove(keyspace, found.key().map_err(|error| self.failure(&error))?);
+                }
+                self.commit(batch)?;
+            }
+            Ok(())
+        })
     }
 
     /// Reads every table of a keyspace to detect corruption. Does not read blob files.

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use jetwake::event::{Damage, Failure};
+use jetwake::ids::GroupId;
 use rustix::io::Errno;
 
 use super::DiskError;
@@ -14,6 +15,11 @@ const MIN_FREE_BYTES: u64 = 1 << 20;
 /// Describes a problem with a file.
 pub(super) fn damage(file: &Path, offset: Option<u64>, what: impl Into<String>) -> Damage {
     Damage { file: file.display().to_string(), offset, what: what.into() }
+}
+
+/// The failure of a command for a group that is not open.
+pub(super) fn not_open(group: GroupId) -> Failure {
+    Failure::Io(damage("".as_ref(), None, format!("unknown group {group}: it is not open")))
 }
 
 /// Classifies a read error as corruption, if it indicates a bad disk or bad contents.

@@ -24,10 +24,12 @@ mod engine;
 mod failure;
 mod files;
 mod journal;
+mod lifecycle;
 mod log;
 mod log_thread;
 mod recovery_state;
 mod removed;
+mod slots;
 mod snapshot;
 mod start;
 mod store;
@@ -35,7 +37,6 @@ mod store_thread;
 mod unclaimed;
 mod vote;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -46,6 +47,7 @@ use std::time::Duration;
 use jetwake::command::Command;
 use jetwake::event::{Event, Failure, Opened};
 use jetwake::ids::GroupName;
+use jetwake::memory::MemoryDisk;
 
 use self::data_dir::DataDir;
 use self::engine::FsyncHook;
@@ -56,7 +58,7 @@ use self::log::Logs;
 use self::log_thread::{GroupFiles, LogThread};
 use self::start::Found;
 use self::store::Stores;
-use self::store_thread::StoreThread;
+use self::store_thread::{StoreThread, Task};
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
@@ -120,8 +122,9 @@ impl DiskError {
 ///
 /// Dropping it blocks until all queued commands are complete.
 pub struct Disk {
-    log: Worker,
-    store: Worker,
+    /// Dropped before `store`, to which it passes work.
+    log: Worker<Command>,
+    store: Worker<Task>,
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
@@ -135,26 +138,26 @@ impl std::fmt::Debug for Disk {
 }
 
 /// A thread and its command queue.
-struct Worker {
+struct Worker<T> {
     /// Unbounded, because the core limits the bytes in flight (`Limits::store_in_flight`,
     /// `proposals_waiting`, `load`) and never repeats a command.
-    queue: Option<Sender<Command>>,
+    queue: Option<Sender<T>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Worker {
+impl<T: Send + 'static> Worker<T> {
     fn start(
         name: &str,
-        work: impl FnOnce(Receiver<Command>) + Send + 'static,
+        (queue, commands): (Sender<T>, Receiver<T>),
+        work: impl FnOnce(Receiver<T>) + Send + 'static,
     ) -> Result<Self, DiskError> {
-        let (queue, commands) = channel();
         let thread = std::thread::Builder::new().name(name.into()).spawn(move || work(commands));
         let thread = thread.map_err(|error| DiskError::io(Path::new(name), error))?;
         Ok(Self { queue: Some(queue), thread: Some(thread) })
     }
 
     /// Queues a command, or returns it if the thread has exited.
-    fn submit(&self, command: Command) -> Option<Command> {
+    fn submit(&self, command: T) -> Option<T> {
         match &self.queue {
             Some(queue) => queue.send(command).err().map(|refused| refused.0),
             None => Some(command),
@@ -166,7 +169,7 @@ impl Worker {
     }
 }
 
-impl Drop for Worker {
+impl<T> Drop for Worker<T> {
     fn drop(&mut self) {
         self.queue = None;
         if let Some(thread) = self.thread.take() {
@@ -188,8 +191,8 @@ impl Disk {
     ///
     /// The group and other users lose all permissions on the directory and its contents. Files that
     /// the storage engine creates later follow the process's umask until the next start; the mode of
-    /// the directory keeps them private. Data of groups that are not in `groups` is kept, and named
-    /// in a warning.
+    /// the directory keeps them private. Data of groups that are not in `groups` is kept. A
+    /// warning names it, unless [`Command::OpenGroup`] created the group.
     ///
     /// # Errors
     /// [`DiskError`] if the directory is in use, has another format, or cannot be created or read.
@@ -218,20 +221,18 @@ impl Disk {
         let log_fsyncs = logs.as_ref().map(Logs::fsync_hook).unwrap_or_default();
         let store_fsyncs = stores.as_ref().map(Stores::fsync_hook).unwrap_or_default();
         let failed = groups.iter().map(|_| None).collect();
-        let unsynced = BTreeMap::new();
-        let unsynced_parts = BTreeSet::new();
-        let log = LogThread {
-            logs,
-            groups,
+        let tasks = channel();
+        let log = LogThread::new(dir.path().into(), logs, groups, tasks.0.clone(), report.clone());
+        let store = StoreThread {
+            stores,
+            failed,
+            memory: MemoryDisk::new(),
             report: report.clone(),
             through: None,
-            unsynced,
-            unsynced_parts,
         };
-        let store = StoreThread { stores, failed, report: report.clone(), through: None };
         Ok(Self {
-            log: Worker::start("disk-log", move |queue| log.run(&queue))?,
-            store: Worker::start("disk-store", move |queue| store.run(&queue))?,
+            log: Worker::start("disk-log", channel(), move |queue| log.run(&queue))?,
+            store: Worker::start("disk-store", tasks, move |queue| store.run(&queue))?,
             report,
             log_fsyncs,
             store_fsyncs,
@@ -252,14 +253,21 @@ impl Disk {
 
     /// Queues a disk command without blocking. Its result arrives through `report`.
     ///
+    /// Besides the log and store commands, these are `OpenGroup`, `CloseGroup` and `EraseGroup`.
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let refused = match &command {
-            Command::Write { .. } | Command::Load { .. } | Command::LoadSnapshot { .. } => {
-                self.log.submit(command)
-            }
+            Command::Write { .. }
+            | Command::Load { .. }
+            | Command::LoadSnapshot { .. }
+            | Command::OpenGroup { .. }
+            | Command::CloseGroup(_)
+            | Command::EraseGroup(_) => self.log.submit(command),
             Command::Store { .. } | Command::SyncStore { .. } | Command::Read { .. } => {
-                self.store.submit(command)
+                match self.store.submit(Task::Command(command)) {
+                    Some(Task::Command(command)) => Some(command),
+                    _ => None,
+                }
             }
             _ => return Some(command),
         };
@@ -287,7 +295,7 @@ impl Disk {
 
     /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
-        [&self.log, &self.store].into_iter().any(Worker::has_ended)
+        self.log.has_ended() || self.store.has_ended()
     }
 
     /// Waits until all queued commands are complete and reported, and unlocks the directory.
@@ -307,7 +315,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, _) = Disk::open(dir.path(), &[], |_| {}).unwrap();
         assert!(!disk.has_ended());
-        disk.store = Worker::start("disk-store", drop).unwrap();
+        disk.store = Worker::start("disk-store", channel(), drop).unwrap();
         for _ in 0..1000 {
             if disk.has_ended() {
                 return;

@@ -4,7 +4,7 @@
 //! written with every change. The bounds define which records belong to the log, so records outside
 //! them can be deleted later, in several batches.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -12,23 +12,31 @@ use fjall::OwnedWriteBatch;
 use jetwake::event::{Damage, Failure};
 use jetwake::ids::{ByteCount, GroupName, Index};
 
-use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
+use super::engine::{Engine, FsyncHook, MAX_DELETES_PER_BATCH, catch_panic, seal, unseal};
 use super::failure::damage;
+use super::slots::Slots;
 
-/// Maximum keys deleted in one batch.
-const MAX_DELETES_PER_BATCH: u64 = 4096;
 /// The check of a group's log stops after this many findings.
 const MAX_FINDINGS: usize = 16;
 /// Key prefixes in the small keyspace.
 const BOUNDS: u8 = b'b';
 const GROUP: u8 = b'g';
+const ERASING: u8 = b'e';
+/// The lowest number of a group that was first opened at run time.
+pub(super) const FIRST_ASSIGNED: u32 = 1 << 31;
 
 /// All logs of a node.
 pub(super) struct Logs {
     engine: Engine,
-    logs: Vec<Log>,
-    /// The groups that the database knew when it was opened.
+    logs: Slots<Log>,
+    /// The logs whose bounds the pending appends change.
+    changed: BTreeSet<usize>,
+    /// The groups that this database knows.
     numbers: Numbers,
+    /// The groups that either database knows.
+    known: Numbers,
+    /// The number of the next group that is created at run time.
+    next_assigned: u32,
     /// Appends that are not yet committed to the engine. The new bounds are added at the commit.
     pending: Option<OwnedWriteBatch>,
     pending_bytes: usize,
@@ -40,7 +48,6 @@ struct Log {
     name: GroupName,
     before: Index,
     last: Index,
-    changed: bool,
     /// Whether the database did not know the group when it was opened.
     new: bool,
 }
@@ -61,17 +68,94 @@ impl Logs {
     ) -> Result<Self, Failure> {
         let engine = Engine::open(&dir)?;
         let own = catch_panic(&dir, || read_numbers(&engine))?;
-        let known = elsewhere.clone().into_iter().chain(own.clone()).collect();
+        let known: Numbers = elsewhere.clone().into_iter().chain(own.clone()).collect();
         let log = |(name, number): (&GroupName, u32)| Log {
             number,
             name: name.clone(),
             before: Index::ZERO,
             last: Index::ZERO,
-            changed: false,
             new: !own.contains_key(name.as_str().as_bytes()),
         };
         let logs = groups.iter().zip(assign(groups, &known)).map(log).collect();
-        Ok(Self { engine, logs, numbers: own, pending: None, pending_bytes: 0 })
+        let next_assigned =
+            known.values().map(|number| number.saturating_add(1)).fold(FIRST_ASSIGNED, u32::max);
+        let (changed, pending) = (BTreeSet::new(), None);
+        Ok(Self {
+            engine,
+            logs,
+            changed,
+            numbers: own,
+            known,
+            next_assigned,
+            pending,
+            pending_bytes: 0,
+        })
+    }
+
+    /// Opens a group's log at run time. [`register`](Self::register) persists its number.
+    pub(super) fn add(&mut self, group: usize, name: &GroupName) -> Result<(), Failure> {
+        let number = match self.number_of(name) {
+            Some(number) => number,
+            None => {
+                let number = self.next_assigned;
+                self.next_assigned = number.checked_add(1).ok_or_else(|| {
+                    Failure::Io(damage(self.engine.dir(), None, "no group number is left"))
+                })?;
+                number
+            }
+        };
+        let new = !self.numbers.contains_key(name.as_str().as_bytes());
+        let (before, last) = (Index::ZERO, Index::ZERO);
+        self.logs.insert(group, Log { number, name: name.clone(), before, last, new });
+        Ok(())
+    }
+
+    /// Closes a group's log, and keeps its records. Its appends must have been synced.
+    pub(super) fn close(&mut self, group: usize) {
+        self.logs.remove(&group);
+    }
+
+    /// The number of a group that either database knows.
+    pub(super) fn number_of(&self, name: &GroupName) -> Option<u32> {
+        self.known.get(name.as_str().as_bytes()).copied()
+    }
+
+    /// Durably records that a group is being erased. From then on it is never opened with its data.
+    pub(super) fn begin_erase(&mut self, name: &GroupName, number: u32) -> Result<(), Failure> {
+        let key = name_key(ERASING, name);
+        let mut batch = self.engine.batch();
+        batch.insert(&self.engine.small, &key[..], seal(&key, &[], &number.to_be_bytes()));
+        self.engine.commit(batch)?;
+        self.sync()
+    }
+
+    /// Whether a group's erasure has begun but not ended.
+    pub(super) fn is_erasing(&self, name: &GroupName) -> Result<bool, Failure> {
+        let get = || self.engine.get(&self.engine.small, &name_key(ERASING, name));
+        Ok(catch_panic(self.engine.dir(), get)?.is_some())
+    }
+
+    /// The groups whose erasure was interrupted, with their numbers.
+    pub(super) fn erasing(&self) -> Result<Numbers, Failure> {
+        catch_panic(self.engine.dir(), || read_names(&self.engine, ERASING))
+    }
+
+    /// Deletes a group's log and number, and last the record of its erasure.
+    pub(super) fn end_erase(&mut self, name: &GroupName, number: u32) -> Result<(), Failure> {
+        self.engine.remove_prefix(&self.engine.large, &number.to_be_bytes())?;
+        let mut batch = self.engine.batch();
+        batch.remove(&self.engine.small, bounds_key(number));
+        batch.remove(&self.engine.small, name_key(GROUP, name));
+        batch.remove(&self.engine.small, name_key(ERASING, name));
+        self.engine.commit(batch)?;
+        self.numbers.remove(name.as_str().as_bytes());
+        self.known.remove(name.as_str().as_bytes());
+        Ok(())
+    }
+
+    /// The database's directory.
+    pub(super) fn dir(&self) -> &std::path::Path {
+        self.engine.dir()
     }
 
     pub(super) const fn numbers(&self) -> &Numbers {
@@ -93,10 +177,11 @@ impl Logs {
         self.logs[group].new
     }
 
-    /// Persists the numbers of new groups.
-    pub(super) fn register(&mut self) -> Result<(), Failure> {
-        let new = self.logs.iter().filter(|log| log.new);
-        write_numbers(&self.engine, new.map(|log| (&log.name, log.number)))
+    /// Writes a group's number, if it is new. It is durable after the next fsync.
+    pub(super) fn register(&mut self, group: usize) -> Result<(), Failure> {
+        let Log { name, number, .. } = &self.logs[group];
+        self.known.insert(name.as_str().into(), *number);
+        write_number(&self.engine, &mut self.numbers, name, *number)
     }
 
     /// The group's number in this data directory.
@@ -189,7 +274,7 @@ impl Logs {
             return Err(Failure::Io(damage(self.engine.dir(), None, what)));
         }
         log.last = index;
-        log.changed = true;
+        self.changed.insert(group);
         let key = record_key(log.number, index);
         let batch = self.pending.get_or_insert_with(|| self.engine.batch());
         batch.insert(&self.engine.large, key, seal(&key, &[], record));
@@ -315,10 +400,10 @@ impl Logs {
     /// Commits pending appends to the engine, which makes them visible to loads.
     fn flush(&mut self) -> Result<(), Failure> {
         let Some(mut batch) = self.pending.take() else { return Ok(()) };
-        for log in self.logs.iter_mut().filter(|log| log.changed) {
+        for group in std::mem::take(&mut self.changed) {
+            let log = &self.logs[group];
             let key = bounds_key(log.number);
             batch.insert(&self.engine.small, key, bounds(&key, log.before, log.last));
-            log.changed = false;
         }
         self.engine.commit(batch)
     }
@@ -346,7 +431,7 @@ impl Logs {
         let mut indexes = indexes.into_iter().peekable();
         while indexes.peek().is_some() {
             let mut batch = self.engine.batch();
-            for index in indexes.by_ref().take(MAX_DELETES_PER_BATCH as usize) {
+            for index in indexes.by_ref().take(MAX_DELETES_PER_BATCH) {
                 batch.remove(&self.engine.large, record_key(number, index));
             }
             self.engine.commit(batch)?;
@@ -367,8 +452,12 @@ impl Logs {
 
 /// Reads the groups' numbers. They do not change with the configuration.
 pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
+    read_names(engine, GROUP)
+}
+
+fn read_names(engine: &Engine, kind: u8) -> Result<Numbers, Failure> {
     let mut known = Numbers::new();
-    for entry in engine.range(&engine.small, &[GROUP][..]..=&[GROUP + 1][..]) {
+    for entry in engine.range(&engine.small, &[kind][..]..=&[kind + 1][..]) {
         let (key, value) = entry?;
         let number =
             unseal(&key, &value).and_then(|body| Some(u32::from_be_bytes(*body.first_chunk()?)));
@@ -383,7 +472,8 @@ pub(super) fn read_numbers(engine: &Engine) -> Result<Numbers, Failure> {
 
 /// Returns each group's number: the known one, or else an unused one.
 pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
-    let mut free = known.values().map(|number| number + 1).max().unwrap_or(0);
+    let configured = known.values().filter(|number| **number < FIRST_ASSIGNED);
+    let mut free = configured.map(|number| number + 1).max().unwrap_or(0);
     let number = |name: &GroupName| match known.get(name.as_str().as_bytes()) {
         Some(number) => *number,
         None => {
@@ -394,21 +484,29 @@ pub(super) fn assign(groups: &[GroupName], known: &Numbers) -> Vec<u32> {
     groups.iter().map(number).collect()
 }
 
-/// Writes group numbers and fsyncs them.
-pub(super) fn write_numbers<'a>(
+/// Writes a group's number, unless the database's `numbers` have it.
+pub(super) fn write_number(
     engine: &Engine,
-    groups: impl Iterator<Item = (&'a GroupName, u32)>,
+    numbers: &mut Numbers,
+    name: &GroupName,
+    number: u32,
 ) -> Result<(), Failure> {
-    let mut batch = engine.batch();
-    for (name, number) in groups {
-        let key = [&[GROUP], name.as_str().as_bytes()].concat();
-        batch.insert(&engine.small, &key[..], seal(&key, &[], &number.to_be_bytes()));
-    }
-    if batch.is_empty() {
+    if numbers.insert(name.as_str().into(), number).is_some() {
         return Ok(());
     }
-    engine.commit(batch)?;
-    engine.sync()
+    let key = number_key(name);
+    let mut batch = engine.batch();
+    batch.insert(&engine.small, &key[..], seal(&key, &[], &number.to_be_bytes()));
+    engine.commit(batch)
+}
+
+/// The key of a group's number, in both databases.
+pub(super) fn number_key(name: &GroupName) -> Vec<u8> {
+    name_key(GROUP, name)
+}
+
+fn name_key(kind: u8, name: &GroupName) -> Vec<u8> {
+    [&[kind], name.as_str().as_bytes()].concat()
 }
 
 fn bounds(key: &[u8], before: Index, last: Index) -> Bytes {

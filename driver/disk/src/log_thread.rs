@@ -6,17 +6,22 @@
 //! always a prefix of the requested ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::Receiver;
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender};
 
 use jetwake::command::{Command, LogChange};
 use jetwake::event::{Event, Failure};
 use jetwake::ids::{GroupId, WriteId};
+use jetwake::memory::MemoryDisk;
+use jetwake::wire::StorageType;
 
 use super::Report;
-use super::failure::{damage, from_io};
+use super::failure::{damage, from_io, not_open};
 use super::log::Logs;
 use super::recovery_state::RecoveryFile;
+use super::slots::Slots;
 use super::snapshot::Snapshots;
+use super::store_thread::Task;
 use super::vote::VoteFile;
 
 /// Bytes of appended records after which the thread fsyncs, even if more commands are queued.
@@ -30,7 +35,14 @@ pub(super) struct LogThread {
     /// An error if the database could not be opened or fsynced. Every write and log load then
     /// fails.
     pub(super) logs: Result<Logs, Failure>,
-    pub(super) groups: Vec<GroupFiles>,
+    pub(super) dir: PathBuf,
+    pub(super) groups: Slots<GroupFiles>,
+    /// The groups that could not be opened. All their commands fail.
+    pub(super) unopened: BTreeMap<GroupId, Failure>,
+    /// The logs of the memory groups.
+    pub(super) memory: MemoryDisk,
+    /// The store thread's queue.
+    pub(super) store: Sender<Task>,
     pub(super) report: Report,
     /// The last write that is performed but not yet fsynced.
     pub(super) through: Option<WriteId>,
@@ -51,6 +63,27 @@ pub(super) struct GroupFiles {
 }
 
 impl LogThread {
+    pub(super) fn new(
+        dir: PathBuf,
+        logs: Result<Logs, Failure>,
+        groups: Vec<GroupFiles>,
+        store: Sender<Task>,
+        report: Report,
+    ) -> Self {
+        Self {
+            logs,
+            dir,
+            groups: groups.into_iter().collect(),
+            unopened: BTreeMap::new(),
+            store,
+            report,
+            memory: MemoryDisk::new(),
+            through: None,
+            unsynced: BTreeMap::new(),
+            unsynced_parts: BTreeSet::new(),
+        }
+    }
+
     /// Runs until the queue's sender is dropped.
     pub(super) fn run(mut self, queue: &Receiver<Command>) {
         while let Ok(command) = queue.recv() {
@@ -60,7 +93,10 @@ impl LogThread {
                 && loads < MAX_LOADS_PER_SYNC
                 && let Ok(command) = queue.try_recv()
             {
-                loads += u32::from(!matches!(command, Command::Write { .. }));
+                loads += u32::from(matches!(
+                    command,
+                    Command::Load { .. } | Command::LoadSnapshot { .. }
+                ));
                 self.execute(command);
             }
             self.sync_and_report();
@@ -77,6 +113,19 @@ impl LogThread {
 
     fn execute(&mut self, command: Command) {
         match command {
+            Command::Write { group, .. }
+            | Command::Load { group, .. }
+            | Command::LoadSnapshot { group, .. }
+                if self.memory.is_open(group) =>
+            {
+                self.memory.perform(command);
+                match self.memory.poll() {
+                    // The report covers all groups, so it waits for the earlier writes to files.
+                    Some(Event::Written { through }) => self.through = Some(through),
+                    Some(event) => (self.report)(event),
+                    None => {}
+                }
+            }
             Command::Write { id, group, change } => match self.write(group, change) {
                 Ok(()) => {
                     self.through = Some(id);
@@ -106,18 +155,22 @@ impl LogThread {
                     Err(failure) => Event::LoadFailed { load: id, failure },
                 });
             }
+            Command::OpenGroup { group, name, storage: StorageType::Memory } => {
+                self.open_in_memory(group, name)
+            }
+            Command::OpenGroup { group, name, .. } => self.open(group, name),
+            Command::CloseGroup(group) => self.close(group),
+            Command::EraseGroup(name) => self.erase(&name),
             // `Disk::perform` queues no other commands here.
             _ => {}
         }
     }
 
     fn known(&self, group: GroupId) -> Result<(), Failure> {
-        if (group.0 as usize) < self.groups.len() {
+        if self.groups.contains_key(&(group.0 as usize)) {
             return Ok(());
         }
-        let what =
-            format!("unknown group {group}: the disk was opened with {} groups", self.groups.len());
-        Err(Failure::Io(damage("".as_ref(), None, what)))
+        Err(self.unopened.get(&group).cloned().unwrap_or_else(|| not_open(group)))
     }
 
     fn write(&mut self, group: GroupId, change: LogChange) -> Result<(), Failure> {
@@ -132,6 +185,12 @@ impl LogThread {
         );
         if has_own_file {
             self.sync_and_report();
+            // The group's number may not be durable yet. Its files must not exist without it.
+            if let Ok(logs) = &mut self.logs
+                && let Err(failure) = logs.sync()
+            {
+                self.logs = Err(failure);
+            }
         }
         let files = &mut self.groups[at];
         if let Some(failure) = &files.failed {
@@ -176,9 +235,12 @@ impl LogThread {
     }
 
     /// Fsyncs the performed writes, and reports the result.
-    fn sync_and_report(&mut self) {
+    pub(super) fn sync_and_report(&mut self) {
         let Some(through) = self.through.take() else { return };
         let unsynced = std::mem::take(&mut self.unsynced);
+        if unsynced.is_empty() {
+            return (self.report)(Event::Written { through });
+        }
         self.sync_parts(&unsynced);
         match self.logs.as_mut().map_or_else(|failure| Err(failure.clone()), Logs::sync) {
             Ok(()) => (self.report)(Event::Written { through }),
@@ -196,7 +258,7 @@ impl LogThread {
     /// Fsyncs the snapshots that are being written in chunks. A failure affects only its own group.
     fn sync_parts(&mut self, unsynced: &BTreeMap<GroupId, WriteId>) {
         for group in std::mem::take(&mut self.unsynced_parts) {
-            let Some(files) = self.groups.get_mut(group.0 as usize) else { continue };
+            let Some(files) = self.groups.get_mut(&(group.0 as usize)) else { continue };
             let synced = files.snapshots.sync_parts();
             let failure = synced.map_err(|error| from_io(files.snapshots.dir(), &error));
             if let (Err(failure), Some(write)) = (failure, unsynced.get(&group)) {
@@ -206,7 +268,7 @@ impl LogThread {
     }
 
     fn fail(&mut self, group: GroupId, write: WriteId, failure: Failure) {
-        if let Some(files) = self.groups.get_mut(group.0 as usize) {
+        if let Some(files) = self.groups.get_mut(&(group.0 as usize)) {
             files.failed.get_or_insert_with(|| failure.clone());
         }
         (self.report)(Event::WriteFailed { group, write, failure });
@@ -254,14 +316,13 @@ mod tests {
             }
             told.lock().unwrap().push(event);
         };
-        let thread = LogThread {
-            logs: found.logs,
-            groups: found.group_files,
-            report: Arc::new(report),
-            through: None,
-            unsynced: BTreeMap::new(),
-            unsynced_parts: BTreeSet::new(),
-        };
+        let thread = LogThread::new(
+            dir.path().into(),
+            found.logs,
+            found.group_files,
+            channel().0,
+            Arc::new(report),
+        );
         thread.run(&commands);
         let events = events.lock().unwrap();
         let written = events.iter().position(|event| matches!(event, Event::Written { .. }));

@@ -7,21 +7,24 @@
 //! Errors other than corruption may be temporary, so they never cause a rename. If one affects a
 //! per-group file, startup fails.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use jetwake::event::{Damage, Damaged, Failure, Impairment, Loss, Opened, RecoveryStatus};
 use jetwake::ids::GroupName;
 
 use super::DiskError;
-use super::data_dir::{DataDir, file_name, sync_dir};
-use super::failure::{damage, into_damage};
+use super::data_dir::{DataDir, file_name, sync_dir, temporary};
+use super::failure::{damage, from_io, into_damage};
 use super::log::{LogFound, Logs, Numbers, assign};
 use super::log_thread::GroupFiles;
 use super::recovery_state::RecoveryFile;
 use super::snapshot::Snapshots;
 use super::store::{StoreFound, Stores};
 use super::vote::VoteFile;
+
+/// The directories that hold an entry for each group.
+const GROUP_DIRS: [&str; 3] = ["votes", "standing", "snapshots"];
 
 /// The contents of a data directory.
 pub(super) struct Found {
@@ -56,12 +59,17 @@ pub(super) fn scan(dir: &DataDir, groups: &[GroupName]) -> Result<Found, DiskErr
         }
         logs => logs,
     };
-    let logs = note_logs(logs, &log_at, &group_files, &mut opened)?;
-    let stores = match &logs {
+    let mut logs = note_logs(logs, &group_files, &mut opened)?;
+    let mut stores = match &logs {
         Ok(_) => note_stores(stores, &store_at, &numbered, &mut opened)?,
         // This failure has already been reported for the log.
         Err(failure) => Err(failure.clone()),
     };
+    if let (Ok(open), Ok(stores)) = (&mut logs, &mut stores)
+        && let Err(failure) = finish_erasures(dir.path(), open, stores)
+    {
+        logs = Err(failure);
+    }
     Ok(Found { logs, stores, group_files, opened })
 }
 
@@ -70,21 +78,57 @@ fn open_group_files(
     dir: &DataDir,
     groups: &[(u32, GroupName)],
 ) -> Result<(Vec<GroupFiles>, Vec<Opened>), DiskError> {
-    let (votes, snapshots) = (dir.subdir("votes")?, dir.subdir("snapshots")?);
-    let recovery_dir = dir.subdir("standing")?;
-    let scan = |(number, name): &(u32, GroupName)| {
-        let file = file_name(name, *number);
-        let (vote, term_and_vote, bad_vote) = VoteFile::open(votes.join(&file), name.as_str())?;
-        let (recovery, status) = RecoveryFile::open(recovery_dir.join(&file), name.as_str())?;
-        let (snapshots, snapshot, bad_snapshot) = Snapshots::open(snapshots.join(&file))?;
-        let mut opened =
-            Opened { vote: term_and_vote, standing: status, snapshot, ..Opened::default() };
-        opened.damage.extend(bad_vote.map(Damaged::Vote));
-        opened.damage.extend(bad_snapshot.map(Damaged::Snapshot));
-        Ok((GroupFiles { vote, snapshots, recovery, failed: None }, opened))
-    };
+    for name in GROUP_DIRS {
+        dir.subdir(name)?;
+    }
+    let scan = |(number, name): &(u32, GroupName)| open_files(dir.path(), *number, name);
     let found: Vec<_> = groups.iter().map(scan).collect::<Result<_, DiskError>>()?;
     Ok(found.into_iter().unzip())
+}
+
+/// Reads one group's vote, recovery state and snapshot.
+pub(super) fn open_files(
+    dir: &Path,
+    number: u32,
+    name: &GroupName,
+) -> Result<(GroupFiles, Opened), DiskError> {
+    let [vote, recovery, snapshots] =
+        GROUP_DIRS.map(|part| dir.join(part).join(file_name(name, number)));
+    let (vote, term_and_vote, bad_vote) = VoteFile::open(vote, name.as_str())?;
+    let (recovery, status) = RecoveryFile::open(recovery, name.as_str())?;
+    let (snapshots, snapshot, bad_snapshot) = Snapshots::open(snapshots)?;
+    let mut opened =
+        Opened { vote: term_and_vote, standing: status, snapshot, ..Opened::default() };
+    opened.damage.extend(bad_vote.map(Damaged::Vote));
+    opened.damage.extend(bad_snapshot.map(Damaged::Snapshot));
+    Ok((GroupFiles { vote, snapshots, recovery, failed: None }, opened))
+}
+
+/// Durably deletes a group's vote, recovery state and snapshots.
+pub(super) fn erase_files(dir: &Path, number: u32, name: &GroupName) -> io::Result<()> {
+    let [vote, recovery, snapshots] =
+        GROUP_DIRS.map(|part| dir.join(part).join(file_name(name, number)));
+    for path in [vote, temporary(&recovery), recovery, snapshots] {
+        let removed =
+            if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };
+        match removed {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed.and_then(|()| path.parent().map_or(Ok(()), sync_dir))?,
+        }
+    }
+    Ok(())
+}
+
+/// Completes the erasures that a crash or an error interrupted.
+fn finish_erasures(dir: &Path, logs: &mut Logs, stores: &mut Stores) -> Result<(), Failure> {
+    for (name, number) in logs.erasing()? {
+        let Ok(name) = GroupName::new(String::from_utf8_lossy(&name)) else { continue };
+        stores.erase(&name, number)?;
+        stores.sync()?;
+        erase_files(dir, number, &name).map_err(|error| from_io(dir, &error))?;
+        logs.end_erase(&name, number)?;
+    }
+    Ok(())
 }
 
 fn open_logs(
@@ -97,11 +141,9 @@ fn open_logs(
     Ok((logs, found))
 }
 
-/// Records the state of each log in `opened`. Also detects a log that was lost, and a gap between a
-/// snapshot and its log.
+/// Records the state of each log in `opened`.
 fn note_logs(
     logs: Result<(Logs, Vec<LogFound>), Failure>,
-    at: &Path,
     group_files: &[GroupFiles],
     opened: &mut [Opened],
 ) -> Result<Result<Logs, Failure>, DiskError> {
@@ -114,29 +156,41 @@ fn note_logs(
             return Ok(Err(failure));
         }
     };
-    for (opened, (bounds, damages)) in opened.iter_mut().zip(found) {
-        opened.log = bounds;
-        opened.damage.extend(damages.into_iter().map(Damaged::Log));
-    }
-    for (group, (files, opened)) in group_files.iter().zip(opened).enumerate() {
-        let impaired = matches!(opened.standing, RecoveryStatus::Impaired(_));
-        if logs.is_new(group) && !impaired && has_hard_state(opened) {
-            let lost = damage(at, None, "the log is missing, but other files of the group exist");
-            impair(&files.recovery, opened, &lost)?;
-            opened.damage.push(Damaged::Log(lost));
-        }
-        let before = logs.before(group);
-        let what = match files.snapshots.index() {
-            Some(index) if index < before => {
-                format!("the snapshot covers up to {index}, but the log starts after {before}")
-            }
-            None if before.get() > 0 => format!("no snapshot, but the log starts after {before}"),
-            _ => continue,
-        };
-        opened.damage.push(Damaged::Snapshot(damage(files.snapshots.dir(), None, what)));
+    for (group, (opened, found)) in opened.iter_mut().zip(found).enumerate() {
+        note_log(&logs, group, found, &group_files[group], opened)?;
     }
     // Register new groups last: once the database knows a group, a lost log is no longer detected.
-    Ok(logs.register().map(|()| logs))
+    Ok((0..opened.len()).try_for_each(|group| logs.register(group)).map(|()| logs))
+}
+
+/// Records the state of a log in `opened`. Also detects a log that was lost, and a gap between a
+/// snapshot and its log.
+pub(super) fn note_log(
+    logs: &Logs,
+    group: usize,
+    (bounds, damages): LogFound,
+    files: &GroupFiles,
+    opened: &mut Opened,
+) -> Result<(), DiskError> {
+    opened.log = bounds;
+    opened.damage.extend(damages.into_iter().map(Damaged::Log));
+    let impaired = matches!(opened.standing, RecoveryStatus::Impaired(_));
+    if logs.is_new(group) && !impaired && has_hard_state(opened) {
+        let lost =
+            damage(logs.dir(), None, "the log is missing, but other files of the group exist");
+        impair(&files.recovery, opened, &lost)?;
+        opened.damage.push(Damaged::Log(lost));
+    }
+    let before = logs.before(group);
+    let what = match files.snapshots.index() {
+        Some(index) if index < before => {
+            format!("the snapshot covers up to {index}, but the log starts after {before}")
+        }
+        None if before.get() > 0 => format!("no snapshot, but the log starts after {before}"),
+        _ => return Ok(()),
+    };
+    opened.damage.push(Damaged::Snapshot(damage(files.snapshots.dir(), None, what)));
+    Ok(())
 }
 
 /// Whether any file exists that a member writes before it votes or acknowledges.
@@ -167,7 +221,10 @@ fn check_stores(
     mut stores: Stores,
     groups: &[(u32, GroupName)],
 ) -> Result<(Stores, Vec<StoreFound>), Failure> {
-    stores.begin(groups)?;
+    for (group, (number, name)) in groups.iter().enumerate() {
+        stores.begin(group, *number, name)?;
+    }
+    stores.sync()?;
     let found = (0..groups.len()).map(|group| stores.check(group)).collect::<Result<_, _>>()?;
     Ok((stores, found))
 }
@@ -190,11 +247,7 @@ fn note_stores(
     Ok(match checked {
         Ok((stores, found)) => {
             for (opened, found) in opened.iter_mut().zip(found) {
-                opened.store = found.mark;
-                opened.only_adds = found.only_adds;
-                opened.configured = found.configured;
-                opened.schedules = found.schedules;
-                opened.damage.extend(found.damage.into_iter().map(Damaged::Store));
+                found.note(opened);
             }
             Ok(stores)
         }

@@ -15,14 +15,15 @@ use std::sync::Arc;
 use bytes::{BufMut, Bytes, BytesMut};
 use fjall::OwnedWriteBatch;
 use jetwake::command::{Place, RepairRange, StoreChange};
-use jetwake::event::{Damage, Failure, LostMessages, StoreMark, StoredMessage};
+use jetwake::event::{Damage, Damaged, Failure, LostMessages, Opened, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, GroupName, Index, Sequence, Term};
 
 use super::block::{BadPlace, Block, Table, cut};
 use super::engine::{Engine, FsyncHook, catch_panic, seal, unseal};
 use super::failure::{damage, into_damage};
-use super::log::{Numbers, read_numbers, write_numbers};
+use super::log::{Numbers, number_key, read_numbers, write_number};
 use super::removed::Removed;
+use super::slots::Slots;
 
 /// Maximum corrupt block tables and bitmaps reported for one group.
 const MAX_FINDINGS: usize = 16;
@@ -39,7 +40,7 @@ const ONLY_ADDED: u32 = 1 << 31;
 /// All stores of a node.
 pub(super) struct Stores {
     engine: Engine,
-    stores: Vec<Store>,
+    stores: Slots<Store>,
     numbers: Numbers,
     /// The last block read, with its group and first sequence. It serves consecutive small reads.
     recent: Option<(usize, Sequence, Arc<Block>)>,
@@ -81,6 +82,17 @@ pub(super) struct StoreFound {
     pub(super) damage: Vec<Damage>,
 }
 
+impl StoreFound {
+    /// Copies the state into what the node is told about the group.
+    pub(super) fn note(self, opened: &mut Opened) {
+        opened.store = self.mark;
+        opened.only_adds = self.only_adds;
+        opened.configured = self.configured;
+        opened.schedules = self.schedules;
+        opened.damage.extend(self.damage.into_iter().map(Damaged::Store));
+    }
+}
+
 /// The reason why a read failed.
 pub(super) enum ReadFailure {
     /// These messages are corrupt or missing.
@@ -116,7 +128,7 @@ impl Stores {
             engine.check_tables(&engine.large)?;
             read_numbers(&engine)
         })?;
-        Ok(Self { engine, stores: Vec::new(), numbers, recent: None })
+        Ok(Self { engine, stores: Slots::from_iter([]), numbers, recent: None })
     }
 
     /// The groups that this database knows. The log database has the same list, in case one is
@@ -142,19 +154,35 @@ impl Stores {
         self.engine.fsyncs.clone()
     }
 
-    /// Sets up a store for each group, and persists the numbers of new groups.
-    pub(super) fn begin(&mut self, groups: &[(u32, GroupName)]) -> Result<(), Failure> {
-        let store = |(number, name): &(u32, GroupName)| Store {
-            number: *number,
-            name: name.clone(),
-            blocks: BTreeMap::new(),
-            last: Sequence::ZERO,
-            only_adds: false,
-        };
-        self.stores = groups.iter().map(store).collect();
-        let new =
-            groups.iter().filter(|(_, name)| !self.numbers.contains_key(name.as_str().as_bytes()));
-        write_numbers(&self.engine, new.map(|(number, name)| (name, *number)))
+    /// Sets up a group's store, and writes its number if it is new.
+    pub(super) fn begin(
+        &mut self,
+        group: usize,
+        number: u32,
+        name: &GroupName,
+    ) -> Result<(), Failure> {
+        let (blocks, last) = (BTreeMap::new(), Sequence::ZERO);
+        self.stores
+            .insert(group, Store { number, name: name.clone(), blocks, last, only_adds: false });
+        write_number(&self.engine, &mut self.numbers, name, number)
+    }
+
+    /// Closes a group's store, and keeps its messages.
+    pub(super) fn close(&mut self, group: usize) {
+        self.stores.remove(&group);
+        self.recent = None;
+    }
+
+    /// Deletes every key of a closed group. The deletion is durable after the next fsync.
+    pub(super) fn erase(&mut self, name: &GroupName, number: u32) -> Result<(), Failure> {
+        self.engine.remove_prefix(&self.engine.large, &number.to_be_bytes())?;
+        for kind in [MARK, REMOVED, TABLE, ONLY_ADDS, CONFIGURED, SCHEDULES, removal::DROPPING] {
+            self.engine.remove_prefix(&self.engine.small, &group_key(kind, number))?;
+        }
+        let mut batch = self.engine.batch();
+        batch.remove(&self.engine.small, number_key(name));
+        self.numbers.remove(name.as_str().as_bytes());
+        self.engine.commit(batch)
     }
 
     /// Loads and verifies a group's mark, metadata and block tables.

@@ -14,10 +14,12 @@ use jetwake::wire::ConfigureStream;
 
 use super::data_dir::file_name;
 use super::files;
+use super::log::FIRST_ASSIGNED;
 use super::start::Found;
 use crate::LOG;
 
-/// Logs one warning for each group in `dir` that is not in `claimed`, and for each corrupt database
+/// Logs one warning for each group in `dir` that is not in `claimed` and was not created at run
+/// time, and for each corrupt database
 /// that was replaced.
 pub(super) fn warn(dir: &Path, found: &Found, claimed: &[GroupName]) {
     let (logs, stores) = (found.logs.as_ref().ok(), found.stores.as_ref().ok());
@@ -25,6 +27,8 @@ pub(super) fn warn(dir: &Path, found: &Found, claimed: &[GroupName]) {
     let name = |name: &[u8]| GroupName::new(std::str::from_utf8(name).ok()?).ok();
     let mut groups: BTreeMap<GroupName, u32> =
         known.flatten().filter_map(|(group, number)| Some((name(group)?, *number))).collect();
+    // The meta group opens or erases these later.
+    groups.retain(|_, number| *number < FIRST_ASSIGNED);
     for group in claimed {
         groups.remove(group);
     }

@@ -27,7 +27,8 @@ const SLOTS: [u64; 2] = [0, 4096];
 pub(super) struct VoteFile {
     path: PathBuf,
     group: String,
-    file: Option<File>,
+    /// Whether the file's directory entry is durable.
+    exists: bool,
     generation: u64,
     /// The slot to write first.
     older: usize,
@@ -50,7 +51,7 @@ impl VoteFile {
     /// The file cannot be read, for a reason other than corruption, or its slots differ and cannot
     /// be rewritten.
     pub(super) fn open(path: PathBuf, group: &str) -> Result<Found, DiskError> {
-        let mut this = Self { path, group: group.into(), file: None, generation: 0, older: 0 };
+        let mut this = Self { path, group: group.into(), exists: false, generation: 0, older: 0 };
         let bytes = match this.read() {
             Ok(bytes) => bytes,
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok((this, None, None)),
@@ -77,7 +78,7 @@ impl VoteFile {
         (&file).take(SLOTS[1] + SLOT as u64).read_to_end(&mut bytes)?;
         // A killed process may have left a slot in the page cache.
         file.sync_all()?;
-        self.file = Some(file);
+        self.exists = true;
         Ok(bytes)
     }
 
@@ -154,20 +155,17 @@ impl VoteFile {
     pub(super) fn write(&mut self, vote: &TermAndVote) -> io::Result<()> {
         let generation = self.generation + 1;
         let slot = self.encode(generation, vote);
-        let new = self.file.is_none();
-        let mut file = match self.file.take() {
-            Some(file) => file,
-            None => private_file().read(true).open(&self.path)?,
-        };
+        // Not kept open: a node may have more groups than file descriptors.
+        let mut file = private_file().open(&self.path)?;
         for place in [self.older, 1 - self.older] {
             file.seek(SeekFrom::Start(SLOTS[place]))?;
             file.write_all(&slot)?;
             file.sync_data()?;
         }
-        if new {
+        if !self.exists {
             self.path.parent().map_or(Ok(()), sync_dir)?;
         }
-        self.file = Some(file);
+        self.exists = true;
         self.generation = generation;
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod faults;
 mod files;
+mod groups;
 mod log;
 mod parts;
 mod rig;

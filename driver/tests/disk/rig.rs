@@ -212,6 +212,8 @@ pub(crate) fn message(sequence: u64, size: usize) -> Vec<u8> {
     let word = format!("message {sequence} ");
     let mut message = word.repeat(size / word.len() + 1).into_bytes();
     message.truncate(size);
+    // The op byte of a stream message.
+    message[0] = 4;
     message
 }
 

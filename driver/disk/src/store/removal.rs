@@ -15,7 +15,7 @@ const MAX_DROPS_PER_BATCH: usize = 1024;
 /// Maximum blocks rewritten in one change. Others wait for the next removal that affects them.
 const MAX_REWRITES: usize = 32;
 /// Key prefix of the sequence ranges whose blocks are being deleted.
-const DROPPING: u8 = b'd';
+pub(super) const DROPPING: u8 = b'd';
 
 impl Stores {
     /// Removes the messages in `ranges`. If that covers too many blocks for one batch, the batch

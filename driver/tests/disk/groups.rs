@@ -1,0 +1,188 @@
+//! Groups that are opened, closed and erased while the disk runs.
+
+use std::fs;
+use std::path::Path;
+
+use bytes::Bytes;
+use jetwake::command::{Command, LogChange};
+use jetwake::event::{Event, Opened, RecoveryStatus, TermAndVote};
+use jetwake::ids::{GroupId, GroupName, Index, Term};
+use jetwake::wire::StorageType;
+
+use crate::files::{copy, files};
+use crate::rig::{A, Rig, mark, record};
+
+const C: GroupId = GroupId(7);
+const D: GroupId = GroupId(4_000_000_000);
+
+fn name(name: &str) -> GroupName {
+    GroupName::new(name).unwrap()
+}
+
+fn open(rig: &Rig, group: GroupId, name: &GroupName, storage: StorageType) -> Opened {
+    rig.ask(Command::OpenGroup { group, name: name.clone(), storage });
+    match rig.event() {
+        Event::Opened { group: opened, disk } if opened == group => disk,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn blank() -> Opened {
+    Opened { standing: RecoveryStatus::Unknown, ..Opened::default() }
+}
+
+/// Writes some of everything, and returns what opening the group must then find.
+fn populate(rig: &mut Rig, group: GroupId) -> Opened {
+    let (index, term, file) = (Index::new(2), Term::new(3), Bytes::from_static(b"snapshot"));
+    let vote = TermAndVote { term, vote: None };
+    rig.write(group, LogChange::TermAndVote(vote));
+    rig.write(group, LogChange::Standing(RecoveryStatus::Whole));
+    rig.fill(group, 1, 5);
+    rig.write(group, LogChange::Snapshot { index, term, file: file.clone() });
+    rig.write(group, LogChange::Compact { through: index });
+    rig.add(group, &[1, 2, 3], 50);
+    Opened {
+        vote: Some(vote),
+        snapshot: Some(jetwake::event::SnapshotFound::Whole(file)),
+        log: Some((Index::new(3), Index::new(5))),
+        store: Some(mark(3)),
+        ..Opened::default()
+    }
+}
+
+fn listing(dir: &Path) -> Vec<std::path::PathBuf> {
+    let mut found = Vec::new();
+    files(dir, &mut found);
+    found.retain(|file| !file.iter().any(|part| part == "keyspaces"));
+    found
+}
+
+#[test]
+fn a_closed_group_keeps_its_data_under_its_name() {
+    let dir = tempfile::tempdir().unwrap();
+    for name in [name("S-R3F-plain"), name("odd/too")] {
+        let mut rig = Rig::open(dir.path());
+        assert_eq!(open(&rig, C, &name, StorageType::File), blank());
+        let expected = populate(&mut rig, C);
+        rig.ask(Command::CloseGroup(C));
+        assert_eq!(open(&rig, D, &name, StorageType::File), expected);
+        rig.append(C, 6, b"too late");
+        assert!(matches!(rig.event(), Event::WriteFailed { group: C, .. }));
+        rig.disk.close();
+        let mut rig = Rig::open(dir.path());
+        assert_eq!(open(&rig, C, &name, StorageType::File), expected);
+        rig.check(C, 3, 5);
+        assert_eq!(rig.sequences(C, 50), [1, 2, 3]);
+    }
+}
+
+#[test]
+fn an_erased_group_is_gone_once_a_later_write_is_durable() {
+    for (name, restart) in [(name("S-R3F-plain"), false), (name("odd/too"), true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
+        let mut rig = Rig::open(&live);
+        let kept = populate(&mut rig, A);
+        let before = listing(&live);
+        open(&rig, C, &name, StorageType::File);
+        populate(&mut rig, C);
+        rig.ask(Command::CloseGroup(C));
+        if restart {
+            rig.disk.close();
+            rig = Rig::open(&live);
+        }
+        rig.ask(Command::EraseGroup(name.clone()));
+        rig.write(A, LogChange::Standing(RecoveryStatus::Whole));
+        assert_eq!(listing(&live), before);
+        copy(&live, &crashed);
+        for mut rig in [rig, Rig::open(&crashed)] {
+            assert_eq!(open(&rig, D, &name, StorageType::File), blank());
+            assert_eq!(rig.sequences(D, 50), [0_u64; 0]);
+            assert_eq!(rig.sequences(A, 50), [1, 2, 3]);
+            rig.fill(D, 1, 1);
+        }
+        assert_eq!(Rig::open(&live).opened[0], kept);
+    }
+}
+
+#[test]
+fn a_start_completes_an_interrupted_erasure() {
+    let dir = tempfile::tempdir().unwrap();
+    let name = name("S-R3F-plain");
+    let mut rig = Rig::open(dir.path());
+    open(&rig, C, &name, StorageType::File);
+    populate(&mut rig, C);
+    rig.ask(Command::CloseGroup(C));
+    // A file in the place of the directory stops the erasure halfway.
+    let (snapshots, aside) = (dir.path().join("snapshots"), dir.path().join("aside"));
+    fs::rename(&snapshots, &aside).unwrap();
+    fs::write(&snapshots, "").unwrap();
+    rig.ask(Command::EraseGroup(name.clone()));
+    assert_ne!(open(&rig, D, &name, StorageType::File).damage, []);
+    rig.disk.close();
+    fs::remove_file(&snapshots).unwrap();
+    fs::rename(&aside, &snapshots).unwrap();
+    let rig = Rig::open(dir.path());
+    assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0);
+    assert_eq!(open(&rig, C, &name, StorageType::File), blank());
+}
+
+#[test]
+fn a_group_may_be_closed_and_erased_before_it_is_reported_as_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (rig, name) = (Rig::open(dir.path()), name("S"));
+    rig.ask(Command::OpenGroup { group: C, name: name.clone(), storage: StorageType::File });
+    rig.ask(Command::CloseGroup(C));
+    rig.ask(Command::EraseGroup(name.clone()));
+    rig.ask(Command::EraseGroup(self::name("never-opened")));
+    assert_eq!(rig.event(), Event::Opened { group: C, disk: blank() });
+    assert_eq!(open(&rig, D, &name, StorageType::File), blank());
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn an_idle_group_holds_no_descriptor() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut rig = Rig::open(dir.path());
+    let held = || {
+        let links = fs::read_dir("/proc/self/fd").unwrap().flatten();
+        let targets = links.filter_map(|link| fs::read_link(link.path()).ok());
+        targets.filter(|target| target.starts_with(dir.path())).count()
+    };
+    let before = held();
+    for group in (10..40).map(GroupId) {
+        open(&rig, group, &name(&format!("S-{}", group.0)), StorageType::File);
+        populate(&mut rig, group);
+    }
+    assert!(held() <= before + 2, "{} descriptors, and {before} before", held());
+}
+
+#[test]
+fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut rig, name) = (Rig::open(dir.path()), name("S-R3M-memory"));
+    rig.fill(A, 1, 1);
+    let before = listing(dir.path());
+    let (log, fsyncs) = std::sync::mpsc::channel();
+    let store = log.clone();
+    rig.disk.observe_fsyncs(move |took| _ = log.send(took), move |took| _ = store.send(took));
+    assert_eq!(open(&rig, C, &name, StorageType::Memory), blank());
+    let expected = populate(&mut rig, C);
+    rig.ask(Command::CloseGroup(C));
+    assert_eq!(open(&rig, D, &name, StorageType::Memory), expected);
+    assert!(
+        matches!(rig.load(D, 3, 3, 1), Event::Loaded { records, .. } if records == [record(C, 3)])
+    );
+    assert_eq!(rig.sequences(D, 50), [1, 2, 3]);
+    assert_eq!((listing(dir.path()), fsyncs.try_iter().count()), (before, 0));
+    // Its report covers an earlier write to a file, and so must wait for that fsync.
+    rig.append(A, 2, b"on disk");
+    rig.fill(D, 6, 6);
+    assert_eq!(fsyncs.try_iter().count(), 1);
+    rig.ask(Command::CloseGroup(D));
+    rig.ask(Command::EraseGroup(name.clone()));
+    assert_eq!(open(&rig, GroupId(9), &name, StorageType::Memory), blank());
+    populate(&mut rig, GroupId(9));
+    rig.disk.close();
+    assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory), blank());
+}
