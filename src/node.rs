@@ -19,6 +19,7 @@ mod api;
 mod assigned;
 mod consumer;
 mod contract;
+mod evacuation;
 mod group;
 mod groups;
 mod info;
@@ -300,6 +301,7 @@ impl Node {
             self.receive(Some(self.me), &subject, reply, &payload);
         }
         self.follow_assignments();
+        self.follow_meta_membership();
         self.report_resized();
         self.replace_meta_log();
         self.open_blank();
@@ -365,7 +367,8 @@ impl Node {
         if !self.out.is_empty() || !self.unflushed.is_empty() || self.service_is_due() {
             return Some((self.now, Wake::Commands));
         }
-        self.timers.first().map(|(time, _, wake)| (time, wake))
+        let groups = self.timers.first().map(|(time, _, wake)| (time, wake));
+        groups.into_iter().chain(self.service.deadline()).min()
     }
 
     /// The configuration that the node was created with.
@@ -471,6 +474,9 @@ impl Node {
             let why = format!("{subject}: message of {found} bytes exceeds the limit of {limit}");
             return self.out.report(id, Report::Refused { from, why });
         }
+        if id == service::SERVICE {
+            return self.handle_notice(from, payload);
+        }
         if self.receive_server_report(id, from, subject, payload) {
             return;
         }
@@ -520,6 +526,7 @@ impl Node {
     }
 
     fn deadline_reached(&mut self) {
+        self.service_deadline_reached();
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 use super::consumer_request::Action;
 use super::stream_check::is_valid_name;
@@ -88,6 +89,13 @@ pub enum ApiRequest {
     ConsumerNames(String, Part),
     /// List the info of a stream's consumers.
     ConsumerList(String, Part),
+    /// Move a stream's replica from one server to another.
+    RemoveStreamPeer {
+        /// The stream name.
+        stream: String,
+        /// The name or id of the server that gives up its replica.
+        peer: String,
+    },
 }
 
 /// The paging offset and filter of a list request.
@@ -166,11 +174,17 @@ impl ApiRequest {
             ["STREAM", "INFO", name] => {
                 (ResponseType::StreamInfo, Ok(Self::StreamInfo(name.into())))
             }
+            ["STREAM", "PEER", "REMOVE", stream] => {
+                let parsed = peer(payload, limits);
+                let parsed =
+                    parsed.map(|peer| Self::RemoveStreamPeer { stream: stream.into(), peer });
+                (ResponseType::StreamRemovePeer, parsed)
+            }
             ["STREAM", "NAMES"] => {
-                (ResponseType::StreamNames, part(payload, limits).map(Self::StreamNames))
+                (ResponseType::StreamNames, Part::parse(payload, limits).map(Self::StreamNames))
             }
             ["STREAM", "LIST"] => {
-                (ResponseType::StreamList, part(payload, limits).map(Self::StreamList))
+                (ResponseType::StreamList, Part::parse(payload, limits).map(Self::StreamList))
             }
             ["CONSUMER", "CREATE", stream] => {
                 let parsed = consumer(stream, NameInSubject::Absent, payload, limits);
@@ -231,6 +245,7 @@ impl ApiRequest {
             Self::ConsumerInfo { .. } => ResponseType::ConsumerInfo,
             Self::ConsumerNames(..) => ResponseType::ConsumerNames,
             Self::ConsumerList(..) => ResponseType::ConsumerList,
+            Self::RemoveStreamPeer { .. } => ResponseType::StreamRemovePeer,
         }
     }
 
@@ -245,6 +260,7 @@ impl ApiRequest {
                 | Self::CreateConsumer { .. }
                 | Self::PauseConsumer { .. }
                 | Self::DeleteConsumer { .. }
+                | Self::RemoveStreamPeer { .. }
         )
     }
 }
@@ -254,48 +270,126 @@ fn invalid_json(error: &dyn core::fmt::Display) -> ApiError {
 }
 
 /// Parses a payload. Unknown fields are rejected, because the server could not honour them.
-fn read<T: DeserializeOwned>(payload: &Bytes, limits: &Limits) -> Result<T, ApiError> {
-    read_with_extra(payload, "", limits)
+pub(crate) fn read<T: DeserializeOwned>(payload: &Bytes, limits: &Limits) -> Result<T, ApiError> {
+    read_with_extra(payload, "", limits).map(|(read, _)| read)
 }
 
-/// Like [`read`], but allows one additional field named `extra`.
+/// Like [`read`], for a request whose payload counts only if it begins like a JSON object or array.
+pub(crate) fn read_optional<T: DeserializeOwned + Default>(
+    payload: &Bytes,
+    limits: &Limits,
+) -> Result<T, ApiError> {
+    match payload.trim_ascii_start().first() {
+        Some(b'{' | b'[') => read(payload, limits),
+        _ => Ok(T::default()),
+    }
+}
+
+/// Like [`read`], for a request that must not be empty.
+pub(crate) fn read_required<T: DeserializeOwned>(
+    payload: &Bytes,
+    limits: &Limits,
+) -> Result<T, ApiError> {
+    if is_empty(payload) { Err(ApiError::BAD_REQUEST) } else { read(payload, limits) }
+}
+
+/// Like [`read`], but allows one additional field named `extra`. Also returns the document as it
+/// was parsed.
 fn read_with_extra<T: DeserializeOwned>(
     payload: &Bytes,
     extra: &str,
     limits: &Limits,
-) -> Result<T, ApiError> {
-    match read_json_allowing("api_request", payload, extra, limits) {
-        Ok((read, None)) => Ok(read),
-        Ok((_, Some(field))) => Err(invalid_json(&format_args!("json: unknown field {field:?}"))),
-        Err(error) => Err(invalid_json(&error)),
+) -> Result<(T, Bytes), ApiError> {
+    let (mut document, mut first_error) = (payload.clone(), None);
+    loop {
+        let error = match read_json_allowing("api_request", &document, extra, limits) {
+            Ok((read, None)) => return Ok((read, document)),
+            Ok((_, Some(field))) => invalid_json(&format_args!("json: unknown field {field:?}")),
+            Err(error) => invalid_json(&error),
+        };
+        if let Some(error) = first_error {
+            return Err(error);
+        }
+        document = with_folded_keys(payload, limits).ok_or_else(|| error.clone())?;
+        first_error = Some(error);
     }
+}
+
+/// Rewrites a document as Go reads it: keys in any letter case match, and of repeated keys the last
+/// one counts. The keys of `metadata` are data, and stay as they are.
+fn with_folded_keys(payload: &Bytes, limits: &Limits) -> Option<Bytes> {
+    fn fold(value: &mut Value) {
+        match value {
+            Value::Array(items) => items.iter_mut().for_each(fold),
+            Value::Object(fields) => {
+                for (key, mut value) in core::mem::take(fields) {
+                    let key = key.to_ascii_lowercase();
+                    if key != "metadata" {
+                        fold(&mut value);
+                    }
+                    fields.insert(key, value);
+                }
+            }
+            _ => {}
+        }
+    }
+    let mut value: Value = read_json("api_request", payload, limits).ok()?;
+    fold(&mut value);
+    Some(value.to_string().into())
 }
 
 /// Upstream: `isEmptyRequest`.
+pub(crate) fn is_empty(payload: &[u8]) -> bool {
+    match payload.trim_ascii() {
+        b"" | b"null" => true,
+        [b'{', inner @ .., b'}'] => inner.trim_ascii().is_empty(),
+        _ => false,
+    }
+}
+
 fn empty(payload: &Bytes) -> Result<(), ApiError> {
-    let text = payload.trim_ascii();
-    let empty = text.is_empty() || matches!(text, b"{}" | b"null");
-    if empty { Ok(()) } else { Err(ApiError::NOT_EMPTY_REQUEST) }
+    if is_empty(payload) { Ok(()) } else { Err(ApiError::NOT_EMPTY_REQUEST) }
 }
 
-fn part(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
-    if empty(payload).is_ok() { Ok(Part::default()) } else { read(payload, limits) }
-}
-
-/// The paging offset of a consumer list request.
+/// The paging offset of a list request, where a negative one counts as zero.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-struct ConsumerPage {
+struct Paging {
     #[serde(deserialize_with = "null_as_default")]
-    offset: u64,
+    offset: i64,
+}
+
+impl Part {
+    /// Parses the payload of a request that lists streams.
+    pub(crate) fn parse(payload: &Bytes, limits: &Limits) -> Result<Self, ApiError> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Filtered {
+            #[serde(deserialize_with = "null_as_default")]
+            offset: i64,
+            #[serde(deserialize_with = "null_as_default")]
+            subject: String,
+        }
+        let Filtered { offset, subject } = read_optional(payload, limits)?;
+        Ok(Self { offset: offset.max(0).unsigned_abs(), subject })
+    }
 }
 
 fn consumer_page(payload: &Bytes, limits: &Limits) -> Result<Part, ApiError> {
-    if empty(payload).is_ok() {
-        return Ok(Part::default());
+    let Paging { offset } = read_optional(payload, limits)?;
+    Ok(Part { offset: offset.max(0).unsigned_abs(), ..Part::default() })
+}
+
+/// Parses the payload of a request to remove a stream's peer.
+fn peer(payload: &Bytes, limits: &Limits) -> Result<String, ApiError> {
+    #[derive(Default, Deserialize)]
+    #[serde(default)]
+    struct Removal {
+        #[serde(deserialize_with = "null_as_default")]
+        peer: String,
     }
-    let ConsumerPage { offset } = read(payload, limits)?;
-    Ok(Part { offset, ..Part::default() })
+    let Removal { peer } = read_required(payload, limits)?;
+    if peer.is_empty() { Err(ApiError::BAD_REQUEST) } else { Ok(peer) }
 }
 
 /// The payload of a pause request.
@@ -326,8 +420,8 @@ fn stream_config(
     payload: &Bytes,
     limits: &Limits,
 ) -> Result<(Box<StreamConfig>, bool), ApiError> {
-    let config: StreamConfig = read_with_extra(payload, "pedantic", limits)?;
-    let extra: Result<RequestOptions, _> = read_json("api_request", payload, limits);
+    let (config, document): (StreamConfig, _) = read_with_extra(payload, "pedantic", limits)?;
+    let extra: Result<RequestOptions, _> = read_json("api_request", &document, limits);
     let RequestOptions { pedantic } = extra.map_err(|error| invalid_json(&error))?;
     if config.name != name {
         return Err(ApiError::STREAM_MISMATCH);

@@ -14,6 +14,8 @@ use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
+use super::stream_index::StreamIndex;
+use crate::ids::PeerId;
 use crate::wire::{
     ClientInfo, ConsumerAssignment, LetGo, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment,
 };
@@ -122,6 +124,7 @@ pub struct Assignments {
     groups: BTreeMap<String, usize>,
     /// The total size of the assignments in a snapshot, in bytes.
     bytes: usize,
+    index: StreamIndex,
 }
 
 impl Assignments {
@@ -142,6 +145,21 @@ impl Assignments {
     ) -> impl Iterator<Item = (&'a StreamKey, &'a Assigned)> {
         let first = StreamKey { account: account.into(), name: String::new() };
         self.streams.range(first..).take_while(move |(key, _)| key.account == account)
+    }
+
+    /// The number of a server's streams that are not offline, and of the replicated among them.
+    pub(super) fn load(&self, peer: &PeerId) -> (u64, u64) {
+        self.index.load(peer)
+    }
+
+    /// Whether a stream of the account whose name `counts` captures a subject that matches `filter`.
+    pub(crate) fn any_overlapping(
+        &self,
+        account: &str,
+        filter: &[u8],
+        counts: &dyn Fn(&str) -> bool,
+    ) -> bool {
+        self.index.any_overlapping(account, filter, counts)
     }
 
     /// Assigns a stream. An existing stream of the same name keeps its consumers.
@@ -165,7 +183,9 @@ impl Assignments {
     fn put_stream(&mut self, key: StreamKey, stream: StreamAssignment, before: Option<Assigned>) {
         self.replace_group(before.as_ref().map(|before| &before.assignment.group), &stream.group);
         self.bytes -= before.as_ref().map_or(0, |before| before.bytes);
+        before.iter().for_each(|before| self.index.remove(&key, before));
         let stream = replace_stream(stream, before);
+        self.index.add(&key, &stream);
         self.bytes += stream.bytes;
         self.streams.insert(key, stream);
     }
@@ -174,7 +194,9 @@ impl Assignments {
     #[doc(hidden)]
     pub fn stop_stream(&mut self, key: &StreamKey, why: String) {
         if let Some(stream) = self.streams.get_mut(key) {
+            self.index.remove(key, stream);
             stream.offline.get_or_insert(why);
+            self.index.add(key, stream);
         }
     }
 
@@ -182,6 +204,7 @@ impl Assignments {
     #[doc(hidden)]
     pub fn remove_stream(&mut self, key: &StreamKey) -> Option<Change> {
         let stream = self.streams.remove(key)?;
+        self.index.remove(key, &stream);
         self.drop_group(&stream.assignment.group);
         self.bytes -= stream.bytes;
         for consumer in stream.consumers() {
@@ -205,7 +228,9 @@ impl Assignments {
         let reason = assignment.unsupported.as_ref().map(|why| why.reason.clone());
         let offline = reason.or(old_reason);
         if offline.is_some() && stream.offline.is_none() {
+            self.index.remove(&key, stream);
             stream.offline = Some(format!("stopped - unsupported consumer {name:?}"));
+            self.index.add(&key, stream);
         }
         // The initial state is needed only once, to start the consumer, so it is not kept.
         let assignment = ConsumerAssignment { state: None, ..assignment };
@@ -238,7 +263,10 @@ impl Assignments {
     pub fn resize_stream(&mut self, resized: &StreamAssignment) -> Option<Change> {
         let key = StreamKey::of_stream(resized);
         let existing = self.streams.get_mut(&key)?;
-        if !resize(&mut existing.assignment.group, &resized.group) {
+        self.index.remove(&key, existing);
+        let changed = resize(&mut existing.assignment.group, &resized.group);
+        self.index.add(&key, existing);
+        if !changed {
             return None;
         }
         let before = core::mem::replace(&mut existing.bytes, existing.assignment.len_in_snapshot());

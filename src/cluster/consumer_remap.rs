@@ -103,13 +103,18 @@ fn remap(
     let mut group =
         RaftGroup { peers: ordered, preferred: None, scale_up: false, ..before.clone() };
     group.count_resize(before);
-    Some(ConsumerAssignment { config, group, ..consumer.clone() })
+    Some(ConsumerAssignment { config, group, reply: String::new(), ..consumer.clone() })
 }
 
 impl Meta {
+    /// Whether there is room for another proposal that no client waits for.
+    pub(crate) fn may_remap(&self) -> bool {
+        self.waiting.len() - self.client_requests < MAX_INFLIGHT_REMAPS
+    }
+
     /// The next consumer remap to propose; `None` if none is needed or too many are in flight.
     pub fn next_to_follow(&mut self, random: &mut Random) -> Option<Decided> {
-        if self.waiting.len() - self.client_requests >= MAX_INFLIGHT_REMAPS {
+        if !self.may_remap() {
             return None;
         }
         while let Some((key, name)) = self.remap_queue.as_mut()?.next(&self.assignments) {
@@ -127,14 +132,16 @@ impl Meta {
         None
     }
 
-    /// Records that a consumer remap was proposed.
+    /// Records that the move of a consumer or stream was proposed.
     pub fn follows(&mut self, decided: Decided) {
         match decided {
             Decided::Consumer(_, consumer) => {
                 let key = StreamKey::of_consumer(&consumer);
                 self.inflight.consumer_proposed(key, consumer.name.clone(), Some(*consumer));
             }
-            Decided::Stream(..) => self.inflight.other_proposed(),
+            Decided::Stream(_, stream) => {
+                self.inflight.stream_proposed(StreamKey::of_stream(&stream), Some(*stream));
+            }
         }
         self.waiting.push_back(None);
     }

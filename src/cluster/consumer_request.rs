@@ -64,7 +64,7 @@ pub struct Grounds<'a> {
     /// Maximum replicated assets per server; zero means unlimited.
     #[doc(alias("max_replicated_assets", "max_ha_assets"))]
     pub most_replicated_assets: u64,
-    /// The consumer's leader, if the consumer exists and its leader is known.
+    /// The leader of the consumer if it exists, and otherwise of its stream; `None` if unknown.
     pub leader: Option<PeerId>,
     /// Whether a client is subscribed to the existing consumer's deliver subject.
     pub bound: bool,
@@ -139,11 +139,18 @@ fn create(
     // For an unnamed consumer nats-server keeps the client's API level, and may then be unable to
     // run it.
     note_consumer_level(&mut config);
-    let group =
+    let mut group =
         create_group_for_consumer(&config, &stream.config, &stream.group, grounds.servers, random)
             .ok_or(ApiError::INSUFFICIENT_RESOURCES)?;
+    // The stream's leader is the first to have each message.
+    let of_stream = stream.group.staying(stream.config.num_replicas);
+    let leader = grounds.leader.filter(|leader| of_stream.contains(leader));
+    if let (Some(leader), [only]) = (leader, &mut group.peers[..]) {
+        *only = leader;
+    }
+    let leader = leader.filter(|leader| group.peers.contains(leader));
     let group = RaftGroup {
-        preferred: preferred(&group.peers, grounds.servers, random),
+        preferred: leader.or_else(|| preferred(&group.peers, grounds.servers, random)),
         cluster: stream.group.cluster.clone(),
         ..group
     };

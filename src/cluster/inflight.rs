@@ -10,6 +10,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::{String, ToString};
 
 use super::assignments::{Assignments, StreamKey};
+use crate::subject::collide;
 use crate::wire::{ConsumerAssignment, StreamAssignment};
 
 /// Proposals in flight.
@@ -158,6 +159,22 @@ impl<'a> Foresight<'a> {
         let applied = applied.filter(move |(key, _)| !inflight.streams.contains_key(*key));
         let applied = applied.map(|(_, stream)| &stream.assignment);
         proposed.filter_map(|(_, proposed)| proposed.assignment.as_ref()).chain(applied)
+    }
+
+    /// Whether another stream of the account than this one captures any of these subjects.
+    pub(super) fn overlaps(&self, key: &StreamKey, subjects: &[String]) -> bool {
+        let proposed =
+            self.inflight.streams.iter().filter(|(other, _)| other.account == key.account);
+        let others = proposed.clone().filter(|(other, _)| *other != key);
+        let others = others.filter_map(|(_, proposed)| proposed.assignment.as_ref());
+        let taken = others.flat_map(|other| &other.config.subjects);
+        // A proposal replaces the stream's applied subjects.
+        let counts =
+            |name: &str| name != key.name && !proposed.clone().any(|(other, _)| other.name == name);
+        subjects.iter().map(String::as_bytes).any(|subject| {
+            taken.clone().any(|other| collide(other.as_bytes(), subject))
+                || self.assignments.any_overlapping(&key.account, subject, &counts)
+        })
     }
 
     /// Looks up a consumer of a stream.

@@ -73,7 +73,8 @@ fn unknown(peer: PeerId) -> String {
 
 fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
     let since_contact = peer.heard.map(|last_contact| view.now.since(last_contact));
-    let log_lag = view.status.last.index.since(peer.last);
+    // Records in flight do not count, or no follower would be current under load.
+    let log_lag = view.status.commit.since(peer.last);
     // During a stream catchup, the log lag understates how much the peer is missing.
     let lag = match view.catchups.lag(peer.peer) {
         0 => log_lag,
@@ -90,6 +91,21 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
         peer: Some(peer.peer),
         ..PeerInfo::default()
     }
+}
+
+/// Adds the assigned servers that the group has not admitted yet, as replicas that are not current.
+pub(crate) fn add_joining(
+    info: &mut ClusterInfo,
+    assigned: &[PeerId],
+    names: &BTreeMap<PeerId, String>,
+) {
+    for peer in assigned {
+        let name = names.get(peer).cloned().unwrap_or_else(|| unknown(*peer));
+        if name != info.leader && !info.replicas.iter().any(|known| known.peer == Some(*peer)) {
+            info.replicas.push(PeerInfo { name, peer: Some(*peer), ..PeerInfo::default() });
+        }
+    }
+    info.replicas.sort_by(|a, b| a.name.cmp(&b.name));
 }
 
 /// Describes a group from its assignment and the server names alone.
@@ -151,7 +167,8 @@ mod tests {
             leader: Some(n1),
             leader_since: Some(Time::from_nanos(second)),
             term: Term::new(3),
-            last: Position { index: Index::new(50), term: Term::new(3) },
+            last: Position { index: Index::new(54), term: Term::new(3) },
+            commit: Index::new(50),
             peers: alloc::vec![
                 peer(n5, 49, Some(99)),
                 peer(n4, 50, None),

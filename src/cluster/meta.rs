@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::assignments::{Assignments, Change, StreamKey};
 use super::bootstrap::NewGroups;
+use super::committed::ForClients;
 use super::consumer_remap::RemapQueue;
 use super::inflight::Inflight;
 use super::recovery::Recovery;
@@ -74,6 +75,8 @@ pub struct Meta {
     /// Consumers that may need remapping; `None` unless this node is the leader.
     pub(super) remap_queue: Option<RemapQueue>,
     changes: Changes,
+    /// `None` unless this server serves NATS clients.
+    pub(super) clients: Option<ForClients>,
     applied: Index,
     /// The last record whose entries are reflected in the assignments.
     settled: Index,
@@ -130,6 +133,7 @@ impl Meta {
             reported: Servers::default(),
             remap_queue: None,
             changes: Changes::default(),
+            clients: None,
             applied: Index::ZERO,
             settled: Index::ZERO,
         }
@@ -320,7 +324,8 @@ impl Meta {
     ) -> Result<Vec<Waiting>, MetaError> {
         let mut answered = Vec::new();
         for entry in entries {
-            let op = decode(&entry, limits)?;
+            let mut op = decode(&entry, limits)?;
+            self.note_committed(&mut op, index <= self.last_on_disk);
             self.note_entry_groups(index, &op);
             self.apply_entry(op);
             if own {

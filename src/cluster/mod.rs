@@ -3,7 +3,8 @@
 //!
 //! * State: `meta` is the state machine and `assignments` its state. `recovery` stages the log
 //!   after a restart, `bootstrap` tracks which groups are new to this disk, and `inflight` tracks
-//!   the leader's proposals.
+//!   the leader's proposals. `stream_index` finds streams by subject and by server, and
+//!   `committed` collects the changes that NATS clients wait for.
 //! * Placement: `servers` describes the servers. `placement` selects among them for streams and
 //!   `consumer_group` for consumers; `consumer_remap` moves consumers after their stream.
 //! * Changes: `api` parses client requests and `requests` turns them into proposals.
@@ -16,6 +17,7 @@ pub mod alternates;
 pub mod api;
 pub mod assignments;
 mod bootstrap;
+pub(crate) mod committed;
 pub mod consumer_check;
 pub mod consumer_group;
 mod consumer_remap;
@@ -31,6 +33,7 @@ pub mod recovery;
 pub mod requests;
 pub mod servers;
 pub mod stream_check;
+mod stream_index;
 pub mod stream_request;
 
 #[doc(hidden)]

@@ -6,7 +6,7 @@
 //!
 //! Upstream: `selectPeerGroup` and `setPreferred` in `server/jetstream_cluster.go`.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
@@ -156,7 +156,6 @@ fn candidates(
         .skip(wanted.replaced)
         .filter_map(|peer| unique_tag(field.servers.get(peer)?, unique))
         .collect();
-    let load = load(field.assignments);
     let mut members = field.members.to_vec();
     random.shuffle(&mut members);
     let mut found = Vec::new();
@@ -195,7 +194,7 @@ fn candidates(
             why.not_unique = true;
             continue;
         }
-        let (streams, replicated) = load.get(&peer).copied().unwrap_or_default();
+        let (streams, replicated) = field.assignments.load(&peer);
         found.push(Candidate { peer, offline: server.offline, available, replicated, streams });
     }
     found
@@ -222,7 +221,7 @@ fn allows(server: &Server, tags: &[String], why: &mut NoPlace) -> bool {
 }
 
 /// Compares tags case-insensitively, as nats-server does.
-fn has_tag(server: &Server, tag: &str) -> bool {
+pub(crate) fn has_tag(server: &Server, tag: &str) -> bool {
     server.tags.iter().any(|one| one.eq_ignore_ascii_case(tag))
 }
 
@@ -231,20 +230,6 @@ fn unique_tag<'a>(server: &'a Server, prefix: &str) -> Option<&'a str> {
         return None;
     }
     server.tags.iter().map(String::as_str).find(|tag| tag.starts_with(prefix))
-}
-
-/// Counts each server's streams, and how many of them are replicated.
-fn load(assignments: &Assignments) -> BTreeMap<PeerId, (u64, u64)> {
-    let mut load: BTreeMap<PeerId, (u64, u64)> = BTreeMap::new();
-    for (_, stream) in assignments.streams().filter(|(_, stream)| stream.offline().is_none()) {
-        let peers = &stream.assignment.group.peers;
-        for peer in peers {
-            let (streams, replicated) = load.entry(*peer).or_default();
-            *streams += 1;
-            *replicated += u64::from(peers.len() > 1);
-        }
-    }
-    load
 }
 
 /// Picks the preferred first leader: a random online peer, or any peer if none is online.

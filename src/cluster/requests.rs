@@ -43,6 +43,18 @@ impl Decided {
         }
     }
 
+    /// Names the NATS client that waits for the proposal, or with an empty `reply`, none.
+    pub(crate) fn set_requester(&mut self, subject: &str, reply: String) {
+        let (own_subject, own_reply) = match self {
+            Self::Stream(_, stream) => (&mut stream.subject, &mut stream.reply),
+            Self::Consumer(_, consumer) => (&mut consumer.subject, &mut consumer.reply),
+        };
+        if !reply.is_empty() {
+            *own_subject = subject.into();
+        }
+        *own_reply = reply;
+    }
+
     /// Whether the proposal removes a stream or consumer.
     pub const fn is_removal(&self) -> bool {
         matches!(
@@ -80,7 +92,8 @@ pub struct Asked<'a> {
     pub members: &'a [PeerId],
     /// The servers.
     pub servers: &'a Servers,
-    /// The leader of the consumer that the request is about, if any and if known.
+    /// The leader of the consumer that the request is about, or for a new consumer of its stream,
+    /// if known.
     pub leader: Option<PeerId>,
     /// The current time.
     pub now: GoTime,
@@ -126,18 +139,30 @@ impl Meta {
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
                 let stream = stream_request::create(request, grounds, random)?;
+                self.check_configured(&stream.config)?;
                 Ok((Decided::Stream(StreamChange::Assign, Box::new(stream)), waits))
             }
             ApiRequest::UpdateStream { config, pedantic } => {
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
                 let stream = stream_request::update(request, grounds, random)?;
+                self.check_configured(&stream.config)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
             }
             ApiRequest::DeleteStream(name) => {
                 let stream = stream_request::remove(&key(&name), client, foresight)?;
                 let waits = waiting(key(&name), None);
                 Ok((Decided::Stream(StreamChange::Remove, Box::new(stream)), waits))
+            }
+            ApiRequest::RemoveStreamPeer { stream, peer } => {
+                let key = key(&stream);
+                let existing = foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
+                self.check_online(&key)?;
+                let by_id = peer.as_bytes().try_into().ok().and_then(PeerId::from_wire);
+                let by_id = by_id.filter(|peer| existing.group.peers.contains(peer));
+                let peer = by_id.unwrap_or_else(|| PeerId::from_name(&peer));
+                let stream = stream_request::replace_peer(existing, peer, grounds, random)?;
+                Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waiting(key, None)))
             }
             ApiRequest::CreateConsumer { stream, config, action, pedantic } => {
                 let stream = key(&stream);
@@ -170,6 +195,23 @@ impl Meta {
             }
             _ => Err(ApiError::BAD_REQUEST),
         }
+    }
+
+    /// The proposal that moves one of a stream's replicas off a server that is not a member; `None`
+    /// if there is no such replica, or no server for it.
+    pub(crate) fn evacuate(
+        &self,
+        key: &StreamKey,
+        context: Asked<'_>,
+        random: &mut Random,
+    ) -> Option<Decided> {
+        let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
+        let existing = foresight.stream(key)?;
+        let mut peers = existing.group.staying(existing.config.num_replicas).iter();
+        let gone = *peers.find(|peer| !context.members.contains(peer))?;
+        let grounds = self.grounds_for_streams(foresight, context);
+        let stream = stream_request::replace_peer(existing, gone, grounds, random).ok()?;
+        Some(Decided::Stream(StreamChange::Update, Box::new(stream)))
     }
 
     fn grounds_for_streams<'a>(

@@ -18,7 +18,7 @@ use super::servers::Servers;
 use super::stream_check;
 use crate::ids::PeerId;
 use crate::random::Random;
-use crate::subject::{collide, sync_subject_for_stream};
+use crate::subject::sync_subject_for_stream;
 use crate::wire::{
     ApiError, ClientInfo, ConsumerAssignment, GoTime, RaftGroup, StreamAssignment, StreamConfig,
 };
@@ -78,8 +78,6 @@ fn count(config: &StreamConfig) -> usize {
 /// Validates a create request and returns the assignment to propose. Repeating an identical request
 /// succeeds.
 ///
-/// Linear in the number of the account's streams.
-///
 /// # Errors
 /// The error that nats-server returns.
 pub fn create(
@@ -131,14 +129,7 @@ fn check_overlap(
     config: &StreamConfig,
     grounds: Grounds<'_>,
 ) -> Result<(), ApiError> {
-    let others = grounds.foresight.streams(&key.account);
-    let mut others = others.filter(|other| other.config.name != key.name);
-    let overlaps = |other: &StreamAssignment| {
-        let taken = other.config.subjects.iter();
-        let collides = |one: &String, two: &String| collide(one.as_bytes(), two.as_bytes());
-        taken.into_iter().any(|one| config.subjects.iter().any(|two| collides(one, two)))
-    };
-    match others.any(overlaps) {
+    match grounds.foresight.overlaps(key, &config.subjects) {
         true => Err(ApiError::STREAM_SUBJECT_OVERLAP),
         false => Ok(()),
     }
@@ -346,6 +337,43 @@ fn scale(
         .map_err(|why| ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]))?;
     let (current, new) = chosen.split_at(existing.len());
     Ok([new, current].concat())
+}
+
+/// Returns the stream's assignment with another server in place of `peer`, which leaves once the
+/// group has removed it.
+///
+/// # Errors
+/// The error that nats-server returns. Upstream: `removePeerFromStream`.
+pub(super) fn replace_peer(
+    existing: &StreamAssignment,
+    peer: PeerId,
+    grounds: Grounds<'_>,
+    random: &mut Random,
+) -> Result<StreamAssignment, ApiError> {
+    let (before, config) = (&existing.group, &existing.config);
+    if !before.peers.contains(&peer) {
+        return Err(ApiError::CLUSTER_PEER_NOT_MEMBER);
+    }
+    let mut stay = before.staying(config.num_replicas).to_vec();
+    let leaves_already = !stay.contains(&peer);
+    let mut group = RaftGroup { scale_up: false, preferred: None, ..before.clone() };
+    if !leaves_already {
+        stay.retain(|other| *other != peer);
+        let (replicas, cluster) = (count(config), before.cluster.as_str());
+        let wanted =
+            Wanted { replicas, cluster, config, existing: &stay, replaced: 0, ignored: &[peer] };
+        let mut chosen =
+            select_peers(grounds.field(), wanted, random).map_err(|_| ApiError::PEER_REMAP)?;
+        // A server that is down could never catch up.
+        if chosen.iter().skip(stay.len()).any(|new| grounds.servers.is_lost(new)) {
+            return Err(ApiError::PEER_REMAP);
+        }
+        chosen.rotate_left(stay.len());
+        group.peers.retain(|other| !chosen.contains(other));
+        group.peers.extend(chosen);
+        group.count_resize(before);
+    }
+    Ok(StreamAssignment { group, reply: String::new(), restore: None, ..existing.clone() })
 }
 
 /// Returns the removal to propose for a delete request, even if the stream is unsupported.

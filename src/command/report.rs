@@ -116,6 +116,12 @@ pub enum Report {
     SettingsAgree,
     /// The driver passed an event that breaks the contract. A correct driver never gets this report.
     Misuse(Misuse),
+    /// The leader has no connection to the NATS server for clients, and transferred its leadership
+    /// to a member that has one.
+    ClientsUnreachable {
+        /// The target of the leadership transfer.
+        to: PeerId,
+    },
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

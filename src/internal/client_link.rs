@@ -50,6 +50,8 @@ pub(crate) enum NotSent {
 pub struct ClientCounters {
     /// Messages received.
     pub received: u64,
+    /// Messages that arrived for a subscription which had just ended, and were dropped.
+    pub unrouted: u64,
     /// Messages sent: responses, deliveries and advisories.
     pub sent: u64,
     /// Messages refused because the backlog was at its limit.

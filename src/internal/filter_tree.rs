@@ -9,7 +9,7 @@ use alloc::vec::Vec;
 const MAX_DEPTH: usize = 32;
 
 /// Values by subject filter. A lookup visits only the filters that share a prefix with the subject.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct FilterTree<T> {
     value: Option<T>,
     children: BTreeMap<Box<[u8]>, Self>,
@@ -31,6 +31,10 @@ impl<T> FilterTree<T> {
         tokens(filter).try_fold(self, |node, token| node.children.get(token))?.value.as_ref()
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.value.is_none() && self.children.is_empty()
+    }
+
     /// Sets the value of a filter, and returns the previous one.
     pub(crate) fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
         let node =
@@ -47,7 +51,7 @@ impl<T> FilterTree<T> {
         let Some((token, rest)) = path.split_first() else { return self.value.take() };
         let child = self.children.get_mut(*token)?;
         let value = child.remove_path(rest);
-        if child.value.is_none() && child.children.is_empty() {
+        if child.is_empty() {
             self.children.remove(*token);
         }
         value
@@ -57,6 +61,30 @@ impl<T> FilterTree<T> {
     /// wildcard in the subject is an ordinary token.
     pub(crate) fn matching(&self, subject: &[u8], visit: &mut dyn FnMut(&T)) {
         self.descend(Some(subject), 0, visit);
+    }
+
+    /// Whether a filter whose value `counts` has a subject in common with `filter`.
+    pub(crate) fn any_overlapping(&self, filter: &[u8], counts: &dyn Fn(&T) -> bool) -> bool {
+        self.overlaps(Some(filter), 0, counts)
+    }
+
+    fn overlaps(&self, rest: Option<&[u8]>, depth: usize, counts: &dyn Fn(&T) -> bool) -> bool {
+        let Some(rest) = rest else { return self.value.iter().any(counts) };
+        if depth == MAX_DEPTH {
+            let tails =
+                self.children.iter().filter(|(tail, _)| crate::subject::collide(tail, rest));
+            return tails.filter_map(|(_, child)| child.value.as_ref()).any(counts);
+        }
+        let mut parts = rest.splitn(2, |byte| *byte == b'.');
+        let (token, after) = (parts.next().unwrap_or_default(), parts.next());
+        let below = |child: &Self, rest| child.overlaps(rest, depth + 1, counts);
+        let child = |token: &[u8], rest| self.children.get(token).is_some_and(|c| below(c, rest));
+        match token {
+            _ if child(b">", None) => true,
+            b">" => self.children.values().any(|one| below(one, None) || below(one, Some(rest))),
+            b"*" => self.children.values().any(|one| below(one, after)),
+            _ => child(b"*", after) || child(token, after),
+        }
     }
 
     fn descend(&self, rest: Option<&[u8]>, depth: usize, visit: &mut dyn FnMut(&T)) {
@@ -101,6 +129,11 @@ mod tests {
                 crate::subject::matches(filters[*index].as_bytes(), subject.as_bytes())
             };
             assert_eq!(found, (0..filters.len()).filter(matches).collect::<Vec<_>>(), "{subject}");
+            for (index, filter) in filters.iter().enumerate() {
+                let overlaps = tree.any_overlapping(subject.as_bytes(), &|other| *other == index);
+                let collides = crate::subject::collide(filter.as_bytes(), subject.as_bytes());
+                assert_eq!(overlaps, collides, "{subject} and {filter}");
+            }
         }
         for (index, filter) in filters.iter().enumerate() {
             assert_eq!(tree.get(filter.as_bytes()), Some(&index));

@@ -4,7 +4,7 @@
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use super::Node;
 use super::group::Group;
 use super::meta::{assigned_consumer, assigned_stream, read_client};
 use crate::cluster::api::{self, ApiRequest, Part};
-use crate::cluster::assignments::{Assigned, StreamKey};
+use crate::cluster::assignments::{Assigned, AssignedConsumer, StreamKey};
 use crate::cluster::info::offline_cluster_info;
 use crate::cluster::info_fanout::{Gathering, Told};
 use crate::cluster::meta::Meta;
@@ -21,6 +21,7 @@ use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{GroupId, PeerId, RequestId};
+use crate::options::ConfiguredStream;
 use crate::subject::{Subject, collide, info_reply_subject};
 use crate::wire::{
     ApiError, ClientInfo, ClusterInfo, ConsumerList, GoTime, Page, RaftGroup, ResponseType,
@@ -28,9 +29,9 @@ use crate::wire::{
 };
 
 /// Maximum names in one response. Upstream: `JSApiNamesLimit`.
-const MAX_LIST_NAMES: u64 = 1024;
+pub(super) const MAX_LIST_NAMES: u64 = 1024;
 /// Maximum streams or consumers described in one response. Upstream: `JSApiListLimit`.
-const MAX_LIST_ITEMS: u64 = 256;
+pub(super) const MAX_LIST_ITEMS: u64 = 256;
 
 /// A query, and the state needed to respond to it.
 struct Query<'a> {
@@ -39,6 +40,8 @@ struct Query<'a> {
     servers: Servers,
     /// The cluster's name.
     cluster: &'a str,
+    /// The account's streams that have no assignment.
+    configured: &'a [ConfiguredStream],
     client: ClientInfo,
     kind: ResponseType,
     now: GoTime,
@@ -95,7 +98,12 @@ impl Node {
         let servers = group.servers(self.now, &self.config.timers);
         let (kind, now) =
             (api_request.response_type(), GoTime::from_time(self.pace.wall.at(self.now)));
-        let query = Query { request, meta, servers, cluster: &self.cluster, client, kind, now };
+        let configured = match client.service_account() == ClientInfo::GLOBAL_ACCOUNT {
+            true => meta.configured_streams(),
+            false => &[],
+        };
+        let cluster = &self.cluster;
+        let query = Query { request, meta, servers, cluster, configured, client, kind, now };
         let fan_out = |fanout| Outcome::FanOut(Box::new(fanout));
         match api_request {
             ApiRequest::StreamInfo(name) => query.one_stream(&name).map(fan_out),
@@ -166,8 +174,14 @@ impl Group {
         }
     }
 
-    fn answer_fanout(&self, context: &mut Context<'_>, fanout: Gathering) {
+    fn answer_fanout(&self, context: &mut Context<'_>, mut fanout: Gathering) {
         let Some(meta) = self.meta() else { return };
+        if let Told::Streams(responses) = &fanout.told {
+            // A configured stream has no assignment, and would pass for deleted.
+            let silent = |name: &&String| responses.get(*name).is_some_and(Option::is_none);
+            let names = meta.configured_streams().iter().map(|stream| &stream.name);
+            names.filter(silent).for_each(|name| fanout.untold.add(name, None));
+        }
         let request = fanout.request;
         context.out.answer(request, Answer::Json(fanout.answer(meta.assignments())));
     }
@@ -180,6 +194,23 @@ fn send_info_requests(context: &mut Context<'_>, inbox: &Subject, fanout: &Gathe
     }
 }
 
+/// Whether a stream with these subjects matches a list request's subject filter.
+pub(super) fn captures(subjects: &[String], part: &Part) -> bool {
+    let filter = part.subject.as_bytes();
+    filter.is_empty() || subjects.iter().any(|subject| collide(subject.as_bytes(), filter))
+}
+
+/// Selects one page of a list.
+pub(super) fn page<T>(all: Vec<T>, part: &Part, limit: u64) -> (Page, Vec<T>) {
+    let total = all.len() as u64;
+    let offset = part.offset.min(total);
+    // Both fit into `usize`: the offset is at most the list's length, and the limit is small.
+    let (skip, max) = (offset as usize, limit as usize);
+    let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
+    let page = Page { total: number(total), offset: number(offset), limit: number(limit) };
+    (page, all.into_iter().skip(skip).take(max).collect())
+}
+
 impl<'a> Query<'a> {
     fn key(&self, name: &str) -> StreamKey {
         StreamKey { account: self.client.service_account().into(), name: name.into() }
@@ -189,27 +220,28 @@ impl<'a> Query<'a> {
         self.meta.assignments().stream(key).ok_or(ApiError::STREAM_NOT_FOUND)
     }
 
-    /// The account's streams that match the request's subject filter.
-    fn streams(&self, part: &Part) -> Vec<(&'a StreamKey, &'a Assigned)> {
-        let subject = part.subject.as_bytes();
-        let takes = |stream: &Assigned| {
-            let subjects = &stream.assignment.config.subjects;
-            subject.is_empty() || subjects.iter().any(|one| collide(one.as_bytes(), subject))
-        };
-        let account = self.client.service_account().to_string();
-        let all = self.meta.assignments().streams();
-        all.filter(|(key, stream)| key.account == account && takes(stream)).collect()
+    /// The account's streams that match the request's subject filter, by name, each with its
+    /// assignment if it has one.
+    fn streams(&self, part: &Part) -> Vec<(&String, Option<&Assigned>)> {
+        let assigned = self.meta.assignments().of_account(self.client.service_account());
+        let assigned = assigned.filter(|(_, one)| captures(&one.assignment.config.subjects, part));
+        let configured = self.configured.iter().filter(|one| captures(&one.subjects, part));
+        let mut all: Vec<_> = assigned.map(|(key, stream)| (&key.name, Some(stream))).collect();
+        all.extend(configured.map(|stream| (&stream.name, None)));
+        all.sort_by_key(|(name, _)| *name);
+        all
     }
 
-    /// Selects one page of a list.
-    fn page<T>(&self, all: Vec<T>, part: &Part, limit: u64) -> (Page, Vec<T>) {
-        let total = all.len() as u64;
-        let offset = part.offset.min(total);
-        // Both fit into `usize`: the offset is at most the list's length, and the limit is small.
-        let (skip, max) = (offset as usize, limit as usize);
-        let number = |value| i64::try_from(value).unwrap_or(i64::MAX);
-        let page = Page { total: number(total), offset: number(offset), limit: number(limit) };
-        (page, all.into_iter().skip(skip).take(max).collect())
+    fn is_configured(&self, name: &str) -> bool {
+        self.configured.iter().any(|stream| stream.name == name)
+    }
+
+    /// A stream's consumers, by name.
+    fn consumers(&self, stream: &str) -> Result<Vec<&'a AssignedConsumer>, ApiError> {
+        match self.stream(&self.key(stream)) {
+            Err(_) if self.is_configured(stream) => Ok(Vec::new()),
+            assigned => Ok(assigned?.consumers().collect()),
+        }
     }
 
     fn fan_out(&self, page: Page, untold: Untold, told: Told) -> Gathering {
@@ -237,15 +269,19 @@ impl<'a> Query<'a> {
 
     fn list_streams(&self, part: &Part) -> Gathering {
         let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
-        let (page, named) = self.page(self.streams(part), part, MAX_LIST_ITEMS);
-        for (key, stream) in named {
+        let (page, named) = page(self.streams(part), part, MAX_LIST_ITEMS);
+        for (name, stream) in named {
+            let Some(stream) = stream else {
+                told.insert(name.clone(), None);
+                continue;
+            };
             let lost = self.lost(&stream.assignment.group);
             if stream.offline().is_some() || lost.is_some() {
-                untold.add(&key.name, stream.offline());
+                untold.add(name, stream.offline());
             }
             if stream.offline().is_none() {
                 let describe = |cluster| assigned_stream(&stream.assignment, cluster, self.now);
-                told.insert(key.name.clone(), lost.map(describe).map(Box::new));
+                told.insert(name.clone(), lost.map(describe).map(Box::new));
             }
         }
         self.fan_out(page, untold, Told::Streams(told))
@@ -266,12 +302,12 @@ impl<'a> Query<'a> {
     }
 
     fn list_consumers(&self, stream: String, part: &Part) -> Result<Gathering, ApiError> {
-        let assigned = self.stream(&self.key(&stream))?;
+        let stream_offline = self.stream(&self.key(&stream)).ok().and_then(Assigned::offline);
         let (mut told, mut untold) = (BTreeMap::new(), Untold::default());
-        let (page, named) = self.page(assigned.consumers().collect(), part, MAX_LIST_ITEMS);
+        let (page, named) = page(self.consumers(&stream)?, part, MAX_LIST_ITEMS);
         for consumer in named {
             let (name, lost) = (&consumer.assignment.name, self.lost(&consumer.assignment.group));
-            let offline = assigned.offline().or(consumer.offline()).is_some();
+            let offline = stream_offline.or(consumer.offline()).is_some();
             if offline || lost.is_some() {
                 untold.add(name, consumer.offline());
             }
@@ -284,15 +320,14 @@ impl<'a> Query<'a> {
     }
 
     fn stream_names(&self, part: &Part) -> Bytes {
-        let (page, named) = self.page(self.streams(part), part, MAX_LIST_NAMES);
-        let streams: Vec<&String> = named.into_iter().map(|(key, _)| &key.name).collect();
+        let (page, named) = page(self.streams(part), part, MAX_LIST_NAMES);
+        let streams: Vec<&String> = named.into_iter().map(|(name, _)| name).collect();
         let untold = Untold::default();
         StreamList { response_type: self.kind, page, streams, untold }.to_bytes()
     }
 
     fn consumer_names(&self, stream: &str, part: &Part) -> Result<Bytes, ApiError> {
-        let assigned = self.stream(&self.key(stream))?;
-        let (page, named) = self.page(assigned.consumers().collect(), part, MAX_LIST_NAMES);
+        let (page, named) = page(self.consumers(stream)?, part, MAX_LIST_NAMES);
         let consumers: Vec<&String> = named.into_iter().map(|one| &one.assignment.name).collect();
         let untold = Untold::default();
         Ok(ConsumerList { response_type: self.kind, page, consumers, untold }.to_bytes())

@@ -375,6 +375,7 @@ impl Node {
         self.usage.changed(group.account, (bytes, 0));
         self.pace.uncounted.remove(&id);
         self.out.forget(id);
+        self.note_for_service(id);
         self.timers.set(id, None);
         self.unflushed.remove(&id);
         self.out.push(Command::CloseGroup(id));

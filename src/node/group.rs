@@ -6,6 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::evacuation::Evacuation;
 use super::info::Names;
 use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
@@ -54,6 +55,8 @@ pub(super) struct Group {
     pub(super) wanted: Option<ResizeTarget>,
     /// The members' settings, if this is a self-managed stream.
     pub(super) settings: Option<MemberSettings>,
+    /// In the meta group, the progress in moving replicas off former members.
+    pub(super) evacuation: Evacuation,
     /// Pending linearizable reads.
     pub(super) queries: Queries,
     /// The leadership that the driver was last told of.
@@ -154,6 +157,7 @@ impl Group {
             changes: Changes::default(),
             wanted: None,
             settings: None,
+            evacuation: Evacuation::default(),
             queries: Queries::default(),
             announced: Leadership::default(),
         }
@@ -406,6 +410,7 @@ impl Group {
             self.take_notices(context);
         }
         self.settle_queries(context);
+        self.evacuate(context);
         self.propose_consumer_remaps(context);
         self.replace_snapshot(context);
         self.compact_log(context);

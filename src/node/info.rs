@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use super::group::{Group, StateMachine};
 use super::member_settings::MemberSettings;
 use crate::cluster::info::{View, cluster_info};
+use crate::cluster::info_request::Topic;
+use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::RecoveryStatus;
@@ -99,7 +101,7 @@ impl Group {
                 ConsumerInfoResponse::info(ResponseType::ConsumerInfo, info).to_bytes()
             }
             StateMachine::Plain(_) | StateMachine::Meta(_) => {
-                let cluster = cluster(&self.raft, &CatchupPeers::default(), context, names);
+                let cluster = self.cluster_info(context, names);
                 serde_json::to_vec(&json!({ "cluster": cluster })).unwrap_or_default().into()
             }
         };
@@ -110,6 +112,40 @@ impl Group {
         out.extend_from_slice(own.as_bytes());
         out.extend_from_slice(b"}");
         out.freeze()
+    }
+
+    /// The stream's info as NATS clients get it; `None` if the group is not a stream's.
+    pub(super) fn stream_info_for_clients(
+        &self,
+        context: &Context<'_>,
+        names: Names<'_>,
+    ) -> Option<StreamInfo> {
+        let StateMachine::Stream(stream) = &self.machine else { return None };
+        let mut info = stream_info(stream, &self.raft, context, names);
+        if self.settings.is_some() {
+            info.config.num_replicas = self.raft.members().size() as i64;
+        }
+        note_stream_level(&mut info.config);
+        add_version(&mut info.config.metadata);
+        Some(StreamInfo { created: self.info.topic.created, ..info })
+    }
+
+    /// The consumer's info as NATS clients get it; `None` if the group is not a consumer's.
+    pub(super) fn consumer_info_for_clients(
+        &self,
+        context: &Context<'_>,
+        names: Names<'_>,
+    ) -> Option<ConsumerInfo> {
+        let StateMachine::Consumer(consumer) = &self.machine else { return None };
+        let mut info = consumer_info(consumer, &self.raft, context, names);
+        info.config.iter_mut().for_each(|config| add_version(&mut config.metadata));
+        let Topic { stream, consumer: name, created, .. } = self.info.topic.clone();
+        Some(ConsumerInfo { stream, name: name.unwrap_or_default(), created, ..info })
+    }
+
+    /// The group's leader and the progress of its other members.
+    pub(super) fn cluster_info(&self, context: &Context<'_>, names: Names<'_>) -> ClusterInfo {
+        cluster(&self.raft, &CatchupPeers::default(), context, names)
     }
 
     /// Adds the fields that only a self-managed stream has, where they apply.

@@ -84,6 +84,11 @@ impl Group {
         let Topic { stream, consumer: name, created, .. } = &self.info.topic;
         let created = *created;
         let payload = match &self.machine {
+            _ if context.out.clients.enabled => {
+                let stream = self.stream_info_for_clients(context, names).map(|one| one.to_bytes());
+                let consumer = || Some(self.consumer_info_for_clients(context, names)?.to_bytes());
+                stream.or_else(consumer).unwrap_or_default()
+            }
             StateMachine::Stream(machine) => {
                 let info = stream_info(machine, &self.raft, context, names);
                 StreamInfo { created, ..info }.to_bytes()

@@ -35,6 +35,8 @@ struct Requester<'a> {
     request: RequestId,
     client: Option<ClientInfo>,
     subject: &'a Bytes,
+    /// The reply subject of a NATS client that the assigned group responds to, or empty.
+    reply: String,
     /// The leader of the consumer that the request concerns.
     leader: Option<PeerId>,
 }
@@ -59,7 +61,8 @@ impl Node {
             Err(error) => return self.out.answer(request, refused(error)),
         };
         let leader = self.leader_of_consumer(client.as_ref(), &api_request);
-        let requester = Requester { request, client, subject, leader };
+        let reply = self.reply_in_assignment(request);
+        let requester = Requester { request, client, subject, reply, leader };
         self.with(meta, |group, cx| {
             if let Err(error) = group.decide(cx, requester, api_request) {
                 cx.out.answer(request, refused(error));
@@ -67,8 +70,8 @@ impl Node {
         });
     }
 
-    /// The leader of the consumer to be changed, if this server has a healthy replica of it. A
-    /// leader without recent contact may be gone.
+    /// The leader of the consumer to be changed, or of the stream of one that will deliver to NATS
+    /// clients, if this server has a healthy replica. A leader without recent contact may be gone.
     fn leader_of_consumer(
         &self,
         client: Option<&ClientInfo>,
@@ -77,7 +80,11 @@ impl Node {
         let ApiRequest::CreateConsumer { stream, config, .. } = api_request else { return None };
         let account = ClientInfo::account_of(client).into();
         let key = StreamKey { account, name: stream.clone() };
-        let group = self.assigned_consumer(&key, &config.name)?;
+        let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+        let is_new = || self.assignments()?.stream(&key)?.consumer(name).is_none().then_some(());
+        let of_stream =
+            || is_new().filter(|()| self.out.clients.enabled).and(self.assigned_stream(&key));
+        let group = self.assigned_consumer(&key, name).or_else(of_stream)?;
         self.health(group, self.now).filter(Health::is_healthy)?;
         self.status(group)?.leader
     }
@@ -247,7 +254,11 @@ impl Group {
     }
 
     /// Proposes an entry. All entries that this server proposes itself go through here.
-    fn propose_assignment(&mut self, context: &Context<'_>, entry: &Bytes) -> Result<(), ApiError> {
+    pub(super) fn propose_assignment(
+        &mut self,
+        context: &Context<'_>,
+        entry: &Bytes,
+    ) -> Result<(), ApiError> {
         check_readable(entry, context.limits)?;
         let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(entry);
         self.raft.propose(context, EntryKind::Normal, entry.len(), encode).map_err(not_proposed)
@@ -277,7 +288,8 @@ impl Group {
             leader: requester.leader,
             now: GoTime::from_time(context.wall_time()),
         };
-        let (decided, waiting) = meta.decide(api_request, input, context.random)?;
+        let (mut decided, waiting) = meta.decide(api_request, input, context.random)?;
+        decided.set_requester(input.subject, requester.reply);
         let entry = decided.to_bytes();
         if !decided.is_removal() {
             // Leave headroom: later entries for the same asset add its new servers or the deleting
@@ -323,7 +335,8 @@ impl Group {
 
     fn outcome(&self, now: Time, waiting: &Waiting) -> Result<Bytes, ApiError> {
         let kind = waiting.kind;
-        if matches!(kind, ResponseType::StreamDelete | ResponseType::ConsumerDelete) {
+        use ResponseType::{ConsumerDelete, StreamDelete, StreamRemovePeer};
+        if matches!(kind, StreamDelete | ConsumerDelete | StreamRemovePeer) {
             return Ok(ApiResponse::success(kind).to_bytes());
         }
         let meta = self.meta().ok_or(ApiError::CLUSTER_NOT_AVAIL)?;

@@ -82,6 +82,7 @@ use scrub::ScrubState;
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
 pub use publish::Proposal;
+pub(crate) use publish::header::field as header_field;
 pub(crate) use reconfigure::check_described;
 pub use scrub::{Compared, Difference};
 pub use state::{Snapshot, decode_snapshot};

@@ -338,6 +338,7 @@ fn consumers_are_created_changed_told_of_and_removed() {
     let answer = servers.api("CONSUMER.CREATE.S.d", &wish(r#","description":"mine""#));
     assert_eq!(answer["config"]["description"], "mine");
     servers.restart();
+    servers.wait_for("a leader", |servers| servers.consumer_leader("S", "d").is_some());
     let info = servers.api("CONSUMER.INFO.S.d", "");
     assert_eq!(info["config"]["description"], "mine", "{info}");
     let names = servers.api("CONSUMER.NAMES.S", "");

@@ -1,15 +1,445 @@
-//! The JetStream service, as NATS clients see it.
+//! The JetStream service, as NATS clients see it. The rig fails a test if a request gets a second
+//! response, or a message exceeds `max_payload`.
 
+use jetwake::config::{GroupConfig, GroupKind};
+use jetwake::event::Request;
+use jetwake::ids::{ByteCount, GroupName};
+use jetwake::options::{ClientOptions, ConfiguredStream};
 use jetwake::time::Duration;
+use jetwake::wire::StreamConfig;
+use serde_json::{Value, json};
 
-use crate::rig::Servers;
+use crate::rig::nats::json;
+use crate::rig::{META, Servers};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The configuration of a stream that captures the subjects below its name.
+fn config(name: &str, replicas: u64) -> Value {
+    json!({"name": name, "subjects": [format!("{name}.>")], "num_replicas": replicas})
+}
+
+fn create(servers: &mut Servers, config: &Value) -> Value {
+    let subject = format!("STREAM.CREATE.{}", config["name"].as_str().expect("a name"));
+    ok(servers.js(&subject, &config.to_string()))
+}
+
+fn create_consumer(servers: &mut Servers, stream: &str, name: &str) -> Value {
+    let config = json!({"durable_name": name, "ack_policy": "explicit"});
+    let request = json!({"stream_name": stream, "config": config});
+    servers.js(&format!("CONSUMER.CREATE.{stream}.{name}"), &request.to_string())
+}
+
+#[track_caller]
+fn ok(response: Value) -> Value {
+    assert!(response["error"].is_null(), "{response}");
+    response
+}
+
+fn code(response: &Value) -> u64 {
+    response["error"]["err_code"].as_u64().unwrap_or_default()
+}
+
+fn name(at: usize) -> String {
+    format!("n{}", at + 1)
+}
+
+/// Three servers with the stream `A` in their settings, and `B` in those of the last one only.
+fn configured(meta: bool, leaf: bool) -> Servers {
+    let mut servers = Servers::serving_with(3, |config, options| {
+        let mut clients = ClientOptions::default();
+        (clients.leaf, clients.cluster) = (leaf, "C".into());
+        config.groups.truncate(usize::from(meta));
+        for (stream, members) in [("A", 0..3), ("B", 2..3)] {
+            let subjects = vec![format!("{stream}.>")];
+            clients.configured_streams.push(ConfiguredStream::new(stream.into(), subjects.clone()));
+            let members: Vec<_> = members.map(name).collect();
+            let num_replicas = members.len() as i64;
+            let kind = GroupKind::Stream(StreamConfig {
+                num_replicas,
+                ..StreamConfig::new(stream, subjects)
+            });
+            let name = GroupName::new(stream).expect("a valid name");
+            let group = members.contains(&config.name).then(|| GroupConfig { name, members, kind });
+            config.groups.extend(group);
+        }
+        options.clients = Some(clients);
+    });
+    servers.wait(SECOND * 20);
+    servers
+}
 
 #[test]
-fn only_the_leader_of_a_stream_subscribes_to_its_subjects() {
+fn a_change_has_taken_effect_when_its_response_arrives() {
+    let mut servers = Servers::serving(5);
+    for (round, replicas) in [1, 3, 5].into_iter().cycle().take(9).enumerate() {
+        let mut config = config("S", replicas);
+        config["storage"] = json!(["file", "memory"][round % 2]);
+        let created = create(&mut servers, &config);
+        assert_eq!(created["did_create"], true);
+        assert_eq!(servers.client_send("S.a", "", "", "one"), 1, "only the leader subscribes");
+        assert_eq!(servers.js_publish("S.a", "two")["seq"], 2);
+        assert_eq!(create(&mut servers, &config)["created"], created["created"]);
+
+        ok(create_consumer(&mut servers, "S", "C"));
+        assert_eq!(servers.js("CONSUMER.INFO.S.C", "")["name"], "C");
+        let until = r#"{"pause_until":"2030-01-01T00:00:00Z"}"#;
+        assert_eq!(servers.js("CONSUMER.PAUSE.S.C", until)["paused"], true);
+        assert_eq!(servers.js("CONSUMER.INFO.S.C", "")["paused"], true);
+
+        (config["subjects"], config["max_msgs"]) = (json!(["moved"]), json!(1));
+        let state = &servers.js("STREAM.UPDATE.S", &config.to_string())["state"];
+        assert_eq!((&state["messages"], &state["consumer_count"]), (&json!(1), &json!(1)));
+        assert_eq!(servers.request("S.a", "", ""), None);
+        assert_eq!(servers.js_publish("moved", "three")["seq"], 3);
+
+        assert_eq!(servers.js("CONSUMER.DELETE.S.C", "")["success"], true);
+        assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), 10014);
+        assert_eq!(servers.js("STREAM.DELETE.S", "")["success"], true);
+        assert_eq!(servers.request("moved", "", ""), None);
+        assert_eq!(code(&servers.js("STREAM.INFO.S", "")), 10059);
+    }
+    servers.wait(SECOND * 40);
+    servers.restart_as_they_are();
+    assert_eq!(servers.complaints, [""; 0]);
+}
+
+#[test]
+fn pulls_and_direct_gets_have_no_subscriber_unless_they_are_served() {
     let mut servers = Servers::serving(3);
-    servers.api("STREAM.CREATE.S", r#"{"name":"S","subjects":["s.>"],"num_replicas":3}"#);
-    servers.wait(Duration::from_secs(5));
-    assert_eq!(servers.client_send("s.a", "", "", "one"), 1);
-    assert_eq!(servers.js_publish("s.a", "two")["seq"], 2);
-    assert_eq!(servers.request("t", "", ""), None);
+    let mut config = config("S", 3);
+    for allowed in [false, true, false] {
+        config["allow_direct"] = json!(allowed);
+        servers.js("STREAM.CREATE.S", &config.to_string());
+        ok(servers.js("STREAM.UPDATE.S", &config.to_string()));
+        servers.wait(SECOND * 2);
+        for subject in ["$JS.API.DIRECT.GET.S", "$JS.API.DIRECT.GET.S.S.a"] {
+            assert_eq!(servers.client_send(subject, "", "", ""), usize::from(allowed));
+        }
+        assert_eq!(servers.request("$JS.API.CONSUMER.MSG.NEXT.S.none", "", ""), None);
+    }
+}
+
+#[test]
+fn one_survivor_responds_while_there_is_no_leader() {
+    let mut servers = Servers::serving(5);
+    servers.listen("$JS.EVENT.ADVISORY.*.QUORUM_LOST.>", "");
+    create(&mut servers, &config("S", 5));
+    ok(create_consumer(&mut servers, "S", "C"));
+    servers.js_publish("S.a", "one");
+    servers.wait(SECOND * 2);
+    (0..3).for_each(|at| servers.stop(at));
+    servers.wait(SECOND * 40);
+    let info = ok(servers.js("STREAM.INFO.S", ""));
+    assert_eq!((&info["state"]["messages"], &info["cluster"]["leader"]), (&json!(1), &Value::Null));
+    for subject in ["STREAM.PURGE.S", "STREAM.NAMES", "STREAM.INFO.none", "CONSUMER.INFO.S.C"] {
+        assert_eq!(code(&servers.js(subject, "")), 10008, "{subject}");
+    }
+    servers.wait(SECOND * 5);
+    for asset in ["STREAM.QUORUM_LOST.S", "CONSUMER.QUORUM_LOST.S.C"] {
+        assert_eq!(servers.received(&format!("$JS.EVENT.ADVISORY.{asset}")).len(), 2, "{asset}");
+    }
+}
+
+#[test]
+fn the_meta_leader_responds_for_a_stream_whose_server_is_down() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 1));
+    ok(create_consumer(&mut servers, "S", "C"));
+    servers.stop(servers.stream_leader("S").expect("a leader"));
+    servers.wait(SECOND * 30);
+    assert_eq!(code(&servers.js("STREAM.INFO.S", "")), 10118);
+    assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), 10119);
+    assert_eq!(servers.js("STREAM.LIST", "")["missing"], json!(["S"]));
+    assert_eq!(servers.js("STREAM.DELETE.S", "")["success"], true);
+}
+
+#[test]
+fn a_leader_without_a_connection_hands_over_only_to_a_node_that_has_one() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 3));
+    ok(create_consumer(&mut servers, "S", "C"));
+    let leaders =
+        |all: &Servers| [all.leader(), all.stream_leader("S"), all.consumer_leader("S", "C")];
+    let before = leaders(&servers);
+    (0..3).for_each(|at| servers.disconnect(at));
+    servers.wait(SECOND * 20);
+    assert_eq!(leaders(&servers), before);
+    for at in 0..3 {
+        servers.connect(at);
+        servers.wait(SECOND);
+        assert_eq!(leaders(&servers), [Some(at); 3]);
+        assert_eq!(servers.js_publish("S.a", "")["seq"], at + 1);
+        ok(servers.js("CONSUMER.INFO.S.C", ""));
+        servers.disconnect(at);
+        assert_eq!(servers.node(at).clients_connected(), Some(false));
+    }
+}
+
+#[test]
+fn leaders_step_down_for_the_preferred_server() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 3));
+    ok(create_consumer(&mut servers, "S", "C"));
+    type Leader = fn(&Servers) -> Option<usize>;
+    for (subject, leader) in [
+        ("STREAM.LEADER.STEPDOWN.S", (|all| all.stream_leader("S")) as Leader),
+        ("CONSUMER.LEADER.STEPDOWN.S.C", |all| all.consumer_leader("S", "C")),
+        ("META.LEADER.STEPDOWN", Servers::leader),
+    ] {
+        let prefer = |at| json!({"placement": {"preferred": name(at)}}).to_string();
+        for step in [1, 2] {
+            servers.wait(SECOND);
+            let before = leader(&servers).expect("a leader");
+            for wrong in [before, 7] {
+                assert_eq!(code(&servers.js(subject, &prefer(wrong))), 10005, "{subject}");
+            }
+            assert_eq!(servers.js(subject, &prefer((before + step) % 3))["success"], true);
+            servers.wait(SECOND);
+            assert_eq!(leader(&servers), Some((before + step) % 3), "{subject}");
+        }
+    }
+}
+
+#[test]
+fn a_removed_peer_is_replaced_and_no_message_is_lost() {
+    let mut servers = Servers::serving(4);
+    for (stream, replicas) in [("R1", 1), ("R3", 3), ("R4", 4)] {
+        create(&mut servers, &config(stream, replicas));
+        ok(create_consumer(&mut servers, stream, "C"));
+        servers.js_publish(&format!("{stream}.a"), "one");
+        let gone = servers.stream_leader(stream).expect("a leader");
+        let subject = format!("STREAM.PEER.REMOVE.{stream}");
+        assert_eq!(code(&servers.js(&subject, r#"{"peer":"n9"}"#)), 10040);
+        let response = servers.js(&subject, &json!({"peer": name(gone)}).to_string());
+        if replicas == 4 {
+            assert_eq!(code(&response), 10075, "no server is free");
+            continue;
+        }
+        assert_eq!(response["success"], true);
+        servers.wait_for("the replicas are gone", |all| {
+            all.group(gone, stream).is_none() && !all.consumer_runs(gone, stream, "C")
+        });
+        servers.wait(SECOND);
+        assert_eq!(servers.members_of_stream(stream), Some(replicas as usize));
+        assert_eq!(servers.js_publish(&format!("{stream}.a"), "two")["seq"], 2);
+    }
+}
+
+#[test]
+fn replicas_move_off_a_server_that_left_the_meta_group() {
+    for case in ["dead", "alive", "meta leader"] {
+        let mut servers = Servers::serving(4);
+        let streams = ["S", "T", "U", "V"];
+        for stream in streams {
+            create(&mut servers, &config(stream, 3));
+            ok(create_consumer(&mut servers, stream, "C"));
+            servers.js_publish(&format!("{stream}.a"), "one");
+        }
+        let leader = servers.leader().expect("a leader");
+        let mut followers = streams.iter().filter_map(|stream| servers.stream_leader(stream));
+        let follower = followers.find(|at| *at != leader).expect("leaders are spread");
+        let gone = if case == "meta leader" { leader } else { follower };
+        if case == "dead" {
+            servers.stop(gone);
+        }
+        assert_eq!(code(&servers.js("SERVER.REMOVE", r#"{"peer":"n9"}"#)), 10044);
+        let removed = servers.js("SERVER.REMOVE", &json!({"peer": name(gone)}).to_string());
+        assert_eq!(removed["success"], true, "{case}: {removed}");
+        servers.wait(SECOND * 60);
+        for stream in streams {
+            for info in [format!("STREAM.INFO.{stream}"), format!("CONSUMER.INFO.{stream}.C")] {
+                let cluster = servers.js(&info, "")["cluster"].clone();
+                assert!(
+                    !cluster.to_string().contains(&format!("{:?}", name(gone))),
+                    "{case}: {cluster}"
+                );
+                let current = [0, 1].map(|index| &cluster["replicas"][index]["current"]);
+                assert_eq!(current, [true; 2], "{case}: {cluster}");
+            }
+            assert_eq!(servers.js_publish(&format!("{stream}.a"), "two")["seq"], 2);
+        }
+    }
+}
+
+#[test]
+fn a_stream_waits_for_a_free_server_and_keeps_its_only_replica() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 3));
+    create(&mut servers, &config("ONE", 1));
+    let only = servers.stream_leader("ONE").expect("a leader");
+    let refused = servers.js("SERVER.REMOVE", &json!({"peer": name(only)}).to_string());
+    assert!(refused.to_string().contains("only replica of stream"), "{refused}");
+    let gone = (0..3).find(|at| *at != only && Some(*at) != servers.leader()).expect("a third");
+    ok(servers.js("SERVER.REMOVE", &json!({"peer": name(gone)}).to_string()));
+    servers.wait(SECOND * 30);
+    assert_eq!(servers.js_publish("S.a", "")["seq"], 1);
+    let (leader, peer) = (servers.leader().expect("a leader"), servers.peer(gone));
+    servers.ask(leader, META, Request::AddPeer { peer });
+    servers.wait(SECOND * 30);
+    let prefer = json!({"placement": {"preferred": name(gone)}}).to_string();
+    ok(servers.js("STREAM.LEADER.STEPDOWN.S", &prefer));
+    servers.wait(SECOND);
+    assert_eq!(servers.stream_leader("S"), Some(gone), "it may lead again");
+}
+
+#[test]
+fn publishes_past_the_backlog_are_refused_and_counted() {
+    let mut servers = Servers::serving_with(3, |_, options| {
+        options.clients.as_mut().expect("set by the rig").backlog = ByteCount::new(35_000);
+    })
+    .once_led();
+    create(&mut servers, &config("S", 3));
+    servers.listen("acks", "");
+    for _ in 0..5 {
+        servers.client_queue("S.a", "acks", "", &"x".repeat(10_000));
+    }
+    servers.wait(SECOND);
+    let acks = servers.received("acks");
+    let refusal = br#"{"error":{"code":429,"err_code":10167,"description":"too many requests"},"stream":"S","seq":0}"#;
+    for refused in &acks[..2] {
+        assert_eq!(refused.header, "NATS/1.0 429 Too Many Requests\r\n\r\n");
+        assert_eq!(refused.payload, refusal[..]);
+    }
+    assert_eq!(acks[2..].iter().map(|ack| json(ack)["seq"].clone()).collect::<Vec<_>>(), [1, 2, 3]);
+    let node = servers.node(servers.stream_leader("S").expect("a leader"));
+    let counters = node.client_counters();
+    assert_eq!(
+        (counters.over_backlog, counters.refusals[&10167], node.client_backlog()),
+        (2, 2, 0)
+    );
+}
+
+#[test]
+fn responses_stay_within_max_payload() {
+    let mut servers = Servers::serving(1);
+    for stream in ["S", "T", "U"] {
+        create(&mut servers, &config(stream, 1));
+    }
+    for number in 0..500 {
+        servers.client_send(&format!("S.<{number}>"), "", "", "");
+    }
+    servers.set_max_payload(2000);
+    let refused = servers.js("STREAM.LIST", "");
+    assert!(refused["error"].to_string().contains("max_payload of 2000"), "{refused}");
+    let field = json!({"x".repeat(1990): 1}).to_string();
+    assert_eq!(code(&servers.js("STREAM.INFO.S", &field)), 10025);
+    let mut subjects = serde_json::Map::new();
+    while subjects.len() < 500 {
+        let request = json!({"subjects_filter": ">", "offset": subjects.len()});
+        let info = ok(servers.js("STREAM.INFO.S", &request.to_string()));
+        let (page, before) =
+            (info["state"]["subjects"].as_object().expect("a page"), subjects.len());
+        subjects.extend(page.clone());
+        assert_eq!((&info["total"], subjects.len()), (&json!(500), before + page.len()));
+    }
+    assert_eq!(servers.node(0).client_counters().oversized, 2);
+}
+
+#[test]
+fn advisories_reach_clients_and_the_streams_that_capture_them() {
+    let mut servers = Servers::serving(3);
+    create(
+        &mut servers,
+        &json!({"name": "LOG", "subjects": ["$JS.EVENT.ADVISORY.*.*.S", "$JS.EVENT.ADVISORY.*.*.S.*"]}),
+    );
+    servers.listen("$JS.EVENT.>", "");
+    for _ in 0..4 {
+        create(&mut servers, &config("S", 3));
+        create(&mut servers, &config("S", 3));
+        ok(create_consumer(&mut servers, "S", "C"));
+        ok(servers.js("STREAM.UPDATE.S", &config("S", 3).to_string()));
+        ok(servers.js("STREAM.DELETE.S", ""));
+        servers.wait(SECOND * 2);
+        let subjects =
+            servers.received("$JS.EVENT.>").into_iter().map(|one| one.subject.slice(19..));
+        let mut subjects: Vec<_> = subjects.collect();
+        subjects.sort();
+        let of_consumer =
+            ["CREATED", "DELETED", "LEADER_ELECTED"].map(|e| format!("CONSUMER.{e}.S.C"));
+        let of_stream =
+            ["CREATED", "DELETED", "LEADER_ELECTED", "UPDATED"].map(|e| format!("STREAM.{e}.S"));
+        assert_eq!(subjects, [&of_consumer[..], &of_stream].concat());
+    }
+    assert_eq!(servers.js("STREAM.INFO.LOG", "")["state"]["messages"], 4 * 7);
+}
+
+#[test]
+fn account_info_sums_the_usage_of_all_servers() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 3));
+    create(&mut servers, &json!({"name": "M", "storage": "memory"}));
+    ok(create_consumer(&mut servers, "S", "C"));
+    servers.js_publish("S.a", "one");
+    servers.js_publish("M", "two");
+    let [file, memory] = ["S", "M"].map(|stream| {
+        servers.js(&format!("STREAM.INFO.{stream}"), "")["state"]["bytes"].as_u64().expect("bytes")
+    });
+    servers.js("STREAM.INFO.none", "");
+    servers.wait(SECOND * 2);
+    let info = servers.js("INFO", "");
+    let totals = ["streams", "consumers", "storage", "memory"].map(|field| info[field].clone());
+    assert_eq!(totals, [2, 1, 3 * file, memory]);
+    assert_eq!((&info["api"]["total"], &info["api"]["errors"]), (&json!(6), &json!(1)));
+    ok(servers.js("STREAM.DELETE.S", ""));
+    servers.wait(SECOND * 2);
+    assert_eq!(servers.js("INFO", "")["storage"], 0);
+}
+
+#[test]
+fn a_domain_moves_the_api_and_adds_a_prefix_for_buckets() {
+    let mut servers = Servers::serving_with(1, |config, _| config.domain = "hub".into()).once_led();
+    let bucket = r#"{"name":"KV_b","subjects":["$KV.b.>"]}"#;
+    assert_eq!(servers.request("$JS.API.STREAM.CREATE.KV_b", "", bucket), None);
+    assert_eq!(servers.js_publish("$JS.hub.API.STREAM.CREATE.KV_b", bucket)["domain"], "hub");
+    for subject in ["$KV.b.key", "$JS.hub.API.$KV.b.key"] {
+        assert_eq!(servers.js_publish(subject, "")["domain"], "hub");
+    }
+    let info = servers.js_publish("$JS.hub.API.STREAM.INFO.KV_b", r#"{"subjects_filter":">"}"#);
+    assert_eq!(info["state"]["subjects"], json!({"$KV.b.key": 2}));
+}
+
+#[test]
+fn configured_streams_are_served_with_and_without_a_meta_group() {
+    for (meta, leaf) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut servers = configured(meta, leaf);
+        for stream in ["A", "B"] {
+            assert_eq!(servers.js_publish(&format!("{stream}.a"), "")["seq"], 1);
+            let info = ok(servers.js(&format!("STREAM.INFO.{stream}"), ""));
+            assert_eq!(info["cluster"]["name"], "C");
+            assert_eq!(info["created"], "2026-01-01T00:00:00Z");
+            assert_eq!(info["config"]["metadata"]["_nats.req.level"], "0");
+            assert_eq!(servers.js(&format!("STREAM.PURGE.{stream}"), "")["purged"], 1);
+            assert_eq!(code(&servers.js(&format!("STREAM.DELETE.{stream}"), "")), 10003);
+        }
+        assert_eq!(code(&servers.js("STREAM.INFO.none", "")), 10059);
+        let created = servers.js("STREAM.CREATE.AB", &config("AB", 1).to_string());
+        assert_eq!(created.to_string().contains("--jetstream"), !meta, "{created}");
+        let names = if meta { json!(["A", "AB", "B"]) } else { json!(["A", "B"]) };
+        assert_eq!(servers.js("STREAM.NAMES", "")["streams"], names);
+        assert_eq!(servers.js("STREAM.NAMES", r#"{"subject":"B.a"}"#)["streams"], json!(["B"]));
+        let list = servers.js("STREAM.LIST", "");
+        let length = |list: &Value| list.as_array().map_or(0, Vec::len);
+        assert_eq!(length(&list["streams"]) + length(&list["missing"]), length(&names), "{list}");
+        let refused = create_consumer(&mut servers, "A", "C");
+        assert_eq!(refused.to_string().contains("--nats-leaf"), !leaf, "{refused}");
+        assert_eq!(code(&refused), 10003);
+        if meta {
+            assert_eq!(code(&servers.js("STREAM.CREATE.B", r#"{"name":"B"}"#)), 10058);
+            let overlapping = r#"{"name":"X","subjects":["B.*"]}"#;
+            assert_eq!(code(&servers.js("STREAM.CREATE.X", overlapping)), 10065);
+        }
+        servers.wait(SECOND * 5);
+    }
+}
+
+#[test]
+fn without_a_meta_group_one_node_lists_the_streams_while_the_first_has_no_leader() {
+    let mut servers = configured(false, false);
+    (0..2).for_each(|at| servers.stop(at));
+    servers.wait(SECOND * 30);
+    assert_eq!(servers.js("STREAM.NAMES", "")["streams"], json!(["A", "B"]));
+    assert_eq!(code(&servers.js("STREAM.PURGE.A", "")), 10008);
+    assert_eq!(servers.js("STREAM.INFO.A", "")["config"]["name"], "A");
+    servers.wait(SECOND * 5);
 }

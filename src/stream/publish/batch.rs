@@ -32,12 +32,21 @@ const MAX_ID_BYTES: usize = 64;
 pub(in crate::stream) enum Origin {
     /// A client.
     Client,
+    /// A NATS client, whose subject the NATS server has accepted.
+    Nats,
     /// Another stream, through a source.
     Stream,
     /// A schedule of this stream.
     Schedule,
     /// This stream, as a subject delete marker.
     Marker,
+}
+
+impl Origin {
+    /// Whether the message comes from a publisher.
+    pub(in crate::stream) const fn is_client(self) -> bool {
+        matches!(self, Self::Client | Self::Nats)
+    }
 }
 
 /// A message as its publisher sent it.
@@ -103,13 +112,13 @@ impl Batches {
         &mut self,
         context: &Context<'_>,
         id: &Bytes,
-        number: u64,
+        (number, size): (u64, u64),
     ) -> Result<OpenBatch, ApiError> {
         let limits = context.limits;
         if let Some(batch) = self.0.remove(id) {
             return Ok(batch);
         }
-        if number != 1 && number > limits.batch_messages as u64 {
+        if number != 1 && size > limits.batch_messages as u64 {
             return Err(too_large_batch(limits.batch_messages));
         }
         let full = self.0.len() >= limits.batches || context.batches.count() >= limits.node_batches;
@@ -211,9 +220,12 @@ impl Stream {
         let number = fields.batch_sequence.ok_or(ApiError::ATOMIC_PUBLISH_MISSING_SEQ)?;
         let number = header::number(number);
         leadership.batches.expire(context, self.group);
-        let mut batch = leadership.batches.take_or_open(context, &id, number)?;
+        let end = End::of(&fields);
+        // An end marker is not stored, and does not count towards the batch's size.
+        let size = number.saturating_sub(u64::from(end == Ok(End::BeforeThis)));
+        let mut batch = leadership.batches.take_or_open(context, &id, (number, size))?;
         // From here on, the batch is dropped unless it is put back.
-        let end = End::of(&fields)?;
+        let end = end?;
         if let Some(level) = fields.required_api_level {
             if header::number(level) > u64::from(API_LEVEL) {
                 return Err(ApiError::REQUIRED_API_LEVEL);
@@ -225,7 +237,7 @@ impl Stream {
             return Err(ApiError::ATOMIC_PUBLISH_INCOMPLETE_BATCH);
         }
         batch.bytes = batch.bytes.saturating_add(message.bytes());
-        if number > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
+        if size > limits.batch_messages as u64 || batch.bytes > limits.batch_bytes.get() {
             abandoned(context, self.group, &id, "large");
             return Err(too_large_batch(limits.batch_messages));
         }

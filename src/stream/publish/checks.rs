@@ -95,7 +95,7 @@ impl Stream {
         message: &Published,
     ) -> Result<(), ApiError> {
         let Published { subject, header, payload, origin } = message;
-        self.check_subject(subject, *origin != Origin::Client)?;
+        self.check_subject(subject, *origin)?;
         match self.check_leading(context) {
             _ if self.leadership.is_some() && self.config.sealed => {
                 return Err(ApiError::STREAM_SEALED);
@@ -139,14 +139,16 @@ impl Stream {
         Ok(())
     }
 
-    fn check_subject(&self, subject: &[u8], own: bool) -> Result<(), ApiError> {
-        if subject.len() > usize::from(u16::MAX) || !subject::is_valid_publish(subject) {
+    fn check_subject(&self, subject: &[u8], origin: Origin) -> Result<(), ApiError> {
+        // nats-server routes and stores subjects with wildcard tokens and control characters.
+        let valid = origin == Origin::Nats || subject::is_valid_publish(subject);
+        if subject.len() > usize::from(u16::MAX) || !valid {
             return Err(ApiError::BAD_REQUEST);
         }
         let takes = |filter: &alloc::string::String| subject::matches(filter.as_bytes(), subject);
         // Sourced messages keep their origin's subjects, and schedules outlive a change of
         // subjects.
-        match own || self.config.subjects.iter().any(takes) {
+        match !origin.is_client() || self.config.subjects.iter().any(takes) {
             true => Ok(()),
             false => Err(ApiError::STREAM_NOT_MATCH),
         }
@@ -173,7 +175,7 @@ impl Stream {
         if !header.is_empty() {
             expected = self.check_expected(staged, subject, &fields)?;
             let schedule = self.check_schedule(context, subject, &new_header, &fields)?;
-            if *origin == Origin::Client {
+            if origin.is_client() {
                 self.check_scheduler(subject, &fields)?;
             }
             match schedule {
@@ -185,7 +187,7 @@ impl Stream {
             }
             self.check_last_message_id(&fields)?;
             let traced = fields.trace.is_some_and(|to| to != header::TRACE_DISABLED);
-            if traced && *origin == Origin::Client {
+            if traced && origin.is_client() {
                 // Otherwise nats-server would trace it again on each delivery to a consumer.
                 new_header = header_edit::set(&new_header, header::TRACE, header::TRACE_DISABLED);
             }

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use num_bigint::BigInt;
 use serde::Deserialize;
 
-use super::batch::{Origin, Published};
+use super::batch::Published;
 use super::checks::Staged;
 use super::header::{self, Fields, Trace};
 use super::header_edit;
@@ -159,7 +159,9 @@ impl Waiting {
     /// The tracing that the publisher requested. Only a client's single message can be traced.
     pub(in crate::stream) fn trace(&self) -> Trace {
         match self {
-            Self::Message(_, Published { header, origin: Origin::Client, .. }) => Trace::of(header),
+            Self::Message(_, Published { header, origin, .. }) if origin.is_client() => {
+                Trace::of(header)
+            }
             Self::Message(..) | Self::Batch(..) => Trace::None,
         }
     }

@@ -151,7 +151,8 @@ impl Stream {
         // A trace-only message never joins a batch, although nats-server would store it there.
         let in_batch =
             header::field(&header, header::BATCH_ID).is_some() && Trace::of(&header) != Trace::Only;
-        let message = Published { subject, header, payload, origin: Origin::Client };
+        let origin = if context.out.clients.owns(request) { Origin::Nats } else { Origin::Client };
+        let message = Published { subject, header, payload, origin };
         self.catch_up_with_purges();
         if in_batch {
             return self.publish_in_batch(context, request, message);

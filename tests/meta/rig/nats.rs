@@ -19,8 +19,8 @@ type Subscription = (Bytes, Bytes);
 
 #[derive(Debug, Default)]
 pub(super) struct Nats {
-    /// The options of the nodes; `None` if they serve no clients.
-    options: Option<Options>,
+    /// The options of the nodes; empty if they serve no clients.
+    options: Vec<Options>,
     max_payload: u64,
     /// The subscriptions of each connected node.
     pub(super) leaves: BTreeMap<usize, BTreeSet<Subscription>>,
@@ -54,7 +54,7 @@ impl Servers {
             let mut options = Options::default();
             options.clients = Some(ClientOptions::default());
             change(&mut server.config, &mut options);
-            servers.nats.options = Some(options);
+            servers.nats.options.push(options);
         }
         servers.nats.max_payload = 1 << 20;
         servers.listen("_REQUEST.*", "");
@@ -64,7 +64,7 @@ impl Servers {
 
     /// Passes the options to a node that has just started, and connects it.
     pub(super) fn start_serving(&mut self, at: usize) {
-        if let Some(options) = self.nats.options.clone() {
+        if let Some(options) = self.nats.options.get(at).cloned() {
             self.events.push_back((at, Event::Options(Box::new(options))));
             self.connect(at);
         }

@@ -1,0 +1,127 @@
+//! The applied entries of the meta group that NATS clients must be told of.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::assignments::StreamKey;
+use super::meta::Meta;
+use crate::options::ConfiguredStream;
+use crate::subject::collide;
+use crate::wire::{ApiError, MetaOp, RaftGroup, StreamConfig};
+
+/// A change to a stream or consumer of which this server is a member.
+#[derive(Debug)]
+pub(crate) struct Committed {
+    pub(crate) stream: String,
+    pub(crate) consumer: Option<String>,
+    /// The name of its Raft group.
+    pub(crate) group: String,
+    pub(crate) operation: Operation,
+    /// The reply subject of the client that waits, or empty.
+    pub(crate) reply: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Operation {
+    Create,
+    /// The creation of a stream that exists with the same configuration.
+    Repeat,
+    Update,
+    Pause,
+    Delete,
+}
+
+/// The meta group's state for a server that serves NATS clients.
+#[derive(Debug)]
+pub(super) struct ForClients {
+    /// The streams whose names and subjects are taken, although they have no assignment.
+    configured: Vec<ConfiguredStream>,
+    committed: Vec<Committed>,
+}
+
+impl Meta {
+    /// Starts to collect [`Committed`] changes, and reserves the names and subjects of streams.
+    pub(crate) fn serve_clients(&mut self, configured: Vec<ConfiguredStream>) {
+        self.clients = Some(ForClients { configured, committed: Vec::new() });
+    }
+
+    /// The streams that have no assignment.
+    pub(crate) fn configured_streams(&self) -> &[ConfiguredStream] {
+        self.clients.as_ref().map_or(&[], |clients| &clients.configured)
+    }
+
+    pub(crate) fn has_committed(&self) -> bool {
+        self.clients.as_ref().is_some_and(|clients| !clients.committed.is_empty())
+    }
+
+    pub(crate) fn take_committed(&mut self) -> Vec<Committed> {
+        self.clients.as_mut().map(|all| core::mem::take(&mut all.committed)).unwrap_or_default()
+    }
+
+    /// Checks that a stream takes neither the name nor a subject of a configured stream.
+    pub(super) fn check_configured(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        for other in self.configured_streams() {
+            let taken = |one: &String| {
+                other.subjects.iter().any(|two| collide(one.as_bytes(), two.as_bytes()))
+            };
+            if other.name == config.name {
+                return Err(ApiError::STREAM_NAME_EXIST);
+            }
+            if config.subjects.iter().any(taken) {
+                return Err(ApiError::STREAM_SUBJECT_OVERLAP);
+            }
+        }
+        Ok(())
+    }
+
+    /// Notes an entry that is about to be applied, unless it `is_replayed` from this server's disk.
+    /// Takes its reply subject, so that no later entry inherits it.
+    pub(super) fn note_committed(&mut self, op: &mut MetaOp, is_replayed: bool) {
+        let Some(clients) = &mut self.clients else { return };
+        let (assigns, removes) = match op {
+            MetaOp::AssignStream(_) | MetaOp::AssignConsumer(_) => (true, false),
+            MetaOp::RemoveStream(_) | MetaOp::RemoveConsumer(_) => (false, true),
+            _ => (false, false),
+        };
+        let (key, consumer, group, reply, pauses) = match op {
+            MetaOp::AssignStream(one) | MetaOp::UpdateStream(one) | MetaOp::RemoveStream(one) => {
+                let reply = core::mem::take(&mut one.reply);
+                (StreamKey::of_stream(one), None, &one.group, reply, false)
+            }
+            MetaOp::AssignConsumer(one) | MetaOp::RemoveConsumer(one) => {
+                let reply = core::mem::take(&mut one.reply);
+                let pauses = one.subject.starts_with("$JS.API.CONSUMER.PAUSE.");
+                (StreamKey::of_consumer(one), Some(&one.name), &one.group, reply, pauses)
+            }
+            _ => return,
+        };
+        let stream = self.assignments.stream(&key);
+        let exists = stream.is_some_and(|one| consumer.is_none_or(|c| one.consumer(c).is_some()));
+        let operation = match consumer {
+            _ if is_replayed => return,
+            _ if removes => Operation::Delete,
+            // Until the replay ends, the assignments do not show what exists.
+            _ if assigns && !pauses && !exists && (self.replay.is_none() || !reply.is_empty()) => {
+                Operation::Create
+            }
+            // The meta leader moves replicas without a client's request.
+            _ if reply.is_empty() => return,
+            None if assigns => Operation::Repeat,
+            _ if pauses => Operation::Pause,
+            _ => Operation::Update,
+        };
+        let mut note = |consumer: Option<&String>, group: &RaftGroup, reply| {
+            if group.peers.contains(&self.me) {
+                let (stream, consumer, group) =
+                    (key.name.clone(), consumer.cloned(), group.name.clone());
+                clients.committed.push(Committed { stream, consumer, group, operation, reply });
+            }
+        };
+        if removes && consumer.is_none() {
+            for one in stream.iter().flat_map(|stream| stream.consumers()) {
+                note(Some(&one.assignment.name), &one.assignment.group, String::new());
+            }
+        }
+        note(consumer, group, reply);
+    }
+}

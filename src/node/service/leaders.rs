@@ -1,0 +1,158 @@
+//! Changes of leaders and servers: those that clients request, and the transfer of leadership by a
+//! node that clients cannot reach.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use serde::Deserialize;
+
+use super::api::bad_request;
+use super::notices::Notice;
+use crate::cluster::api::{read_optional, read_required};
+use crate::cluster::assignments::Assigned;
+use crate::cluster::placement::has_tag;
+use crate::command::Report;
+use crate::event::{ClientMessage, Request};
+use crate::ids::{GroupId, PeerId};
+use crate::node::Node;
+use crate::time::Duration;
+use crate::wire::{ApiError, ApiResponse, Placement, ResponseType, null_as_default};
+
+/// The interval at which a node without a connection looks for one that has one. The first of them
+/// gives it time to reconnect.
+const HAND_OVER_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Upstream: `JSApiLeaderStepdownRequest`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StepDown {
+    placement: Option<Placement>,
+}
+
+/// Upstream: `JSApiMetaServerRemoveRequest`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ServerRemoval {
+    #[serde(rename = "peer", deserialize_with = "null_as_default")]
+    name: String,
+    #[serde(deserialize_with = "null_as_default")]
+    peer_id: String,
+}
+
+impl Node {
+    pub(super) fn serve_step_down(
+        &mut self,
+        id: GroupId,
+        kind: ResponseType,
+        message: &ClientMessage,
+    ) -> Result<(), ApiError> {
+        let StepDown { placement } = read_optional(&message.payload, &self.config.limits)?;
+        let others = self.group_at(id).map(|group| group.raft.others().clone()).unwrap_or_default();
+        // A single replica has nobody to step down for.
+        if !others.is_empty() {
+            let to = placement.map(|placement| self.successor(&others, &placement)).transpose()?;
+            self.with(id, |group, context| drop(group.raft.step_down(context, to)));
+        }
+        self.respond(&message.reply, kind, ApiResponse::success(kind).to_bytes());
+        Ok(())
+    }
+
+    /// Upstream: `getStepDownPreferredPlacement`.
+    fn successor(&self, others: &[PeerId], placement: &Placement) -> Result<PeerId, ApiError> {
+        let Placement { cluster, tags, preferred } = placement;
+        let no_peer = |why: String| ApiError::CLUSTER_NO_PEERS.with(&[("err", &why)]);
+        if !preferred.is_empty() {
+            return match PeerId::from_name(preferred) {
+                peer if others.contains(&peer) => Ok(peer),
+                peer if peer == self.me => {
+                    Err(no_peer(format!("preferred server {preferred:?} is already leader")))
+                }
+                _ => Err(no_peer(format!("preferred server {preferred:?} not known"))),
+            };
+        }
+        let meta = self.meta.and_then(|meta| self.group_at(meta));
+        let servers = meta.map(|meta| meta.servers(self.now, &self.config.timers));
+        let fits = |peer: &&PeerId| match servers.as_ref().and_then(|all| all.get(peer)) {
+            Some(server) => {
+                (cluster.is_empty() || *cluster == server.cluster)
+                    && tags.iter().all(|tag| has_tag(server, tag))
+            }
+            None => tags.is_empty() && (cluster.is_empty() || *cluster == self.cluster),
+        };
+        others
+            .iter()
+            .find(fits)
+            .copied()
+            .ok_or_else(|| no_peer("no replacement peer connected".into()))
+    }
+
+    pub(super) fn serve_server_removal(
+        &mut self,
+        meta: GroupId,
+        message: &ClientMessage,
+    ) -> Result<(), ApiError> {
+        let ServerRemoval { name, peer_id } = read_required(&message.payload, &self.config.limits)?;
+        let peer = match peer_id.is_empty() {
+            true => Some(PeerId::from_name(&name)),
+            false => peer_id.as_bytes().try_into().ok().and_then(PeerId::from_wire),
+        };
+        let group = self.group_at(meta).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
+        let peer =
+            peer.filter(|peer| group.has(*peer)).ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)?;
+        // A server outside the meta group receives no assignments, so nothing can move off it.
+        let only_there = |(_, one): &(_, &Assigned)| one.assignment.group.peers == [peer];
+        let stranded = self.assignments().and_then(|all| all.streams().find(only_there));
+        if group.servers(self.now, &self.config.timers).is_online(&peer)
+            && let Some((key, _)) = stranded
+        {
+            return Err(bad_request(format_args!(
+                "the server has the only replica of stream {:?}: remove it from that stream first",
+                key.name
+            )));
+        }
+        let call = (message, ResponseType::MetaServerRemove);
+        self.forward_to_group(meta, call, Request::RemovePeer { peer });
+        Ok(())
+    }
+
+    pub(super) fn schedule_hand_over(&mut self) {
+        let disconnected = self.clients_connected() == Some(false);
+        self.service.hand_over_at = disconnected.then_some(self.now + HAND_OVER_INTERVAL);
+    }
+
+    /// Asks which nodes have a connection. If none has, the leaders stay, and serve the driver's own
+    /// clients.
+    pub(super) fn hand_over_if_due(&mut self) {
+        if self.service.hand_over_at.is_some_and(|due| due <= self.now) {
+            self.schedule_hand_over();
+            if self.groups_for_clients().next().is_some() {
+                self.send_notice(Notice::Disconnected);
+            }
+        }
+    }
+
+    /// The replicated groups that this node leads and that NATS clients depend on.
+    fn groups_for_clients(&self) -> impl Iterator<Item = GroupId> {
+        self.led_groups().filter(|id| {
+            self.group_at(*id).is_some_and(|group| {
+                let used = group.info.subject.is_some() || group.meta().is_some();
+                used && !group.raft.others().is_empty()
+            })
+        })
+    }
+
+    /// Transfers leadership to a node with a connection, in every group in which it is up to date.
+    pub(super) fn hand_over(&mut self, to: PeerId) {
+        for id in self.groups_for_clients().collect::<Vec<_>>() {
+            self.with(id, |group, context| {
+                if group.has(to)
+                    && group.raft.keeps_up(context, to)
+                    && group.raft.step_down(context, Some(to)).is_ok()
+                {
+                    context.out.report(id, Report::ClientsUnreachable { to });
+                }
+            });
+        }
+    }
+}

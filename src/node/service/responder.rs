@@ -1,0 +1,238 @@
+//! Selects the one node that responds to an API request, which all nodes receive.
+//!
+//! The leader of the stream or consumer responds to a request about it. The meta leader responds to
+//! all others, and for streams and consumers that do not exist or are offline. Without a meta
+//! group, the leader of the first configured stream that has one takes its place.
+//!
+//! A member that knows no leader keeps the request for half a second, in case it is elected. After
+//! that, the members take turns: the first one that is running responds, and tells the others.
+//!
+//! Upstream: `isGroupLeaderless` and `sendDelayedAPIErrResponse`, where every member responds.
+
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::api::Call;
+use super::pending::weight;
+use crate::cluster::assignments::StreamKey;
+use crate::event::ClientMessage;
+use crate::ids::{GroupId, PeerId};
+use crate::node::Node;
+use crate::node::group::{Group, StateMachine};
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, ClientInfo, ResponseType};
+
+/// The time for which a request waits for a leader.
+const LEADER_WAIT: Duration = Duration::from_millis(500);
+/// The further delay of each member after the first.
+const TURN: Duration = Duration::from_millis(100);
+/// The time for which a request waits while this node cannot tell whether there is a leader.
+/// Clients time out after five seconds.
+const MAX_WAIT: Duration = Duration::from_secs(4);
+
+/// The kind of group whose leader responds to a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    Cluster,
+    Stream,
+    Consumer,
+}
+
+/// The node that responds to a request.
+#[derive(Debug)]
+pub(super) enum Responder {
+    /// This node, with this group.
+    This(Option<GroupId>),
+    /// This node, with this error.
+    Refusal(ApiError),
+    /// Another node.
+    Other,
+    /// Not known yet. Decide again when a leader changes, or at this time.
+    Unknown { due: Time },
+}
+
+/// The requests that wait for a leader.
+#[derive(Debug, Default)]
+pub(super) struct Standby {
+    /// Each request with the time of its arrival, and the time at which it is due.
+    requests: Vec<(ClientMessage, Time, Time)>,
+    bytes: u64,
+    deadline: Option<Time>,
+}
+
+impl Standby {
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.deadline
+    }
+
+    /// Takes the requests that `select` chooses.
+    fn take(
+        &mut self,
+        select: impl Fn(&ClientMessage, Time) -> bool,
+    ) -> Vec<(ClientMessage, Time)> {
+        let taken = self.requests.extract_if(.., |(message, _, due)| select(message, *due));
+        let taken: Vec<_> = taken.map(|(message, arrived, _)| (message, arrived)).collect();
+        self.bytes -= taken.iter().map(|(message, _)| weight(message)).sum::<u64>();
+        self.deadline = self.requests.iter().map(|(_, _, due)| *due).min();
+        taken
+    }
+
+    /// Drops the request that another node has responded to.
+    pub(super) fn cancel(&mut self, reply: &Bytes) {
+        self.take(|message, _| message.reply == reply);
+    }
+}
+
+/// The key of a stream of NATS clients, which all belong to one account.
+pub(super) fn stream_key(name: &str) -> StreamKey {
+    StreamKey { account: ClientInfo::GLOBAL_ACCOUNT.into(), name: name.into() }
+}
+
+impl Node {
+    /// Keeps a request until `due`, unless too many are waiting.
+    pub(super) fn stand_by(&mut self, message: ClientMessage, arrived: Option<Time>, due: Time) {
+        let (standby, limit) = (&mut self.service.standby, self.service.options.backlog.get() / 8);
+        let bytes = standby.bytes + weight(&message);
+        if standby.requests.len() >= self.config.limits.info_requests || bytes > limit {
+            self.out.clients.counters.over_backlog += 1;
+            return;
+        }
+        standby.requests.push((message, arrived.unwrap_or(self.now), due));
+        standby.bytes = bytes;
+        standby.deadline = Some(standby.deadline.map_or(due, |deadline| deadline.min(due)));
+    }
+
+    /// Decides again on all waiting requests.
+    pub(super) fn retry_standby(&mut self) {
+        for (message, arrived) in self.service.standby.take(|_, _| true) {
+            self.handle_api_message(message, Some(arrived));
+        }
+    }
+
+    pub(super) fn answer_due_standby(&mut self) {
+        let now = self.now;
+        for (message, arrived) in self.service.standby.take(|_, due| due <= now) {
+            self.handle_api_message(message, Some(arrived));
+        }
+    }
+
+    /// Selects the responder to a request that arrived now, or at the given time.
+    pub(super) fn responder(&self, scope: Scope, call: Call<'_>, at: Option<Time>) -> Responder {
+        let arrived = at.unwrap_or(self.now);
+        let id = match scope {
+            Scope::Cluster => return self.cluster_responder(arrived),
+            Scope::Consumer => self.assigned_consumer(&stream_key(call.stream), call.consumer),
+            Scope::Stream => (self.service.configured.get(call.stream).copied())
+                .or_else(|| self.assigned_stream(&stream_key(call.stream))),
+        };
+        // A replica that is being added or was removed may not learn of the leader.
+        let member = |group: &&Group| group.has(self.me) || group.leading.is_some();
+        let group = id.and_then(|id| self.group_at(id)).filter(|group| !group.is_outside());
+        match group.filter(member) {
+            Some(group) => {
+                let informs = matches!(call.kind, ResponseType::StreamInfo);
+                self.member_responder(group, arrived, informs)
+            }
+            None => self.outside_responder(scope, call, arrived),
+        }
+    }
+
+    /// Decides for a member of a group. With `informs`, a member without a leader still serves.
+    fn member_responder(&self, group: &Group, arrived: Time, informs: bool) -> Responder {
+        if self.is_serving(group) {
+            return Responder::This(Some(group.id));
+        }
+        if group.raft.leader().is_some_and(|leader| leader != self.me) {
+            return Responder::Other;
+        }
+        // A member that has just started has not heard the leader's heartbeat yet.
+        let settled = group.info.opened + self.config.timers.heartbeat * 2;
+        let (open, give_up) = (!group.raft.is_opening(), arrived + MAX_WAIT);
+        let earliest = match group.info.had_leader {
+            true => arrived,
+            false if open => settled.max(arrived).min(give_up),
+            false => give_up,
+        };
+        match self.turn(group.raft.members().iter(), earliest) {
+            Some(due) => Responder::Unknown { due },
+            None if !open => Responder::Other,
+            None if informs
+                && !matches!(&group.machine, StateMachine::Stream(s) if !s.is_open()) =>
+            {
+                Responder::This(Some(group.id))
+            }
+            None => Responder::Refusal(ApiError::CLUSTER_NOT_AVAIL),
+        }
+    }
+
+    /// The time of this node's turn among `members`, unless it has come.
+    fn turn(&self, members: impl Iterator<Item = PeerId>, since: Time) -> Option<Time> {
+        let earlier = members.filter(|peer| *peer < self.me).take(8).count() as u32;
+        Some(since + LEADER_WAIT + TURN * earlier).filter(|due| *due > self.now)
+    }
+
+    /// Decides for a node without a replica of the stream or consumer.
+    fn outside_responder(&self, scope: Scope, call: Call<'_>, arrived: Time) -> Responder {
+        let configured = self.service.configured_streams().iter().any(|s| s.name == call.stream);
+        let meta = self.meta.and_then(|meta| self.group_at(meta));
+        let Some(meta) = meta.filter(|_| !configured) else { return Responder::Other };
+        let stream = self.assignments().and_then(|all| all.stream(&stream_key(call.stream)));
+        let consumer = stream.and_then(|stream| stream.consumer(call.consumer));
+        let (offline, peers, errors) = match (scope, stream, consumer) {
+            (Scope::Stream, Some(stream), _) => (
+                stream.offline(),
+                &stream.assignment.group.peers,
+                (ApiError::STREAM_OFFLINE_REASON, ApiError::STREAM_OFFLINE),
+            ),
+            (_, Some(stream), Some(consumer)) => (
+                consumer.offline().or(stream.offline()),
+                &consumer.assignment.group.peers,
+                (ApiError::CONSUMER_OFFLINE_REASON, ApiError::CONSUMER_OFFLINE),
+            ),
+            _ => {
+                let missing = match stream {
+                    Some(_) => ApiError::CONSUMER_NOT_FOUND,
+                    None => ApiError::STREAM_NOT_FOUND,
+                };
+                // The meta leader may have applied an assignment that this member has yet to apply.
+                let due = arrived + LEADER_WAIT;
+                return match self.cluster_responder(arrived) {
+                    Responder::This(_) => Responder::Refusal(missing),
+                    Responder::Other if !meta.raft.is_current() && due > self.now => {
+                        Responder::Unknown { due }
+                    }
+                    other => other,
+                };
+            }
+        };
+        match offline {
+            _ if meta.leading.is_none() => Responder::Other,
+            Some(why) => Responder::Refusal(errors.0.with(&[("err", &why)])),
+            None if meta.servers(self.now, &self.config.timers).all_offline(peers) => {
+                Responder::Refusal(errors.1)
+            }
+            None => Responder::Other,
+        }
+    }
+
+    fn cluster_responder(&self, arrived: Time) -> Responder {
+        if let Some(meta) = self.meta.and_then(|meta| self.group_at(meta)) {
+            return match meta.has(self.me) {
+                true => self.member_responder(meta, arrived, false),
+                false => Responder::Other,
+            };
+        }
+        let leader = |name| self.group_at(*self.service.configured.get(name)?)?.raft.leader();
+        let streams = self.service.configured_streams().iter().enumerate();
+        match streams.filter_map(|(index, stream)| Some((index, leader(&stream.name)?))).next() {
+            Some((_, leader)) if leader != self.me => Responder::Other,
+            Some((0, _)) => Responder::This(None),
+            // An earlier stream may have a leader that this node does not know.
+            _ => match self.turn(self.peers.keys().copied(), arrived) {
+                Some(due) => Responder::Unknown { due },
+                None => Responder::This(None),
+            },
+        }
+    }
+}
