@@ -19,6 +19,7 @@ mod api;
 mod assigned;
 mod consumer;
 mod contract;
+mod delivery;
 mod evacuation;
 mod group;
 mod groups;
@@ -77,6 +78,7 @@ pub use invariants::InvariantViolation;
 #[doc(hidden)]
 pub use invariants::InvariantViolation as Unsound;
 
+use delivery::Delivery;
 use group::{Group, NewGroup, StateMachine};
 use info::Names;
 use ledger::Ledger;
@@ -122,6 +124,7 @@ pub struct Node {
     /// Groups with something to flush once the commands are drained.
     unflushed: BTreeSet<GroupId>,
     service: Service,
+    delivery: Delivery,
 }
 
 /// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
@@ -164,6 +167,7 @@ impl Node {
             reported: None,
             resized: Vec::new(),
             service: Service::default(),
+            delivery: Delivery::default(),
             config,
         };
         #[cfg(feature = "canaries")]
@@ -352,6 +356,10 @@ impl Node {
                 self.run_service();
                 continue;
             }
+            if self.delivery.is_due() {
+                self.run_delivery();
+                continue;
+            }
             let group = self.unflushed.pop_first()?;
             self.with(group, |group, cx| group.raft.flush(cx));
         }
@@ -364,11 +372,12 @@ impl Node {
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        if !self.out.is_empty() || !self.unflushed.is_empty() || self.service_is_due() {
+        let due = self.service_is_due() || self.delivery.is_due();
+        if !self.out.is_empty() || !self.unflushed.is_empty() || due {
             return Some((self.now, Wake::Commands));
         }
         let groups = self.timers.first().map(|(time, _, wake)| (time, wake));
-        groups.into_iter().chain(self.service.deadline()).min()
+        groups.into_iter().chain(self.service.deadline()).chain(self.delivery.deadline()).min()
     }
 
     /// The configuration that the node was created with.
@@ -459,6 +468,7 @@ impl Node {
             self.unflushed.insert(id);
         }
         self.note_for_service(id);
+        self.note_for_delivery(id);
     }
 
     fn receive(
@@ -482,6 +492,7 @@ impl Node {
         }
         if self.group_at(id).is_some_and(|group| group.is_info_subject(subject)) {
             let started = self.started.unwrap_or(self.now);
+            self.refresh_consumer(id);
             return self.with_names(id, |group, cx, names| {
                 group.handle_info_request(cx, names, started, reply);
             });
@@ -513,6 +524,9 @@ impl Node {
             let max = self.pace.options.linearizable_reads;
             return self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
         }
+        if matches!(request, Request::Info) {
+            self.refresh_consumer(group);
+        }
         if let Request::Api { client, subject, payload } = &request {
             let api_request = (client, subject, payload);
             if self.handle_api_query(id, group, api_request) {
@@ -527,6 +541,7 @@ impl Node {
 
     fn deadline_reached(&mut self) {
         self.service_deadline_reached();
+        self.delivery.deadline_reached(self.now);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

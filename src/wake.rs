@@ -29,4 +29,6 @@ pub enum Wake {
     /// A stream's next scrub step (a consistency check against its other replicas) is due.
     #[doc(alias = "scrub")]
     Comparison,
+    /// A consumer has a redelivery, a heartbeat or an expiry due.
+    Delivery,
 }

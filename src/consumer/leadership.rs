@@ -19,8 +19,12 @@ use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, DeliverPolicy,
 pub(super) struct Leadership {
     /// The state as it will be once all proposals are committed.
     projected: ConsumerState,
-    /// One element per uncommitted step, in order.
-    waiting: VecDeque<Option<Decided>>,
+    /// The number of steps proposed in this leadership.
+    proposed: u64,
+    /// The number of those steps that are committed and applied.
+    committed: u64,
+    /// The requests that wait for a step, each with the step's number.
+    waiting: VecDeque<(u64, Decided)>,
 }
 
 /// A proposed step, and the request to respond to when it is committed.
@@ -34,7 +38,9 @@ pub struct Decided {
 
 impl Leadership {
     pub(super) fn applied(&mut self) -> Option<Decided> {
-        self.waiting.pop_front().flatten()
+        self.committed += 1;
+        let decided = self.waiting.pop_front_if(|(step, _)| *step <= self.committed);
+        decided.map(|(_, decided)| decided)
     }
 }
 
@@ -42,14 +48,43 @@ impl Consumer {
     /// Called when this node is the leader and has applied every record of earlier terms.
     pub fn leadership_gained(&mut self) {
         let projected = self.state.clone();
-        self.leadership = Some(Leadership { projected, waiting: VecDeque::new() });
+        let waiting = VecDeque::new();
+        self.leadership = Some(Leadership { projected, proposed: 0, committed: 0, waiting });
     }
 
     /// Called when this node loses leadership. Returns the waiting requests, whose clients must be
     /// notified that the outcome is unknown.
     pub fn leadership_lost(&mut self) -> impl Iterator<Item = RequestId> + use<> {
+        self.live = None;
         let waiting = self.leadership.take().map(|leadership| leadership.waiting);
-        waiting.into_iter().flatten().flatten().map(|decided| decided.request)
+        waiting.into_iter().flatten().map(|(_, decided)| decided.request)
+    }
+
+    /// The state as it will be once all proposals are committed.
+    pub(crate) fn projected(&self) -> &ConsumerState {
+        self.leadership.as_ref().map_or(&self.state, |leadership| &leadership.projected)
+    }
+
+    /// The number of steps proposed in this leadership.
+    pub(crate) fn steps_proposed(&self) -> u64 {
+        self.leadership.as_ref().map_or(0, |leadership| leadership.proposed)
+    }
+
+    /// The number of this leadership's steps that are committed and applied.
+    pub(crate) fn steps_committed(&self) -> u64 {
+        self.leadership.as_ref().map_or(0, |leadership| leadership.committed)
+    }
+
+    /// The number of steps that are proposed and not yet committed.
+    pub(crate) fn steps_in_flight(&self) -> usize {
+        let steps = self.steps_proposed().saturating_sub(self.steps_committed());
+        usize::try_from(steps).unwrap_or(usize::MAX)
+    }
+
+    /// The number of messages that may await acknowledgement.
+    pub(crate) fn max_ack_pending(&self, limits: &Limits) -> usize {
+        let max = usize::try_from(self.config.max_ack_pending).ok().filter(|max| *max > 0);
+        max.unwrap_or(usize::MAX).min(limits.consumer_pending)
     }
 
     /// Returns the step to propose for a request; `None` if it does not apply to this consumer.
@@ -66,7 +101,7 @@ impl Consumer {
         limits: &Limits,
     ) -> Result<Option<ConsumerOp>, ApiError> {
         let leadership = self.leadership.as_ref().ok_or(ApiError::CLUSTER_NOT_LEADER)?;
-        if leadership.waiting.len() >= limits.consumer_steps {
+        if self.steps_in_flight() >= limits.consumer_steps {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
         let projected = &leadership.projected;
@@ -104,8 +139,7 @@ impl Consumer {
         }
         let mut at = (projected.delivered.consumer.next(), now.as_timestamp());
         let count = if stream > projected.delivered.stream {
-            let max = usize::try_from(self.config.max_ack_pending).unwrap_or(usize::MAX);
-            let max = if max == 0 { usize::MAX } else { max }.min(limits.consumer_pending);
+            let max = self.max_ack_pending(limits);
             if self.rules.acks != AckPolicy::None && projected.pending.len() >= max {
                 return Err(ApiError::INSUFFICIENT_RESOURCES);
             }
@@ -181,10 +215,18 @@ impl Consumer {
 
     /// Records that a step was proposed.
     pub fn proposed(&mut self, request: RequestId, step: ConsumerOp) {
+        self.project(&step);
+        if let Some(leadership) = &mut self.leadership {
+            leadership.waiting.push_back((leadership.proposed, Decided { request, step }));
+        }
+    }
+
+    /// Records that a step was proposed for which no request waits.
+    pub(crate) fn project(&mut self, step: &ConsumerOp) {
         let Some(leadership) = &mut self.leadership else { return };
         // Cannot fail: the step was decided on this same state.
-        let _ = steps::apply(&mut leadership.projected, &self.rules, &step);
-        leadership.waiting.push_back(Some(Decided { request, step }));
+        let _ = steps::apply(&mut leadership.projected, &self.rules, step);
+        leadership.proposed += 1;
     }
 }
 

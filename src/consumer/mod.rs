@@ -4,16 +4,18 @@
 //! floor ever exceeds the last delivery, and neither decreases except by a reset. The leader
 //! decides on steps using the state as it will be once all its proposals are committed.
 //!
-//! This module does not deliver to clients. The delivery layer requests each step from the leader,
-//! and sends a message once its step is committed.
+//! The steps come from the node's delivery to NATS clients (`node/delivery`), or from an
+//! application that delivers by itself ([`ConsumerAction`](crate::event::ConsumerAction)).
 //!
 //! Upstream: `ConsumerStore` as implemented by `consumerFileStore` in `server/filestore.go` and
 //! `consumerMemStore` in `server/memstore.go`, `applyConsumerEntries` in
 //! `server/jetstream_cluster.go`, and the proposing code in `server/consumer.go`.
 
 mod leadership;
+mod live;
 mod steps;
 
+use alloc::collections::BTreeSet;
 use alloc::string::{String, ToString};
 
 use bytes::Bytes;
@@ -27,7 +29,11 @@ use leadership::Leadership;
 #[doc(hidden)]
 pub use crate::event::ConsumerAction as Wish;
 pub use leadership::Decided;
+pub(crate) use live::LiveInfo;
 pub use steps::{Rules, StepError};
+
+/// Maximum inboxes of pull requests that a replica remembers.
+pub(crate) const MAX_INBOXES: usize = 4096;
 
 /// One replica of a consumer. Memory is proportional to the pending messages, plus about 10,000
 /// messages that have exhausted their deliveries.
@@ -38,6 +44,15 @@ pub struct Consumer {
     state: ConsumerState,
     applied: Index,
     leadership: Option<Leadership>,
+    /// Whether a step or snapshot was applied. The state cannot show this if the consumer starts at
+    /// the first message.
+    started: bool,
+    /// The number of changes to the configuration.
+    revision: u64,
+    /// The inboxes on which clients may be waiting for the leader. Snapshots omit them.
+    inboxes: BTreeSet<Bytes>,
+    /// Set while this replica delivers to clients.
+    pub(crate) live: Option<LiveInfo>,
 }
 
 /// A committed step or snapshot that cannot be applied. The member must halt.
@@ -68,7 +83,17 @@ impl Consumer {
     pub fn new(config: ConsumerConfig) -> Self {
         let rules = Rules::of(&config);
         let state = ConsumerState::default();
-        Self { config, rules, state, applied: Index::ZERO, leadership: None }
+        Self {
+            config,
+            rules,
+            state,
+            applied: Index::ZERO,
+            leadership: None,
+            started: false,
+            revision: 0,
+            inboxes: BTreeSet::new(),
+            live: None,
+        }
     }
 
     /// The consumer's configuration.
@@ -79,6 +104,21 @@ impl Consumer {
     /// The applied delivery and acknowledgement state.
     pub const fn state(&self) -> &ConsumerState {
         &self.state
+    }
+
+    /// Whether the consumer's starting position is committed.
+    pub(crate) const fn is_started(&self) -> bool {
+        self.started
+    }
+
+    /// A number that changes whenever the configuration does.
+    pub(crate) const fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The inboxes on which clients may be waiting for the leader.
+    pub(crate) const fn inboxes(&self) -> &BTreeSet<Bytes> {
+        &self.inboxes
     }
 
     /// The last record that was applied.
@@ -96,6 +136,7 @@ impl Consumer {
     /// Replaces the configuration for subsequent steps.
     pub fn reconfigure(&mut self, config: ConsumerConfig) {
         self.rules = Rules::of(&config);
+        self.revision += u64::from(config != self.config);
         self.config = config;
     }
 
@@ -110,6 +151,17 @@ impl Consumer {
             return Err(ConsumerError::Unknown(op.as_u8()));
         }
         steps::apply(&mut self.state, &self.rules, &step)?;
+        match step {
+            ConsumerOp::AddPendingRequest { reply } => {
+                if self.inboxes.len() < MAX_INBOXES {
+                    self.inboxes.insert(reply);
+                }
+            }
+            ConsumerOp::RemovePendingRequest { reply } => {
+                self.inboxes.remove(&reply);
+            }
+            _ => self.started = true,
+        }
         let leadership = self.leadership.as_mut().filter(|_| own);
         Ok(leadership.and_then(Leadership::applied))
     }
@@ -132,7 +184,7 @@ impl Consumer {
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
         let (state, _) = ConsumerState::decode(data)?;
         steps::check(&state)?;
-        (self.state, self.applied) = (state, index);
+        (self.state, self.applied, self.started) = (state, index, true);
         Ok(())
     }
 

@@ -81,7 +81,7 @@ pub(super) fn apply(
             let at = SequencePair { stream: stream.previous(), consumer: Sequence::ZERO };
             *state = ConsumerState { delivered: at, ack_floor: at, ..ConsumerState::default() };
         }
-        // These concern only the delivery layer.
+        // Inboxes are not part of the state.
         ConsumerOp::AddPendingRequest { .. } | ConsumerOp::RemovePendingRequest { .. } => {}
         // Already rejected after decoding.
         ConsumerOp::Unknown { .. } => {}

@@ -378,6 +378,7 @@ impl Node {
         self.note_for_service(id);
         self.timers.set(id, None);
         self.unflushed.remove(&id);
+        self.note_for_delivery(id);
         self.out.push(Command::CloseGroup(id));
     }
 }

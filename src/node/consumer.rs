@@ -1,4 +1,4 @@
-//! Connects a consumer to its Raft group, and responds to the delivery layer.
+//! Connects a consumer to its Raft group, and responds to an application's actions.
 
 use alloc::format;
 use alloc::string::ToString;
@@ -18,7 +18,7 @@ use crate::raft::Committed;
 use crate::wire::{ApiError, ConsumerOp, EntryKind};
 
 impl Group {
-    /// Proposes an action of the delivery layer. The response is sent once it is committed.
+    /// Proposes an application's action. The response is sent once it is committed.
     pub(super) fn handle_consumer_action(
         &mut self,
         context: &mut Context<'_>,

@@ -18,7 +18,7 @@ const UNITS: [(&[u8], u64); 8] = [
 ];
 
 /// Parses a duration into nanoseconds. Returns `None` if it is invalid or does not fit in 63 bits.
-pub(super) fn parse(text: &[u8]) -> Option<i64> {
+pub(crate) fn parse(text: &[u8]) -> Option<i64> {
     let (negative, mut rest) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -56,6 +56,24 @@ pub(super) fn of_seconds(seconds: i64) -> String {
         (0, _) => format!("{minutes}m{seconds}s"),
         _ => format!("{hours}h{minutes}m{seconds}s"),
     }
+}
+
+/// Formats a number of nanoseconds as Go does.
+pub(crate) fn of_nanos(nanos: u64) -> String {
+    let (unit, digits) = match nanos {
+        1..1_000 => ("ns", 0),
+        1_000..1_000_000 => ("µs", 3),
+        1_000_000..1_000_000_000 => ("ms", 6),
+        _ => ("s", 9),
+    };
+    let (whole, fraction) = (nanos / 10_u64.pow(digits), nanos % 10_u64.pow(digits));
+    let whole = match unit {
+        "s" => of_seconds(whole.cast_signed()),
+        _ => format!("{whole}"),
+    };
+    let fraction = format!(".{fraction:0width$}", width = digits as usize);
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    format!("{}{fraction}{unit}", whole.trim_end_matches('s'))
 }
 
 /// Parses leading digits. Returns the number, the remaining text, and whether there was a digit.

@@ -31,7 +31,7 @@ pub mod index;
 
 mod apply;
 mod contents;
-mod duration;
+pub(crate) mod duration;
 mod fetch;
 mod invariants;
 mod peer_completeness;

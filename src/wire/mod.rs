@@ -29,6 +29,7 @@
 //!
 //! * Log entries: [`ConsumerOp`]
 //! * State: [`ConsumerState`], and [`InitialState`] in an assignment
+//! * From clients: [`PullRequest`], and an [`Ack`] to an [`AckSubject`]
 //!
 //! ## Meta group (`meta`)
 //!
@@ -93,8 +94,10 @@ pub use codec::go_time::{BadTime, GoTime};
 pub use codec::newer_fields::NewerFields;
 pub(crate) use codec::{go_json, peer_text};
 pub use codec::{s2, s2_stream};
+pub use consumer::ack::{Ack, AckSubject};
 pub use consumer::initial_state::InitialState;
 pub use consumer::ops::ConsumerOp;
+pub use consumer::pull::PullRequest;
 pub use consumer::state::{ConsumerState, Pending, SequencePair};
 pub use error::{Fault, WireError};
 pub use ext::catchup_state::CatchupState;

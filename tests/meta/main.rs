@@ -4,6 +4,7 @@ mod alternates;
 mod api;
 mod consumer_steps;
 mod consumers;
+mod delivery;
 mod founding;
 mod info;
 mod many;

@@ -1,0 +1,58 @@
+//! The parts of a consumer's info that only a leader that delivers to clients knows.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Consumer;
+use crate::time::Time;
+use crate::wire::{ConsumerInfo, GoTime, PriorityGroupState, SequenceActivity, SequencePair};
+
+/// The state of delivery when it was last asked for. Times are on the wall clock.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LiveInfo {
+    /// Messages not yet delivered.
+    pub(crate) undelivered: u64,
+    /// Waiting pull requests.
+    pub(crate) waiting: usize,
+    /// Whether a client is subscribed to the deliver subject.
+    pub(crate) bound: bool,
+    pub(crate) last_delivery: Option<Time>,
+    pub(crate) last_ack: Option<Time>,
+    /// The pinned client's id, and the time at which it was pinned.
+    pub(crate) pin: Option<(String, Time)>,
+}
+
+impl Consumer {
+    /// Whether this replica delivers to clients, and a client is subscribed to the deliver subject.
+    pub(crate) fn is_push_bound(&self) -> bool {
+        self.live.as_ref().is_some_and(|live| live.bound)
+    }
+
+    /// Completes the info, if this replica delivers to clients. The result includes uncommitted
+    /// steps, so that a client sees the effect of the acknowledgements that it has sent.
+    pub(crate) fn add_live_info(&self, info: &mut ConsumerInfo) {
+        let Some(live) = &self.live else { return };
+        let state = self.projected();
+        let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+        let at = |pair: SequencePair, time: Option<Time>| SequenceActivity {
+            consumer_seq: pair.consumer.get(),
+            stream_seq: pair.stream.get(),
+            last_active: time.map(GoTime::from_time),
+        };
+        info.delivered = at(state.delivered, live.last_delivery);
+        info.ack_floor = at(state.ack_floor, live.last_ack);
+        info.num_ack_pending = count(state.pending.len());
+        if self.config.max_deliver != 1 {
+            info.num_redelivered = count(state.redelivered.len());
+        }
+        info.num_waiting = count(live.waiting);
+        (info.num_pending, info.push_bound) = (live.undelivered, live.bound);
+        let pin = live.pin.as_ref();
+        let group = self.config.priority_groups.first().map(|group| PriorityGroupState {
+            group: group.clone(),
+            pinned_client_id: pin.map(|(id, _)| id.clone()).unwrap_or_default(),
+            pinned_ts: pin.map_or(GoTime::ZERO, |(_, since)| GoTime::from_time(*since)),
+        });
+        info.priority_groups = Vec::from_iter(group);
+    }
+}

@@ -1,0 +1,109 @@
+//! A consumer's messages to clients. They leave in order, each once the step that it depends on is
+//! committed.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+
+use bytes::Bytes;
+
+use super::turn::Turn;
+use crate::event::ClientMessage;
+use crate::outbox::Outbox;
+use crate::wire::SequencePair;
+
+/// Deliveries stop while this many messages wait.
+const MAX_DELIVERIES: usize = 16_384;
+/// Deliveries stop while this many bytes wait.
+const MAX_BYTES: u64 = 8 << 20;
+/// Status messages and confirmations are dropped while this many messages wait.
+const MAX_MESSAGES: usize = 4 * MAX_DELIVERIES;
+
+#[derive(Debug)]
+struct Queued {
+    /// The number of the step that must be committed first.
+    step: u64,
+    /// The inbox and queue group of a delivery; `None` for a message that is published on its own
+    /// subject.
+    to: Option<(Bytes, Bytes)>,
+    message: ClientMessage,
+}
+
+/// The messages that wait for a commit.
+#[derive(Debug, Default)]
+pub(super) struct Outgoing {
+    queue: VecDeque<Queued>,
+    bytes: u64,
+}
+
+impl Outgoing {
+    pub(super) fn is_full(&self) -> bool {
+        self.queue.len() >= MAX_DELIVERIES || self.bytes >= MAX_BYTES
+    }
+
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(super) fn deliver(&mut self, step: u64, to: (Bytes, Bytes), message: ClientMessage) {
+        self.bytes += message.size();
+        self.queue.push_back(Queued { step, to: Some(to), message });
+    }
+
+    pub(super) fn publish(&mut self, step: u64, message: ClientMessage) {
+        if self.queue.len() < MAX_MESSAGES {
+            self.bytes += message.size();
+            self.queue.push_back(Queued { step, to: None, message });
+        }
+    }
+
+    /// Queues a status message behind the deliveries so far.
+    pub(super) fn status(&mut self, to: Bytes, text: &str) {
+        self.publish(0, status(to, text));
+    }
+
+    /// Sends the messages whose steps are committed.
+    pub(super) fn release(&mut self, turn: &mut Turn<'_>) {
+        let committed = turn.consumer.steps_committed();
+        while let Some(queued) = self.queue.pop_front_if(|queued| queued.step <= committed) {
+            self.bytes -= queued.message.size();
+            // The outbox counts a failure. To the consumer it is a message lost on the way.
+            let _ = match queued.to {
+                Some(to) => turn.context.out.deliver_to_client(to, queued.message),
+                None => turn.context.out.publish_to_clients(queued.message),
+            };
+        }
+    }
+
+    /// The inboxes that are owed a delivery or a status message.
+    pub(super) fn inboxes(&self) -> impl Iterator<Item = &Bytes> {
+        self.queue.iter().filter_map(|Queued { to, message, .. }| {
+            to.as_ref()
+                .map(|(inbox, _)| inbox)
+                .or((!message.header.is_empty()).then_some(&message.subject))
+        })
+    }
+}
+
+/// A message without a body. `text` is the code and description, and any header lines.
+pub(super) fn status(to: Bytes, text: &str) -> ClientMessage {
+    let header = format!("NATS/1.0 {text}\r\n\r\n").into();
+    ClientMessage { subject: to, header, ..ClientMessage::default() }
+}
+
+/// Sends a status message ahead of any queued ones.
+pub(super) fn send_status(out: &mut Outbox, to: Bytes, text: &str) {
+    // The outbox counts a failure.
+    let _ = out.publish_to_clients(status(to, text));
+}
+
+/// The text of a heartbeat's status.
+pub(super) fn heartbeat(last: SequencePair) -> alloc::string::String {
+    let SequencePair { consumer, stream } = last;
+    format!("100 Idle Heartbeat\r\nNats-Last-Consumer: {consumer}\r\nNats-Last-Stream: {stream}")
+}
+
+/// Appends a field to a header block, which may be empty.
+pub(super) fn with_field(header: &[u8], name: &str, value: &str) -> Bytes {
+    let start = header.strip_suffix(b"\r\n").unwrap_or(b"NATS/1.0\r\n");
+    [start, name.as_bytes(), b": ", value.as_bytes(), b"\r\n\r\n"].concat().into()
+}

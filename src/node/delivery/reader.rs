@@ -1,0 +1,222 @@
+//! A consumer's position in its stream, and the messages that it has read ahead of demand.
+//!
+//! Upstream: `selectStartingSeqNo` and `getNextMsg` in `server/consumer.go`.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use super::acks::Redeliveries;
+use super::turn::{Task, Turn};
+use crate::cluster::consumer_check::filters;
+use crate::command::Message;
+use crate::ids::{LoadId, Sequence};
+use crate::stream::index::{Cursor, Filters, StreamIndex};
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, ConsumerConfig, DeliverPolicy, GoTime};
+
+/// The fewest and the most messages that one read asks for.
+const MIN_READ: usize = 64;
+pub(super) const MAX_READ: usize = 4096;
+/// Maximum bytes of one read. The next read starts once less than this is buffered.
+const READ_BYTES: u64 = 2 << 20;
+/// While the node's consumers hold more bytes than this, each reads only [`SMALL_READ_BYTES`], and
+/// only when it has nothing left to send.
+const NODE_BYTES: u64 = 64 << 20;
+const SMALL_READ_BYTES: u64 = 32 << 10;
+/// The time for which messages that were read ahead are kept without a delivery.
+const KEEP: Duration = Duration::from_secs(1);
+/// The pause after a failed read.
+const RETRY: Duration = Duration::from_millis(250);
+
+/// A read that waits for the store.
+#[derive(Debug)]
+struct Reading {
+    load: Option<LoadId>,
+    redeliveries: bool,
+    /// An estimate, which counts against the node's budget.
+    bytes: u64,
+}
+
+/// Reads the stream for one consumer, one batch at a time.
+#[derive(Debug)]
+pub(super) struct Reader {
+    cursor: Cursor,
+    /// The next new messages.
+    ahead: VecDeque<Message>,
+    /// The next redeliveries.
+    again: VecDeque<Message>,
+    /// Bytes in `ahead` and `again`.
+    bytes: u64,
+    reading: Option<Reading>,
+    retry_at: Option<Time>,
+    last_used: Time,
+}
+
+fn size(message: &Message) -> u64 {
+    (size_of::<Message>() + message.subject.len() + message.header.len() + message.payload.len())
+        as u64
+}
+
+/// The first message that was stored at or after a consumer's start time.
+pub(super) fn first_at_start_time(config: &ConsumerConfig, index: &StreamIndex) -> Sequence {
+    let time = config.opt_start_time.filter(|time| !time.is_zero());
+    index.first_at_or_after_time(time.map_or(Some(0), GoTime::unix_nanos).unwrap_or(i64::MAX))
+}
+
+impl Reader {
+    /// Creates a reader that continues at `from`.
+    pub(super) fn resume(config: &ConsumerConfig, from: Sequence) -> Self {
+        Self::new(Cursor::new(Filters::new(filters(config)), from))
+    }
+
+    /// Creates a reader that starts at `from` or, without one, where the deliver policy says.
+    /// Returns it with its starting position.
+    pub(super) fn start(
+        config: &ConsumerConfig,
+        index: &StreamIndex,
+        from: Option<Sequence>,
+    ) -> (Self, Sequence) {
+        let filters = Filters::new(filters(config));
+        let mut first = from.unwrap_or_else(|| {
+            let first = match config.deliver_policy {
+                DeliverPolicy::All | DeliverPolicy::LastPerSubject => Sequence::ZERO,
+                DeliverPolicy::Last => index.last_matching(&filters).unwrap_or_default(),
+                DeliverPolicy::New => index.last().next(),
+                DeliverPolicy::ByStartSequence => Sequence::new(config.opt_start_seq),
+                DeliverPolicy::ByStartTime => first_at_start_time(config, index),
+            };
+            // A snapshot cannot hold a higher sequence.
+            first.max(index.first()).clamp(Sequence::new(1), Sequence::new(i64::MAX as u64))
+        });
+        let mut cursor = Cursor::new(filters, first);
+        if config.deliver_policy == DeliverPolicy::LastPerSubject {
+            cursor = cursor.last_per_subject(index.last());
+            if let (None, Some(found)) = (from, cursor.peek(index, first, 1).first()) {
+                first = *found;
+                cursor.advance(index, first.previous());
+            }
+        }
+        (Self::new(cursor), first)
+    }
+
+    const fn new(cursor: Cursor) -> Self {
+        Self {
+            cursor,
+            ahead: VecDeque::new(),
+            again: VecDeque::new(),
+            bytes: 0,
+            reading: None,
+            retry_at: None,
+            last_used: Time::ZERO,
+        }
+    }
+
+    /// The number of messages that have not been delivered yet.
+    pub(super) fn undelivered(&mut self, index: &StreamIndex) -> u64 {
+        self.cursor.pending(index)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.bytes + self.reading.as_ref().map_or(0, |reading| reading.bytes)
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        let release = (self.bytes > 0).then(|| self.last_used + KEEP);
+        self.retry_at.into_iter().chain(release).min()
+    }
+
+    pub(super) fn run_timers(&mut self, now: Time) {
+        self.retry_at.take_if(|at| *at <= now);
+        if self.bytes > 0 && self.last_used + KEEP <= now {
+            // A read in flight continues after the dropped messages, so it is dropped too.
+            (self.ahead, self.again) = (VecDeque::new(), VecDeque::new());
+            (self.bytes, self.reading) = (0, None);
+        }
+    }
+
+    /// The next message to send, and whether it is a redelivery; `None` if it is not read yet.
+    /// Redeliveries go first.
+    pub(super) fn peek(
+        &mut self,
+        index: &StreamIndex,
+        due: &Redeliveries,
+    ) -> Option<(&Message, bool)> {
+        let again = due.len() > 0;
+        let queue = if again { &mut self.again } else { &mut self.ahead };
+        let is_stale = |message: &mut Message| {
+            index.get(message.sequence).is_none() || again && due.ticket(message.sequence).is_none()
+        };
+        while let Some(stale) = queue.pop_front_if(is_stale) {
+            self.bytes -= size(&stale);
+        }
+        queue.front().map(|message| (message, again))
+    }
+
+    /// Takes the message that [`peek`](Self::peek) returned.
+    pub(super) fn take(&mut self, now: Time, index: &StreamIndex, again: bool) -> Option<Message> {
+        let message = if again { self.again.pop_front() } else { self.ahead.pop_front() }?;
+        if !again {
+            self.cursor.advance(index, message.sequence);
+        }
+        self.bytes -= size(&message);
+        self.last_used = now;
+        Some(message)
+    }
+
+    /// Starts a read if too few messages are buffered for a demand of this many.
+    pub(super) fn read(&mut self, turn: &mut Turn<'_>, due: &Redeliveries, demand: usize) {
+        let Some(index) = turn.source.map(|source| source.index) else { return };
+        if self.reading.is_some() || self.retry_at.is_some() {
+            return;
+        }
+        let count = demand.saturating_mul(2).clamp(MIN_READ, MAX_READ);
+        let scarce = turn.shared.buffered > NODE_BYTES;
+        let redeliveries = due.len() > 0 && self.again.is_empty();
+        let wants_more =
+            self.ahead.is_empty() || !scarce && self.ahead.len() < count && self.bytes < READ_BYTES;
+        let sequences = if redeliveries {
+            let mut sequences: Vec<_> = due.iter().take(count).collect();
+            sequences.retain(|sequence| index.get(*sequence).is_some());
+            sequences.sort_unstable();
+            sequences
+        } else if wants_more && !turn.drained && self.undelivered(index) > 0 {
+            let from = self.ahead.back().map_or(Sequence::ZERO, |last| last.sequence.next());
+            self.cursor.peek(index, from, count)
+        } else {
+            return;
+        };
+        let Some(first) = sequences.first().and_then(|first| index.get(*first)) else { return };
+        let max = if scarce { SMALL_READ_BYTES } else { READ_BYTES };
+        let bytes = (u64::from(first.size) * sequences.len() as u64).min(max);
+        self.reading = Some(Reading { load: None, redeliveries, bytes });
+        turn.shared.tasks.push(Task::Read(sequences, max));
+    }
+
+    /// Records the id of the read that [`read`](Self::read) asked for.
+    pub(super) const fn reads(&mut self, load: LoadId) {
+        if let Some(reading) = &mut self.reading {
+            reading.load = Some(load);
+        }
+    }
+
+    /// Takes the result of a read.
+    pub(super) fn fetched(
+        &mut self,
+        now: Time,
+        due: &Redeliveries,
+        (load, messages): (LoadId, Result<Vec<Message>, ApiError>),
+    ) {
+        let Some(reading) = self.reading.take_if(|reading| reading.load == Some(load)) else {
+            return;
+        };
+        let Ok(mut messages) = messages else { return self.retry_at = Some(now + RETRY) };
+        self.bytes += messages.iter().map(size).sum::<u64>();
+        self.last_used = now;
+        if reading.redeliveries {
+            messages.sort_by_key(|message| due.ticket(message.sequence));
+            self.again.extend(messages);
+        } else {
+            self.ahead.extend(messages);
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Finds the consumers that a change to their stream concerns, without visiting the others.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::ids::{GroupId, Sequence};
+use crate::internal::filter_tree::FilterTree;
+use crate::stream::index::StreamIndex;
+
+/// What a consumer waits for from its stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Await {
+    Nothing,
+    /// A new message that matches its filters.
+    Message,
+    /// Any progress of the replica.
+    Progress,
+}
+
+/// The consumers of one stream that this node leads.
+#[derive(Debug, Default)]
+pub(super) struct Watch {
+    filters: BTreeMap<GroupId, Vec<Bytes>>,
+    by_filter: FilterTree<BTreeSet<GroupId>>,
+    await_message: BTreeSet<GroupId>,
+    await_progress: BTreeSet<GroupId>,
+    /// The last message for which consumers were woken.
+    seen: Sequence,
+}
+
+impl Watch {
+    /// Adds a consumer with at least one filter.
+    pub(super) fn insert(&mut self, consumer: GroupId, filters: Vec<Bytes>) {
+        for filter in &filters {
+            let mut consumers = self.by_filter.remove(filter).unwrap_or_default();
+            consumers.insert(consumer);
+            self.by_filter.insert(filter, consumers);
+        }
+        self.filters.insert(consumer, filters);
+    }
+
+    pub(super) fn remove(&mut self, consumer: GroupId) {
+        self.set(consumer, Await::Nothing);
+        for filter in self.filters.remove(&consumer).unwrap_or_default() {
+            let mut consumers = self.by_filter.remove(&filter).unwrap_or_default();
+            consumers.remove(&consumer);
+            if !consumers.is_empty() {
+                self.by_filter.insert(&filter, consumers);
+            }
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.filters.is_empty()
+    }
+
+    pub(super) fn set(&mut self, consumer: GroupId, awaits: Await) {
+        let sets = [
+            (&mut self.await_message, Await::Message),
+            (&mut self.await_progress, Await::Progress),
+        ];
+        for (set, reason) in sets {
+            match awaits == reason {
+                true => set.insert(consumer),
+                false => set.remove(&consumer),
+            };
+        }
+    }
+
+    /// Whether no matching message has arrived since the consumer began to wait for one.
+    pub(super) fn is_drained(&self, consumer: GroupId) -> bool {
+        self.await_message.contains(&consumer)
+    }
+
+    /// Moves the consumers whose wait is over to `woken`. `index` is `None` if the replica is
+    /// closed or not current.
+    pub(super) fn wake(&mut self, index: Option<&StreamIndex>, woken: &mut BTreeSet<GroupId>) {
+        let last = index.map_or(Sequence::ZERO, StreamIndex::last);
+        let seen = core::mem::replace(&mut self.seen, last);
+        let mut waiting = core::mem::take(&mut self.await_message);
+        woken.extend(core::mem::take(&mut self.await_progress));
+        // With more new messages than waiting consumers, waking all is cheaper than matching.
+        let few = last >= seen && last.since(seen) < waiting.len() as u64;
+        let Some(index) = index.filter(|_| few) else { return woken.extend(waiting) };
+        for sequence in seen.get()..last.get() {
+            let Some((subject, _)) = index.subject_of(Sequence::new(sequence + 1)) else {
+                continue;
+            };
+            self.by_filter.matching(subject, &mut |consumers| {
+                woken.extend(consumers.iter().filter(|consumer| waiting.remove(consumer)));
+            });
+        }
+        self.await_message = waiting;
+    }
+}

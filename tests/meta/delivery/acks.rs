@@ -1,0 +1,148 @@
+//! Acknowledgements, redeliveries and dead letters.
+
+use super::{Client, run};
+
+#[test]
+fn each_kind_of_ack_has_its_effect() {
+    run(&[
+        (
+            "explicit acks, confirmed when they have a reply subject",
+            r#"consumer {"sample_freq":"100%"}
+            publish a a a
+            pull a 3 => a:1 #1 +2, a:2 #2 +1, a:3 #3 +0
+            ack 2 +ACK
+            info => {"num_ack_pending":2,"ack_floor":{"stream_seq":0}}
+            ask 1 => a:confirmed
+            ask 1 +OK => a:confirmed
+            info => {"num_ack_pending":1,"ack_floor":{"consumer_seq":2,"stream_seq":2}}
+            event METRIC.CONSUMER.ACK => {"count":2,"type":"io.nats.jetstream.metric.v1.consumer_ack","stream_seq":1}
+            pull a 3
+            wait 29900
+            wait 200 => a:3 #4 +0 x2
+            send $JS.ACK._.account.S.C.2.3.4.0.0 => a:confirmed
+            wait 60000"#,
+        ),
+        (
+            "cumulative acks, also after a redelivery",
+            r#"consumer {"ack_policy":"all"}
+            publish a a a a
+            pull a 9 => a:1 #1 +3, a:2 #2 +2, a:3 #3 +1, a:4 #4 +0
+            ack 2 -NAK => a:2 #5 +0 x2
+            ask 2 => a:confirmed
+            info => {"num_ack_pending":2,"num_redelivered":0}
+            ask 3 => a:confirmed
+            wait 31000 => a:4 #6 +0 x2"#,
+        ),
+        (
+            "no acks",
+            r#"consumer {"ack_policy":"none"}
+            publish a a
+            pull a 9 => a:1 #1 +1, a:2 #2 +0
+            info => {"num_ack_pending":0,"ack_floor":{"consumer_seq":2,"stream_seq":2}}
+            ask 2 => a:confirmed
+            wait 60000"#,
+        ),
+        (
+            "nak, progress, next and term",
+            r#"consumer {"ack_wait":1000000000}
+            publish a a
+            pull a => a:1 #1 +1
+            ack 1 -NAK
+            event ADVISORY.CONSUMER.MSG_NAKED => {"count":1,"stream_seq":1,"deliveries":1}
+            pull a => a:1 #2 +1 x2
+            ack 1 -NAK {"delay":3000000000}
+            pull a 2 => a:2 #3 +0
+            wait 800
+            ack 2 +WPI
+            wait 800
+            ask 2 +TERM too hard => a:confirmed
+            event ADVISORY.CONSUMER.MSG_TERMINATED => {"count":1,"stream_seq":2,"reason":"too hard"}
+            wait 1300
+            wait 200 => a:1 #4 +0 x3
+            pull a
+            ack 1 -NAK 100ms
+            wait 150 => a:1 #5 +0 x4
+            publish a
+            ask 1 +NXT {"batch":1} => a:3 #6 +0
+            info => {"num_ack_pending":1,"num_redelivered":0}"#,
+        ),
+        (
+            "redeliveries keep their order and precede new messages",
+            r#"consumer {}
+            publish a a a
+            pull a 2 => a:1 #1 +2, a:2 #2 +1
+            ack 2 -NAK
+            ack 1 -NAK
+            pull a 3 => a:2 #3 +1 x2, a:1 #4 +1 x2, a:3 #5 +0"#,
+        ),
+    ]);
+}
+
+#[test]
+fn the_limits_on_unacknowledged_messages_hold() {
+    run(&[
+        (
+            "backoff and max_deliver",
+            r#"consumer {"max_deliver":3,"backoff":[1000000000,2000000000]}
+            publish a
+            pull a 9 => a:1 #1 +0
+            wait 1100 => a:1 #2 +0 x2
+            wait 1800
+            wait 200 => a:1 #3 +0 x3
+            event ADVISORY.CONSUMER.MAX_DELIVERIES => {"count":0}
+            wait 9000
+            event ADVISORY.CONSUMER.MAX_DELIVERIES => {"count":1,"stream":"S","consumer":"C","stream_seq":1,"deliveries":3}
+            info => {"num_ack_pending":0}"#,
+        ),
+        (
+            "an update lowers max_deliver for a message that is due",
+            r#"consumer {"max_deliver":5}
+            publish a a
+            pull a => a:1 #1 +1
+            ack 1 -NAK
+            consumer {"max_deliver":1}
+            pull a => a:2 #2 +0
+            event ADVISORY.CONSUMER.MAX_DELIVERIES => {"count":1,"stream_seq":1}"#,
+        ),
+        (
+            "max_ack_pending",
+            r#"consumer {"max_ack_pending":2}
+            publish a a a a
+            pull a 9 => a:1 #1 +3, a:2 #2 +2
+            ack 2 -NAK => a:2 #3 +2 x2
+            ack 2 => a:3 #4 +1
+            consumer {"max_ack_pending":3}
+            nothing => a:4 #5 +0"#,
+        ),
+        (
+            "a removed message no longer counts, and acknowledges no other",
+            r#"consumer {"max_ack_pending":2,"ack_policy":"all"}
+            publish a a a a
+            pull a 9 => a:1 #1 +3, a:2 #2 +2
+            api STREAM.MSG.DELETE.S {"seq":3}
+            api STREAM.MSG.DELETE.S {"seq":2}
+            wait 1000 => a:4 #3 +0
+            event ADVISORY.CONSUMER.MSG_TERMINATED => {"count":1,"stream_seq":2}
+            wait 29200 => a:1 #4 +0 x2
+            api STREAM.PURGE.S
+            info => {"num_ack_pending":0,"num_redelivered":0}"#,
+        ),
+    ]);
+}
+
+#[test]
+fn a_malformed_ack_is_counted_and_changes_nothing() {
+    let mut client = Client::new();
+    client.script(
+        r#"consumer {}
+        publish a a
+        pull a => a:1 #1 +1
+        ask 1 +BAD
+        send $JS.ACK.S.C.1.x.1.0.0
+        send $JS.ACK.S.C.1.0.1.0.0
+        send $JS.ACK.S.C.1.2.2.0.0
+        send $JS.ACK.S.C.1.99999999999999999999.1.0.0
+        info => {"num_ack_pending":1,"num_pending":1}"#,
+    );
+    assert_eq!(client.servers.node(client.leader()).client_counters().ignored_acks, 5);
+}

@@ -1,0 +1,90 @@
+//! Delivery across crashes, partitions and lost connections.
+
+use jetwake::time::Duration;
+
+use super::{Client, NEXT};
+
+impl Client {
+    /// Crashes the consumer's leader, and waits for the next one.
+    fn crash_leader(&mut self) {
+        let leader = self.leader();
+        self.servers.stop(leader);
+        self.servers.wait_for("the next leaders", |servers| {
+            servers.consumer_leader("S", "C").is_some()
+                && servers.stream_leader("S").is_some()
+                && servers.leader().is_some()
+        });
+        self.servers.start(leader);
+    }
+}
+
+#[test]
+fn the_next_leader_continues_and_tells_waiting_clients() {
+    let mut client = Client::new();
+    client.script(
+        r#"consumer {"ack_wait":60000000000}
+        publish a a
+        pull a 9 => a:1 #1 +1, a:2 #2 +0
+        ask 1 => a:confirmed
+        wait 5000"#,
+    );
+    client.crash_leader();
+    client.script(
+        "nothing => a:409 Leadership Change
+        publish a
+        pull b 9 => b:3 #3 +0
+        ack 3
+        wait 60000 => b:2 #4 +0 x2",
+    );
+    client.crash_leader();
+    client.script("nothing => b:409 Leadership Change");
+}
+
+#[test]
+fn a_start_at_new_messages_of_an_empty_stream_survives_the_leader() {
+    let mut client = Client::new();
+    client.script("consumer {\"deliver_policy\":\"new\"} \n publish a");
+    client.crash_leader();
+    client.script("pull a => a:1 #1 +0");
+}
+
+#[test]
+fn without_a_quorum_nothing_is_delivered_or_confirmed() {
+    let mut client = Client::new();
+    client.script("consumer {} \n publish a a \n pull a => a:1 #1 +1");
+    let leader = client.leader();
+    client.servers.cut_off(leader, true);
+    client.script("ask 1 \n ask 1 \n pull b \n wait 500");
+    client.servers.wait(Duration::from_secs(40));
+    let received = client.take();
+    assert!(received.iter().all(|one| one.ends_with(":409 Leadership Change")), "{received:?}");
+    assert!(received.contains(&"b:409 Leadership Change".into()));
+    client.script("pull c 9 => c:1 #2 +1 x2, c:2 #3 +0");
+}
+
+#[test]
+fn a_leader_without_a_connection_steps_down_and_keeps_the_consumer() {
+    let mut client = Client::new();
+    client.script("consumer {\"inactive_threshold\":10000000000} \n publish a");
+    let leader = client.leader();
+    client.servers.disconnect(leader);
+    client.script("wait 4000 \n pull a => a:1 #1 +0 \n ack 1 \n pull a");
+    (0..3).for_each(|at| client.servers.disconnect(at));
+    client.servers.wait(Duration::from_secs(60));
+    assert_eq!(client.servers.client_send(NEXT, "in.a", "", ""), 0);
+    (0..3).for_each(|at| client.servers.connect(at));
+    client.script("nothing => a:409 Leadership Change \n info");
+}
+
+#[test]
+fn a_batch_of_deliveries_takes_one_record() {
+    let mut client = Client::new();
+    client.script(&format!("consumer {{}} \n publish {}", ["a"; 50].join(" ")));
+    let (leader, servers) = (client.leader(), &mut client.servers);
+    let group = servers.consumer_group(leader, "S", "C").expect("it runs there");
+    let before = servers.node(leader).applied(group).expect("it is open");
+    servers.client_send(NEXT, "in.a", "", "50");
+    assert_eq!(servers.received("in.a").len(), 50);
+    // The other record holds the inbox.
+    assert_eq!(servers.node(leader).applied(group), Some(before.plus(2)));
+}

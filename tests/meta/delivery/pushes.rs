@@ -1,0 +1,158 @@
+//! Push consumers, ordered consumers and inactivity.
+
+use jetwake::event::ClientEvent;
+use jetwake::time::Duration;
+use serde_json::json;
+
+use super::{Client, run};
+
+#[test]
+fn a_push_consumer_sends_only_while_a_client_subscribes() {
+    run(&[
+        (
+            "interest and heartbeats",
+            r#"publish a
+            consumer {"deliver_subject":"in.a","idle_heartbeat":1000000000} => {"push_bound":null}
+            wait 3000
+            listen in.a => a:1 #1 +0
+            info => {"push_bound":true}
+            pull b => b:409 Consumer is push based
+            wait 1100 => a:100 Idle Heartbeat Last-Consumer: 1 Last-Stream: 1
+            unlisten in.a
+            publish a
+            wait 3000
+            consumer {"deliver_subject":"in.b"}
+            listen in.b => b:2 #2 +0"#,
+        ),
+        (
+            "a deliver group",
+            r#"consumer {"deliver_subject":"in.a","deliver_group":"q"}
+            unlisten in.*
+            publish a
+            listen in.a other
+            listen in.a q => a:1 #1 +0"#,
+        ),
+        (
+            "the response to a create counts the messages before any is sent",
+            r#"publish a a
+            listen in.a
+            consumer {"deliver_subject":"in.a","ack_policy":"none","mem_storage":true,"num_replicas":1} => {"num_pending":2}
+            nothing => a:1 #1 +1, a:2 #2 +0"#,
+        ),
+    ]);
+}
+
+#[test]
+fn an_inactive_consumer_is_deleted() {
+    const GONE: &str = r#"info => {"error":{"err_code":10014}}"#;
+    let push = r#"consumer {"durable_name":"","name":"C","deliver_subject":"in.a"}
+        listen in.a
+        wait 20000
+        unlisten in.a
+        wait 4900
+        info
+        wait 200"#;
+    let pull = r#"consumer {"inactive_threshold":1000000000,"ack_wait":5000000000}
+        pull a
+        wait 20000
+        publish a => a:1 #1 +0
+        wait 5900
+        info
+        wait 300"#;
+    let abandoned = r#"consumer {"inactive_threshold":1000000000}
+        pull a
+        unlisten in.*
+        wait 2200"#;
+    for script in [push, pull, abandoned] {
+        run(&[("inactive", &format!("{script}\n{GONE}"))]);
+    }
+    run(&[("durable", "consumer {} \n wait 20000 \n info")]);
+}
+
+/// Publishes messages of 512 KiB.
+fn publish_large(client: &mut Client, count: usize) {
+    let payload = "x".repeat(512 << 10);
+    (0..count).for_each(|_| drop(client.servers.js_publish("s.a", &payload)));
+}
+
+#[test]
+fn flow_control_holds_messages_back_until_the_client_responds() {
+    let mut client = Client::new();
+    publish_large(&mut client, 6);
+    client.script(
+        r#"consumer {"deliver_subject":"in.a","ack_policy":"none","flow_control":true,"idle_heartbeat":1000000000}
+        listen in.a => a:1 #1 +5, a:2 #2 +4, a:100 FlowControl Request, a:3 #3 +3, a:4 #4 +2
+        wait 1100 => a:100 Idle Heartbeat Last-Consumer: 4 Last-Stream: 4 Consumer-Stalled: $FLOW
+        send $JS.FC.S.C.wrong
+        flow => a:5 #5 +1, a:6 #6 +0, a:100 FlowControl Request"#,
+    );
+}
+
+#[test]
+fn a_rate_limit_and_a_congested_connection_delay_messages() {
+    let mut client = Client::new();
+    publish_large(&mut client, 4);
+    client.script(r#"consumer {"deliver_subject":"in.a","rate_limit_bps":4194304}"#);
+    client.servers.client_event(client.leader(), ClientEvent::Congested(true));
+    client.script("listen in.a \n wait 1000");
+    client.servers.client_event(client.leader(), ClientEvent::Congested(false));
+    client.script(
+        "nothing => a:1 #1 +3, a:2 #2 +2
+        wait 900 => a:3 #3 +1
+        wait 200 => a:4 #4 +0",
+    );
+}
+
+/// `JETWAKE_ORDERED_CONSUMERS` sets their number.
+#[test]
+fn abandoned_ordered_consumers_leave_nothing_behind() {
+    let count = std::env::var("JETWAKE_ORDERED_CONSUMERS").map_or(100, |n| n.parse().unwrap());
+    let mut client = Client::new();
+    client.script("publish a b");
+    let servers = &mut client.servers;
+    let before: Vec<_> = (0..3).map(|at| (servers.on_disk(at), servers.open_groups(at))).collect();
+    for number in 0..count {
+        let inbox = format!("ordered.{number}");
+        let config = json!({
+            "name": format!("O{number}"), "deliver_subject": inbox, "filter_subject": "s.b",
+            "ack_policy": "none", "max_deliver": 1, "mem_storage": true, "num_replicas": 1,
+            "flow_control": true, "idle_heartbeat": 5_000_000_000_u64,
+        });
+        servers.listen(&inbox, "");
+        let request = json!({ "stream_name": "S", "config": config }).to_string();
+        assert_eq!(servers.js(&format!("CONSUMER.CREATE.S.O{number}"), &request)["num_pending"], 1);
+        assert_eq!(servers.received(&inbox).len(), 1);
+        servers.unlisten(&inbox, "");
+    }
+    servers.wait(Duration::from_secs(8));
+    assert_eq!(servers.js("CONSUMER.NAMES.S", "")["total"], 0);
+    assert_eq!(servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.O0", "in.a", "", ""), 0);
+    for (at, before) in before.into_iter().enumerate() {
+        assert_eq!((servers.on_disk(at), servers.open_groups(at)), before);
+        let node = format!("{:?}", servers.node(at));
+        assert!(node.contains("dispatchers: {}") && node.contains("watches: {}"));
+        assert!(node.contains("pushing: {}") && node.contains("buffered: 0"));
+    }
+}
+
+#[test]
+fn a_message_reaches_exactly_the_waiting_consumers_that_match_it() {
+    let mut client = Client::new();
+    let servers = &mut client.servers;
+    let filters = ["s.a", "s.b", "s.*", "s.a.>", "s.>", "s.c", "s.*.x", "s.d", "s.e", "s.f"];
+    for (number, filter) in filters.iter().enumerate() {
+        let inbox = format!("to.{number}");
+        let config = json!({ "deliver_subject": inbox, "filter_subject": filter });
+        servers.listen(&inbox, "");
+        servers
+            .js("CONSUMER.CREATE.S", &json!({ "stream_name": "S", "config": config }).to_string());
+    }
+    for subject in ["s.a", "s.a.x", "s.z", "s.b", "s.a"] {
+        servers.js_publish(subject, "");
+        for (number, filter) in filters.iter().enumerate() {
+            let matches = jetwake::subject::matches(filter.as_bytes(), subject.as_bytes());
+            let received = servers.received(&format!("to.{number}")).len();
+            assert_eq!(received, usize::from(matches), "{filter} {subject}");
+        }
+    }
+}
