@@ -15,14 +15,18 @@ use crate::wire::{
 };
 
 /// The replica count of a consumer: its own if set and within the stream's, otherwise the stream's.
-/// An ephemeral consumer of a stream with limits retention defaults to one.
+/// An ephemeral consumer defaults to one. A consumer of a work queue or interest stream is on all
+/// the stream's servers, because the stream's leader reads its state. Upstream: `targetReplicas`.
 pub fn replicas(consumer: &ConsumerConfig, stream: &StreamConfig) -> i64 {
+    if stream.retention != RetentionPolicy::Limits {
+        return stream.num_replicas;
+    }
     let own = consumer.num_replicas;
     if own != 0 && own <= stream.num_replicas {
         return own;
     }
     let ephemeral = consumer.durable_name.is_empty();
-    if ephemeral && stream.retention == RetentionPolicy::Limits && own == 0 {
+    if ephemeral && own == 0 {
         return 1;
     }
     stream.num_replicas

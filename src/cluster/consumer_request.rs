@@ -16,8 +16,8 @@ use super::servers::Servers;
 use crate::ids::PeerId;
 use crate::random::Random;
 use crate::wire::{
-    AckPolicy, ApiError, ClientInfo, ConsumerAssignment, ConsumerConfig, GoTime, RaftGroup,
-    RetentionPolicy, StreamAssignment, StreamConfig,
+    AckPolicy, ApiError, ClientInfo, ConsumerAssignment, ConsumerConfig, DeliverPolicy, GoTime,
+    RaftGroup, RetentionPolicy, StreamAssignment, StreamConfig,
 };
 
 /// Whether a request creates a consumer, updates it, or does either.
@@ -209,18 +209,22 @@ fn check_work_queue(
     if config.ack_policy != AckPolicy::Explicit {
         return Err(ApiError::CONSUMER_WQ_REQUIRES_EXPLICIT_ACK);
     }
-    let unfiltered = filters(config).next().is_none();
-    let mut others = grounds.foresight.consumers(key).filter(|other| other.name != name);
-    if unfiltered {
-        return match grounds.foresight.consumers(key).next() {
-            Some(_) => Err(ApiError::CONSUMER_WQ_MULTIPLE_UNFILTERED),
-            None => Ok(()),
-        };
+    if config.deliver_policy != DeliverPolicy::All {
+        return Err(ApiError::CONSUMER_WQ_CONSUMER_NOT_DELIVER_ALL);
     }
-    match others.any(|other| filters_collide(config, &other.config)) {
-        true => Err(ApiError::CONSUMER_WQ_CONSUMER_NOT_UNIQUE),
-        false => Ok(()),
+    let unfiltered = |config| filters(config).next().is_none();
+    for other in grounds.foresight.consumers(key) {
+        if other.name == name || other.config.direct {
+            continue;
+        }
+        if unfiltered(config) {
+            return Err(ApiError::CONSUMER_WQ_MULTIPLE_UNFILTERED);
+        }
+        if unfiltered(&other.config) || filters_collide(config, &other.config) {
+            return Err(ApiError::CONSUMER_WQ_CONSUMER_NOT_UNIQUE);
+        }
     }
+    Ok(())
 }
 
 fn change(
@@ -237,6 +241,7 @@ fn change(
     }
     if config != existing.config {
         consumer_check::check_update(&existing.config, &config, grounds.bound)?;
+        check_work_queue(&request.stream, &existing.name, &config, &stream.config, grounds)?;
     }
     if grounds.servers.all_offline(&existing.group.peers) {
         return Err(ApiError::CONSUMER_OFFLINE);

@@ -316,8 +316,9 @@ pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Ap
 /// The first changed field that is immutable on a running stream, if any. nats-server rejects some
 /// of these changes too; [`check_update`] reports those first, with nats-server's errors.
 pub fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
+    let work = |config: &StreamConfig| config.retention == RetentionPolicy::WorkQueue;
     [
-        ("retention", old.retention != new.retention),
+        ("retention", work(old) != work(new)),
         ("storage", old.storage != new.storage),
         ("mirror", old.mirror != new.mirror),
         ("sources", old.sources != new.sources),

@@ -27,6 +27,9 @@ use crate::wire::{
     SequencePair, StreamInfo, StreamInfoResponse,
 };
 
+/// The `inactive_threshold` that an ephemeral consumer without one shows, in nanoseconds.
+const EPHEMERAL_THRESHOLD: i64 = 5_000_000_000;
+
 /// The server and cluster names that a group needs for its info.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Names<'a> {
@@ -138,7 +141,12 @@ impl Group {
     ) -> Option<ConsumerInfo> {
         let StateMachine::Consumer(consumer) = &self.machine else { return None };
         let mut info = consumer_info(consumer, &self.raft, context, names);
-        info.config.iter_mut().for_each(|config| add_version(&mut config.metadata));
+        if let Some(config) = &mut info.config {
+            add_version(&mut config.metadata);
+            if config.durable_name.is_empty() && config.inactive_threshold == 0 {
+                config.inactive_threshold = EPHEMERAL_THRESHOLD;
+            }
+        }
         let Topic { stream, consumer: name, created, .. } = self.info.topic.clone();
         Some(ConsumerInfo { stream, name: name.unwrap_or_default(), created, ..info })
     }
@@ -240,8 +248,8 @@ pub(super) fn stream_info(
     }
 }
 
-/// Builds nats-server's consumer info, except for the undelivered messages, which a consumer's
-/// replica does not know.
+/// Builds nats-server's consumer info. Only a leader that delivers to clients knows the undelivered
+/// messages and the waiting requests.
 pub(super) fn consumer_info(
     consumer: &Consumer,
     raft: &Raft,
@@ -260,7 +268,7 @@ pub(super) fn consumer_info(
     let now = context.wall_time();
     let pause = consumer.paused_until(now).map(|until| until.since(now));
     let nanos = |pause: Duration| i64::try_from(pause.as_nanos()).unwrap_or(i64::MAX);
-    ConsumerInfo {
+    let mut info = ConsumerInfo {
         name: config.name.clone(),
         config: Some(config.clone()),
         delivered: at(state.delivered),
@@ -272,7 +280,9 @@ pub(super) fn consumer_info(
         pause_remaining: pause.map_or(0, nanos),
         gathered: GoTime::from_time(now),
         ..ConsumerInfo::default()
-    }
+    };
+    consumer.add_live_info(&mut info);
+    info
 }
 
 fn cluster(

@@ -142,12 +142,16 @@ impl Node {
                 self.out.clients.counters.received += 1;
                 self.route_client_message(message);
             }
-            ClientEvent::Interest { .. } | ClientEvent::Congested(_) => {}
+            ClientEvent::Interest { subject, queue, present } => {
+                self.delivery_interest(&subject, queue, present);
+            }
+            ClientEvent::Congested(congested) => self.delivery_congested(congested),
         }
     }
 
     fn set_connection(&mut self, max_payload: Option<u64>) {
         self.out.set_client_connection(max_payload);
+        self.delivery_connection_changed();
         self.schedule_hand_over();
     }
 
@@ -164,7 +168,7 @@ impl Node {
                 Route::Api => self.handle_api_message(message, None),
                 Route::Publish(group) => self.handle_client_publish(group, message),
                 Route::DirectGet(group) => self.handle_direct_get(group, message),
-                Route::Consumer(_) => {}
+                Route::Consumer(group) => self.delivery_message(group, &message),
             }
         }
         self.service.routes = routes;

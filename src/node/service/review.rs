@@ -98,7 +98,7 @@ impl Node {
         if let Some(name) = name {
             self.report_changes(id, &name);
         }
-        if elected && self.consumer(id).is_some() {
+        if elected && !self.out.clients.leaf && self.consumer(id).is_some() {
             self.consumer_serving(id);
         }
         if is_meta && changed {

@@ -147,6 +147,7 @@ impl Node {
         reply: &Bytes,
         kind: ResponseType,
     ) -> Result<(), ApiError> {
+        self.refresh_consumer(id);
         let info = self.inspect(id, Group::consumer_info_for_clients).flatten();
         let info = info.ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         self.respond(reply, kind, ConsumerInfoResponse::info(kind, info).to_bytes());

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
-use jetwake::config::Config;
+use jetwake::config::{Config, GroupKind};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
 use jetwake::options::{ClientOptions, Options};
 use jetwake::subject::matches;
@@ -66,6 +66,10 @@ impl Servers {
     pub(super) fn start_serving(&mut self, at: usize) {
         if let Some(options) = self.nats.options.get(at).cloned() {
             self.events.push_back((at, Event::Options(Box::new(options))));
+            // As the program does.
+            if matches!(self.servers[at].config.groups[0].kind, GroupKind::Meta(_)) {
+                self.events.push_back((at, Event::SelfManaged { group: super::META }));
+            }
             self.connect(at);
         }
     }
