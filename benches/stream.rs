@@ -145,6 +145,19 @@ fn delete(criterion: &mut Criterion) {
     group.finish();
 }
 
+/// Wildcard lookups in a stream whose million messages each have a subject of their own.
+fn wildcard(criterion: &mut Criterion) {
+    let mut group = criterion.benchmark_group("last of a wildcard among 1,000,000 subjects");
+    let mut replica = None;
+    for (name, filter) in [("one old match", "*.5"), ("no match", "s.*.x"), ("all match", "s.*")] {
+        group.bench_function(name, |bencher| {
+            let replica = replica.get_or_insert_with(|| filled(1_000_000, u64::MAX, config()));
+            bencher.iter(|| replica.stream.index().last_of(black_box(filter.as_bytes())));
+        });
+    }
+    group.finish();
+}
+
 fn snapshot(criterion: &mut Criterion) {
     let mut replica = None;
     criterion.bench_function("snapshot of 1,000,000 messages with 100,000 deletes", |bencher| {
@@ -279,6 +292,7 @@ fn memory(_: &mut Criterion) {
 }
 
 criterion_group!(
-    benches, memory, apply, growth, publish, delete, snapshot, catchup, deleted, comparison
+    benches, memory, apply, growth, publish, delete, wildcard, snapshot, catchup, deleted,
+    comparison
 );
 criterion_main!(benches);

@@ -17,7 +17,7 @@ use crate::wire::ApiError;
 /// Maximum bytes of unwanted messages that a range includes to reach the next wanted one.
 const MAX_GAP_BYTES: u64 = 2048;
 /// Maximum ranges of one fetch.
-const MAX_RANGES: usize = 256;
+const MAX_RANGES: usize = 1024;
 
 /// The recipient of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,7 +34,8 @@ pub(crate) struct Fetched {
     pub(crate) reader: Reader,
     /// The last of the requested sequences that the fetch covers.
     pub(crate) through: Sequence,
-    /// The requested messages up to `through` that still exist, in ascending order.
+    /// The requested messages up to `through`, in ascending order. One that was removed since the
+    /// fetch began may be missing, and always is for a consumer.
     pub(crate) messages: Result<Vec<Message>, ApiError>,
 }
 
@@ -73,7 +74,7 @@ fn gap(index: &StreamIndex, mut after: Sequence, before: Sequence) -> Option<u64
 impl Stream {
     /// The metadata of this replica's messages. It is complete only while the replica
     /// [`is_current`](Self::is_current).
-    pub(crate) const fn index(&self) -> &StreamIndex {
+    pub const fn index(&self) -> &StreamIndex {
         &self.contents.index
     }
 
@@ -144,7 +145,8 @@ impl Stream {
         let (current, fetches) = (self.is_current(), &mut self.reads.fetches);
         let Some((id, last)) = fetches.loads.remove(&load) else { return };
         let Some(fetch) = fetches.waiting.get_mut(&id) else { return };
-        let Fetch { result: Fetched { messages: Ok(found), .. }, wanted, loads } = fetch else {
+        let Fetch { result: Fetched { messages: Ok(found), reader, .. }, wanted, loads } = fetch
+        else {
             return;
         };
         if !current {
@@ -165,8 +167,11 @@ impl Stream {
         if *loads == 0 {
             found.sort_unstable_by_key(|message| message.sequence);
             let exists = |sequence: Sequence| self.contents.index.get(sequence).is_some();
-            found.retain(|message| exists(message.sequence));
-            if found.len() != wanted.iter().filter(|sequence| exists(**sequence)).count() {
+            let returned = found.iter().filter(|message| exists(message.sequence)).count();
+            if *reader != Reader::Get {
+                found.retain(|message| exists(message.sequence));
+            }
+            if returned != wanted.iter().filter(|sequence| exists(**sequence)).count() {
                 let why = "the store did not return a message that the stream has";
                 return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
             }

@@ -237,6 +237,12 @@ impl StreamIndex {
         (subject.messages > max).then_some(subject.first)
     }
 
+    /// The size of a subject's oldest message, if the subject has at least `count`.
+    pub(super) fn oldest_size_at(&self, subject: &[u8], count: u64) -> Option<u32> {
+        let subject = self.subjects.get(self.subjects.find(subject)?)?;
+        self.get(subject.first).filter(|_| subject.messages >= count).map(|oldest| oldest.size)
+    }
+
     /// The number of messages in `first..=last`. The cost is linear in the chunks of the range.
     pub fn count(&self, first: Sequence, last: Sequence) -> u64 {
         let (first, last) = (first.get().max(self.first), last.get().min(self.last));

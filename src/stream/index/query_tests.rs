@@ -108,6 +108,16 @@ proptest! {
 }
 
 #[test]
+fn stored_tokens_are_literal_and_so_is_a_misplaced_full_wildcard() {
+    let mut index = StreamIndex::new(1);
+    for subject in ["a.>.b", "a.*", "a.x.b", "a.x"] {
+        append(&mut index, subject);
+    }
+    let count = |filter| index.count_matching(&Filters::new([filter]), Sequence::ZERO);
+    assert_eq!(["a.>.b", "a.*.b", "a.*", "a.x", "a.>"].map(count), [1, 2, 2, 1, 4]);
+}
+
+#[test]
 fn wildcard_queries_on_a_million_subjects_cost_as_much_as_their_matches() {
     let mut index = StreamIndex::new(1);
     for number in 0..1_000_000 {

@@ -43,9 +43,11 @@ impl Subject {
     }
 }
 
-/// Whether a filter contains a wildcard.
+/// Whether a filter contains a wildcard. With `>` before its last token, it is a literal subject.
 pub(super) fn is_wild(filter: &[u8]) -> bool {
-    filter.split(|byte| *byte == b'.').any(|token| matches!(token, b"*" | b">"))
+    let tokens = filter.rsplit(|byte| *byte == b'.');
+    tokens.clone().any(|token| matches!(token, b"*" | b">"))
+        && tokens.skip(1).all(|token| token != b">")
 }
 
 impl Subjects {

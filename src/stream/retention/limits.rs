@@ -35,6 +35,11 @@ impl RetentionLimits {
         }
     }
 
+    /// The size of the message that a new one on this subject evicts by the per-subject limit.
+    pub(in crate::stream) fn evicted_by(&self, index: &StreamIndex, subject: &[u8]) -> Option<u64> {
+        index.oldest_size_at(subject, self.per_subject?).map(u64::from)
+    }
+
     /// Removes the messages that exceed the limits after the message `added` was appended.
     pub(in crate::stream) fn enforce(
         &self,

@@ -1,0 +1,119 @@
+//! Parses and validates direct gets and `STREAM.MSG.GET` requests.
+//!
+//! Upstream: `processDirectGetRequest` and `processDirectGetLastBySubjectRequest` in
+//! `server/stream.go`, and `jsMsgGetRequest` in `server/jetstream_api.go`.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::cluster::api;
+use crate::event::ClientMessage;
+use crate::ids::Sequence;
+use crate::limits::Limits;
+use crate::stream::index::StreamIndex;
+use crate::wire::{ApiError, GoTime, null_as_default, read_json_allowing};
+
+const EMPTY: &str = "408 Empty Request";
+const MALFORMED: &str = "408 Malformed Request";
+const BAD: &str = "408 Bad Request";
+
+/// Upstream: `JSApiMsgGetRequest`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct GetRequest {
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) seq: u64,
+    #[serde(deserialize_with = "text_as_bytes")]
+    pub(super) last_by_subj: Bytes,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) next_by_subj: String,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) batch: i64,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) max_bytes: i64,
+    pub(super) start_time: Option<GoTime>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) multi_last: Vec<String>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) up_to_seq: u64,
+    pub(super) up_to_time: Option<GoTime>,
+    #[serde(deserialize_with = "null_as_default")]
+    pub(super) no_hdr: bool,
+}
+
+fn text_as_bytes<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+    null_as_default::<D, String>(deserializer).map(Bytes::from)
+}
+
+/// The first message that was stored at or after a time.
+pub(super) fn first_at(index: &StreamIndex, time: GoTime) -> Sequence {
+    let beyond = if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
+    index.first_at_or_after_time(time.unix_nanos().unwrap_or(beyond))
+}
+
+impl GetRequest {
+    /// Parses a direct get, or returns the status that refuses it.
+    pub(super) fn direct(message: &ClientMessage, limits: &Limits) -> Result<Self, &'static str> {
+        // `$JS.API.DIRECT.GET.<stream>.<key>`
+        let key = message.subject.splitn(6, |byte| *byte == b'.').nth(5);
+        // nats-server ignores unknown fields here.
+        let mut request: Self = match message.payload.is_empty() {
+            true => Self::default(),
+            false => {
+                read_json_allowing::<Option<Self>>("api_request", &message.payload, "", limits)
+                    .map_err(|_| MALFORMED)?
+                    .0
+                    .unwrap_or_default()
+            }
+        };
+        let multi = !request.multi_last.is_empty();
+        let (up_to_seq, up_to_time) = (request.up_to_seq > 0, request.up_to_time.is_some());
+        if let Some(key) = key {
+            if request.selects() || multi || request.batch != 0 || up_to_seq || up_to_time {
+                return Err(BAD);
+            }
+            request.last_by_subj = message.subject.slice_ref(key);
+        } else if !request.selects() && !multi {
+            return Err(EMPTY);
+        }
+        let (last, next) = (!request.last_by_subj.is_empty(), !request.next_by_subj.is_empty());
+        let conflict = request.conflicts()
+            || last && request.batch > 0
+            || multi && (last || next)
+            || up_to_seq && up_to_time;
+        if conflict { Err(BAD) } else { Ok(request) }
+    }
+
+    /// Parses the payload of `STREAM.MSG.GET`, which returns a single message.
+    pub(super) fn single(payload: &Bytes, limits: &Limits) -> Result<Self, ApiError> {
+        if api::is_empty(payload) {
+            return Err(ApiError::BAD_REQUEST);
+        }
+        let request: Self = api::read(payload, limits)?;
+        if request.batch > 0 || request.max_bytes > 0 || !request.selects() || request.conflicts() {
+            return Err(ApiError::BAD_REQUEST);
+        }
+        Ok(Self { batch: 0, multi_last: Vec::new(), ..request })
+    }
+
+    /// The sequence from which to search.
+    pub(super) fn start(&self, index: &StreamIndex) -> Sequence {
+        self.start_time.map_or(Sequence::new(self.seq), |time| first_at(index, time))
+    }
+
+    fn selects(&self) -> bool {
+        !self.last_by_subj.is_empty() || self.searches_forward()
+    }
+
+    fn searches_forward(&self) -> bool {
+        self.seq > 0 || self.start_time.is_some() || !self.next_by_subj.is_empty()
+    }
+
+    fn conflicts(&self) -> bool {
+        self.seq > 0 && self.start_time.is_some()
+            || !self.last_by_subj.is_empty() && self.searches_forward()
+    }
+}
