@@ -107,6 +107,11 @@
 //! * An *impaired* member may have lost votes or acknowledged records. It does not vote or count
 //!   towards a quorum until it has recovered from the other members.
 //!
+//! # Features
+//!
+//! `arbitrary` implements `arbitrary::Arbitrary` for [`Event`], [`Command`] and the types of
+//! [`wire`], for fuzzing a driver or a state machine. It needs `std`.
+//!
 //! # Where to find things
 //!
 //! | To | See |
@@ -138,6 +143,8 @@ pub mod command;
 pub mod config;
 pub mod consumer;
 pub mod event;
+#[cfg(feature = "arbitrary")]
+mod generate;
 pub mod ids;
 mod internal;
 pub mod limits;

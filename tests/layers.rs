@@ -42,6 +42,7 @@ const LAYERS: &[&str] = &[
     "trace",
     "api",
     "status",
+    "generate",
 ];
 
 fn rank(module: &str) -> Option<usize> {

@@ -48,6 +48,10 @@ pub enum Misuse {
     /// `Command::Load`. The node still awaits the right event.
     #[error("load {0} was completed by an event for another kind of command")]
     WrongCompletion(LoadId),
+    /// [`Event::Loaded`](crate::event::Event::Loaded) has no record. The node handles it as a load
+    /// that made no progress.
+    #[error("load {0} returned no record; a load that finds none must fail")]
+    EmptyLoad(LoadId),
     /// The state machine reports a record that it was not given.
     #[error("group {group} was applied through {found}, but dispatched only through {dispatched}")]
     NotDispatched {

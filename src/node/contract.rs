@@ -70,7 +70,10 @@ impl Node {
                 self.opened_group(group).and(self.check_store(through))
             }
             Event::StoreFailed { group, .. } => self.known(group).map(drop),
-            Event::Loaded { load, .. } => self.check_load(load, Some(Load(load))),
+            Event::Loaded { load, ref records } => {
+                self.check_load(load, Some(Load(load)))?;
+                if records.is_empty() { Err(Misuse::EmptyLoad(load)) } else { Ok(()) }
+            }
             Event::Read { load, .. } | Event::MessagesLost { load, .. } => {
                 self.check_load(load, Some(Read(load)))
             }
@@ -108,7 +111,7 @@ impl Node {
                     Misuse::StoreNotIssued { issued, .. },
                     Event::Stored { through } | Event::StoreSynced { through, .. },
                 ) => *through = issued,
-                (Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_), _) => {}
+                (Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_) | Misuse::EmptyLoad(_), _) => {}
                 _ => return false,
             }
         }

@@ -408,6 +408,11 @@ impl Raft {
         self.term
     }
 
+    /// The index of the last record in the log.
+    pub fn last_index(&self) -> Index {
+        self.log.last().index
+    }
+
     /// The current leader, if known.
     pub fn leader(&self) -> Option<PeerId> {
         match &self.state {

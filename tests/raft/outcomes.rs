@@ -13,7 +13,7 @@ use jetwake::options::Options;
 use jetwake::status::{AwaitedCommand, Health};
 use jetwake::time::{Duration, Time};
 use jetwake::wire::ApiError;
-use jetwake_sim::lone::{GROUP, config};
+use jetwake_sim::lone::{Append, GROUP, Lone, config};
 use jetwake_sim::setup::stream;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -378,6 +378,25 @@ fn misuse_is_reported_and_changes_nothing() {
     assert_eq!(trio.nodes[0].status(group), before);
     trio.deliver(&[0, 1]);
     assert!(matches!(trio.outcome(id), Some(Ok(Success::Readable { .. }))));
+}
+
+#[test]
+fn a_load_stays_awaited_until_the_right_event_completes_it_once() {
+    let mut follower = Lone::plain(&NAMES);
+    follower.hear(&Append::by("n2", 1).entry("a"));
+    let mut node = node(0, GroupKind::Plain);
+    node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: follower.disk.opened() });
+    drain(&mut node);
+    let awaited = node.awaited(GROUP);
+    let AwaitedCommand::Load(load) = awaited[0].command else { panic!("{awaited:?}") };
+    let read = Event::Read { load, messages: Vec::new(), next: None };
+    assert_misuse(&mut node, read, Misuse::WrongCompletion(load));
+    assert_eq!(node.awaited(GROUP), awaited);
+    let empty = Event::Loaded { load, records: Vec::new() };
+    assert_eq!(node.check_event(&empty), Err(Misuse::EmptyLoad(load)));
+    node.handle(Time::ZERO, empty.clone());
+    drain(&mut node);
+    assert_misuse(&mut node, empty, Misuse::UnknownLoad(load));
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod round_trip;
 mod sequence_set;
 mod stream_message;
 mod stream_state;
+#[cfg(feature = "arbitrary")]
 #[path = "../../fuzz/src/structured/mod.rs"]
 pub mod structured;
 mod subjects;

@@ -1,7 +1,5 @@
 //! What is encoded decodes to the same, at the edges of every field.
 
-use crate::structured;
-use std::cell::Cell;
 
 use crate::golden::vectors;
 use bytes::{Bytes, BytesMut};
@@ -338,11 +336,12 @@ proptest! {
 
 /// The values that the fuzzer makes, of random bytes.
 #[test]
+#[cfg(feature = "arbitrary")]
 fn values_of_every_format() {
-    for (name, check) in structured::CHECKS {
+    for (name, check) in crate::structured::CHECKS {
         // The last one that is told is the one that fails.
         println!("{name}");
-        let made = Cell::new(0);
+        let made = std::cell::Cell::new(0);
         let input = prop::collection::vec(any::<u8>(), 0..2000);
         proptest!(ProptestConfig::with_cases(64), |(input in input)| {
             made.set(made.get() + u32::from(check(&input).is_ok()));

@@ -1,0 +1,63 @@
+//! Checks of generated events and commands.
+
+use std::collections::BTreeSet;
+
+use arbitrary::{Result, Unstructured};
+use jetwake::config::MetaConfig;
+use jetwake::memory::MemoryDisk;
+use jetwake::time::Duration;
+use jetwake::wire::{ConsumerConfig, StreamConfig};
+use jetwake::{Command, Event, GroupId, GroupKind, Node, RequestId, Time};
+
+/// Events and commands survive postcard, the format of traces.
+pub(super) fn interface(u: &mut Unstructured<'_>) -> Result<()> {
+    let values: (Event, Command) = u.arbitrary()?;
+    let bytes = postcard::to_allocvec(&values).expect("events and commands can be encoded");
+    assert_eq!(postcard::from_bytes(&bytes), Ok(values));
+    Ok(())
+}
+
+/// No sequence of events makes a node panic or give a request two outcomes, even if the events break
+/// the contract. A correct disk works beside them, so that the group gets somewhere.
+pub(super) fn node_events(u: &mut Unstructured<'_>) -> Result<()> {
+    let kind = match u.choose_index(4)? {
+        0 => GroupKind::Plain,
+        1 => GroupKind::Stream(StreamConfig::new("S", ["a".into(), "a.*".into()])),
+        2 => GroupKind::Consumer(ConsumerConfig::default()),
+        _ => GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() }),
+    };
+    let members = &["n1", "n2", "n3"][..*u.choose(&[1, 1, 3])?];
+    let config = jetwake_sim::lone::config(members, kind);
+    let (mut disk, mut now, mut pending) = (MemoryDisk::new(), Time::ZERO, BTreeSet::new());
+    let mut node = Node::new(config.clone()).expect("the configuration is valid");
+    if u.ratio(1, 4)? {
+        node.handle(now, Event::Opened { group: GroupId(0), disk: u.arbitrary()? });
+    } else {
+        disk.start(&config);
+    }
+    while !u.is_empty() {
+        let mut event = match u.choose_index(4)? {
+            0 => Event::DeadlineReached,
+            1 => {
+                let id = RequestId::new(u.int_in_range(0..=255)?);
+                Event::Submit { id, group: GroupId(0), request: u.arbitrary()? }
+            }
+            _ => u.arbitrary()?,
+        };
+        now = now + Duration::from_millis(u.int_in_range(0..=5_000)?);
+        loop {
+            if let (Event::Submit { id, .. }, Ok(())) = (&event, node.check_event(&event)) {
+                pending.insert(*id);
+            }
+            node.handle(now, event);
+            while let Some(command) = node.poll() {
+                if let Some(Command::Outcome { id, .. }) = disk.perform(command) {
+                    assert!(pending.remove(&id), "request {id} is not pending");
+                }
+            }
+            let Some(next) = disk.poll() else { break };
+            event = next;
+        }
+    }
+    Ok(())
+}
