@@ -121,7 +121,10 @@ impl Node {
 
     /// The group, or `None` if it was closed.
     fn known(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
-        self.groups.get(id.0 as usize).map(Option::as_deref).ok_or(Misuse::UnknownGroup(id))
+        match u64::from(id.0) < self.groups_opened {
+            true => Ok(self.group_at(id)),
+            false => Err(Misuse::UnknownGroup(id)),
+        }
     }
 
     fn opened_group(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {

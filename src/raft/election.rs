@@ -85,13 +85,7 @@ impl Raft {
             granted_empty: BTreeSet::new(),
         });
         self.report_role(context.out, Role::Candidate);
-        let last = self.log.last();
-        let request = VoteRequest {
-            term: self.term,
-            last_term: last.term,
-            last_index: last.index,
-            candidate: self.me,
-        };
+        let request = self.vote_request();
         let voters = self.others.clone();
         inject_bug!(context.limits, RemovedMemberVotes, voters = self.voters_with_removed());
         if !voters.is_empty() {
@@ -132,6 +126,9 @@ impl Raft {
             // current term.
             let candidate = check_identity(from, Some(request.candidate))?;
             self.note_removed_replica(candidate, &request);
+            if reply.is_none() {
+                self.member_announced(context, candidate);
+            }
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
@@ -378,9 +375,10 @@ impl Raft {
         alone && able && self.hard_state.term < Term::MAX
     }
 
-    /// Makes a follower campaign immediately if no other member could lead.
+    /// Makes a follower campaign immediately if no other member could lead, or if the others wait
+    /// for it to start a new group.
     pub(super) fn campaign_if_alone(&mut self) {
-        if self.is_sole_candidate()
+        if (self.is_sole_candidate() || self.starts_first_election())
             && let State::Follower(follower) = &mut self.state
         {
             follower.timeout = Duration::ZERO;

@@ -464,14 +464,14 @@ impl Raft {
 
     /// Adds a joining peer as soon as it is missing only records in flight. A group's second member
     /// is needed for every quorum from then on, so it also waits until its state machine is
-    /// complete. In a self-managed stream every new member does.
+    /// complete. In a stream of jetwake nodes every new member does.
     pub(super) fn add_if_caught_up(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if !self.may_be_added(context, peer) {
             return;
         }
         let alone = self.members().iter().count() == 1;
         if let State::Leader(Leader { joining: Some(joining), .. }) = &mut self.state
-            && (alone || self.self_managed)
+            && (alone || self.self_managed || self.assigned)
             && self.snapshots.barrier.has_separate_store()
         {
             joining.held.get_or_insert(context.now);

@@ -7,7 +7,7 @@
 //! documents list the differences from nats-server. A *record* is one Raft log entry, stored as one
 //! NRG append entry.
 //!
-//! * Roles: `election`, `term`, `leader`, `follower`, `forward`, `read_index`.
+//! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `read_index`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovery`, `fail_stop`, `drop_reason`.
@@ -20,6 +20,7 @@ mod deferred_sends;
 mod drop_reason;
 mod election;
 mod fail_stop;
+mod first_election;
 mod follower;
 mod forward;
 mod health;
@@ -142,6 +143,8 @@ pub struct Raft {
     was_member: bool,
     /// See [`Event::SelfManaged`](crate::event::Event::SelfManaged).
     self_managed: bool,
+    /// Whether a self-managed meta group assigned the group.
+    assigned: bool,
     /// Whether this member should be the first leader of a new group.
     preferred: bool,
     /// The group's bootstrap history, as known at startup.
@@ -222,6 +225,7 @@ impl Raft {
             others_ever: Arc::from([]),
             was_member: false,
             self_managed: false,
+            assigned: false,
             membership: Membership::new(members),
             reported_members: (None, false),
             subjects,

@@ -442,6 +442,7 @@ impl Raft {
         }
         if self.founding == Founding::New {
             self.campaign_early_if_preferred(context);
+            self.join_first_election(context);
         }
         self.begin_recovery(context);
     }
