@@ -67,8 +67,16 @@ fn number(u: &mut Unstructured<'_>) -> Result<u64> {
 
 /// Short text, so that input is left for the fields after it.
 fn text(u: &mut Unstructured<'_>) -> Result<String> {
-    const KNOWN: [&str; 8] =
-        ["", "a", "b", "a.b", "a.*.>", "<>&\u{2028}\u{2029}", "\0\u{1f}\u{7f}\"\\", "\u{ffff}\u{10ffff}"];
+    const KNOWN: [&str; 8] = [
+        "",
+        "a",
+        "b",
+        "a.b",
+        "a.*.>",
+        "<>&\u{2028}\u{2029}",
+        "\0\u{1f}\u{7f}\"\\",
+        "\u{ffff}\u{10ffff}",
+    ];
     if let Some(known) = KNOWN.get(usize::from(u.arbitrary::<u8>()? % 16)) {
         return Ok((*known).into());
     }

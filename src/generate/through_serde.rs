@@ -222,7 +222,11 @@ impl<'de> VariantAccess<'de> for Source<'_, '_> {
         seed.deserialize(self)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Invalid> {
+    fn tuple_variant<V: Visitor<'de>>(
+        self,
+        length: usize,
+        visitor: V,
+    ) -> Result<V::Value, Invalid> {
         visitor.visit_seq(Elements(self.0, length))
     }
 

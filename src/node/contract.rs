@@ -111,7 +111,10 @@ impl Node {
                     Misuse::StoreNotIssued { issued, .. },
                     Event::Stored { through } | Event::StoreSynced { through, .. },
                 ) => *through = issued,
-                (Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_) | Misuse::EmptyLoad(_), _) => {}
+                (
+                    Misuse::WriteNotIssued { .. } | Misuse::AfterOpened(_) | Misuse::EmptyLoad(_),
+                    _,
+                ) => {}
                 _ => return false,
             }
         }

@@ -1,6 +1,5 @@
 //! What is encoded decodes to the same, at the edges of every field.
 
-
 use crate::golden::vectors;
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};

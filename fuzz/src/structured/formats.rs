@@ -55,7 +55,8 @@ pub(super) fn append_entry(u: &mut Unstructured<'_>) -> Result<()> {
     // The builder must keep every field and entry too.
     let mut builder = AppendEntryBuilder::new();
     assert!(entries.iter().all(|entry| builder.push(entry.kind, &entry.data)), "a few entries fit");
-    let AppendEntry { leader, term, commit, previous_term, previous_index, leader_term, .. } = header;
+    let AppendEntry { leader, term, commit, previous_term, previous_index, leader_term, .. } =
+        header;
     let message = builder.finish(leader, term, commit, previous_term, previous_index, leader_term);
     let decoded = AppendEntry::decode(&message).expect("what was built decodes");
     assert_eq!(decoded.entries.iter().collect::<Vec<_>>(), entries);
@@ -86,9 +87,19 @@ pub(super) fn snapshot_transfer(u: &mut Unstructured<'_>) -> Result<()> {
 /// The fields of a message, which do not pass through the codec under test.
 fn view<'a>(u: &mut Unstructured<'a>, payload: &'a [u8]) -> Result<StreamMessageView<'a>> {
     let (flags, sequence, timestamp): (u64, _, _) = u.arbitrary()?;
-    let [subject, reply, header] = u.arbitrary::<[&[u8]; 3]>()?.map(|field| &field[..field.len().min(4096)]);
+    let [subject, reply, header] =
+        u.arbitrary::<[&[u8]; 3]>()?.map(|field| &field[..field.len().min(4096)]);
     let (sourced, unknown_flags) = (flags & 1 != 0, flags & !1);
-    Ok(StreamMessageView { sequence, timestamp, subject, reply, header, payload, sourced, unknown_flags })
+    Ok(StreamMessageView {
+        sequence,
+        timestamp,
+        subject,
+        reply,
+        header,
+        payload,
+        sourced,
+        unknown_flags,
+    })
 }
 
 /// A payload that is sometimes long enough to be compressed.
