@@ -3,6 +3,7 @@
 mod access;
 mod cli;
 mod damage;
+mod embedded;
 mod joins;
 mod kills;
 mod monitoring;

@@ -18,6 +18,7 @@
 //!
 //! | module | purpose |
 //! |---|---|
+//! | [`embed`] | replicates your own state machine; publishes to and reads streams in the same process |
 //! | [`server`] | assembles a node from its [`settings`] |
 //! | [`runtime`] | the event loop, for an assembly of your own |
 //! | [`client`] | [`Publisher`](client::publisher::Publisher) publishes and follows the leader; [`Client`](client::Client) talks to one node |
@@ -25,6 +26,7 @@
 //! | [`trace_file`] | records a run for replay |
 
 pub mod clock;
+pub mod embed;
 mod log_throttle;
 mod monitor;
 mod open_files;
@@ -33,6 +35,7 @@ pub mod server;
 pub mod settings;
 pub mod trace_file;
 
+pub use jetwake;
 pub use jetwake_disk as disk;
 use jetwake_net::randomness;
 #[doc(hidden)]

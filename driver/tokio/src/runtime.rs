@@ -35,6 +35,7 @@ use self::requests::{OpenRequests, Publish};
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
+use crate::embed::Hub;
 use crate::log_throttle::LogThrottle;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 
@@ -142,6 +143,7 @@ pub struct Runtime<S> {
     names: Names,
     throttle: LogThrottle,
     monitoring: Option<Monitoring>,
+    pub(crate) hub: Hub,
 }
 
 impl<S: Storage> Runtime<S> {
@@ -155,9 +157,23 @@ impl<S: Storage> Runtime<S> {
         clock: Clock,
         transport: Transport,
         storage: S,
-        mut initial_events: Vec<Event>,
+        initial_events: Vec<Event>,
         opened: Vec<Opened>,
         observer: Option<Box<dyn Observer + Send>>,
+    ) -> Self {
+        let start = (initial_events, opened);
+        Self::with_hub(node, clock, transport, storage, start, observer, Hub::default())
+    }
+
+    /// Like [`new`](Self::new), with the state machines of the node's plain groups.
+    pub(crate) fn with_hub(
+        node: Node,
+        clock: Clock,
+        transport: Transport,
+        storage: S,
+        (mut initial_events, opened): (Vec<Event>, Vec<Opened>),
+        observer: Option<Box<dyn Observer + Send>>,
+        hub: Hub,
     ) -> Self {
         add_client_options(&transport, &mut initial_events);
         let names = Names::new(&node);
@@ -172,6 +188,7 @@ impl<S: Storage> Runtime<S> {
             names,
             throttle: LogThrottle::default(),
             monitoring: None,
+            hub,
         };
         let now = runtime.clock.now();
         runtime.learn_peers(now);
@@ -222,6 +239,7 @@ impl<S: Storage> Runtime<S> {
                     }
                 }
                 () = self.transport.clients_ready(self.node.client_backlog()) => {}
+                () = self.hub.called() => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
                 () = tokio::time::sleep(deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP)) => {}
             }
@@ -269,6 +287,10 @@ impl<S: Storage> Runtime<S> {
         }
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
+        }
+        let stream = |name: &str| self.names.group(name.as_bytes());
+        for event in self.hub.take_calls(&self.node, &stream, &|id| self.names.server(Some(id))) {
+            self.handle(now, event);
         }
         if self.node.deadline().is_some_and(|(when, _)| when <= now) {
             self.handle(now, Event::DeadlineReached);
@@ -334,11 +356,28 @@ impl<S: Storage> Runtime<S> {
         }
     }
 
-    fn perform(&mut self, now: Time) {
-        while let Some(command) = self.node.poll() {
-            if let Some(observer) = &mut self.observer {
-                observer.command(&command);
+    /// Returns the node's next command. The state machines' events follow once there is none.
+    fn next_command(&mut self, now: Time) -> Option<Command> {
+        loop {
+            let command = self.node.poll();
+            match (&mut self.observer, &command) {
+                (Some(observer), Some(command)) => observer.command(command),
+                (Some(observer), None) => observer.drained(),
+                (None, _) => {}
             }
+            let Some(command) = command else {
+                let event = self.hub.poll()?;
+                self.handle(now, event);
+                continue;
+            };
+            if let Some(other) = self.hub.perform(command, &|id| self.names.server(Some(id))) {
+                return Some(other);
+            }
+        }
+    }
+
+    fn perform(&mut self, now: Time) {
+        while let Some(command) = self.next_command(now) {
             match command {
                 Command::Send { to, subject, reply, payload } => {
                     self.transport.send(&to, &subject, reply.as_ref(), &payload);
@@ -387,9 +426,7 @@ impl<S: Storage> Runtime<S> {
                 }
             }
         }
-        if let Some(observer) = &mut self.observer {
-            observer.drained();
-        }
+        self.hub.update_watchers(&self.node, &|id| self.names.server(Some(id)));
         self.transport.flush_clients();
         self.storage.turn_ends();
     }

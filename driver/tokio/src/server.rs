@@ -33,6 +33,7 @@ use tokio::sync::mpsc;
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::{Disk, DiskError};
+use crate::embed::{Hub, StreamHandle};
 use crate::monitor::{Fsyncs, Monitor};
 use crate::open_files;
 use crate::randomness;
@@ -110,6 +111,14 @@ impl Server {
         server: &ServerConfig,
         trace: Option<&Path>,
     ) -> Result<Self, StartError> {
+        Self::assemble(server, trace, Hub::default()).await
+    }
+
+    pub(crate) async fn assemble(
+        server: &ServerConfig,
+        trace: Option<&Path>,
+        hub: Hub,
+    ) -> Result<Self, StartError> {
         let settings = &server.settings;
         let seed = settings.seed.unwrap_or_else(randomness::draw);
         let security = match &settings.tls {
@@ -170,9 +179,9 @@ impl Server {
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let initial_events = server.initial_events();
+        let start = (server.initial_events(), opened);
         let mut runtime =
-            Runtime::new(node, Clock::start(), transport, disk, initial_events, opened, observer);
+            Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);
         if let Some(monitor) = monitor {
             runtime.monitor(monitor);
         }
@@ -182,6 +191,12 @@ impl Server {
     /// The address that the node listens on.
     pub const fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Returns a handle that publishes to and reads this node's replica of a stream while the server
+    /// runs. The stream may be one that a client creates later.
+    pub fn stream(&self, name: &str) -> StreamHandle {
+        self.runtime.hub.stream(name)
     }
 
     /// Returns a handle that applies new settings while the server runs.

@@ -9,6 +9,7 @@ use slab::Slab;
 
 use super::OWN_REQUEST;
 use crate::LOG;
+use crate::embed::FIRST_HANDLE_REQUEST;
 use crate::transport::Requester;
 
 /// The requests that the node has not answered yet. Slots are reused, so a request's ID combines
@@ -44,7 +45,8 @@ impl OpenRequests {
     ) -> RequestId {
         self.uses = self.uses.wrapping_add(1);
         let slot = self.slots.vacant_entry();
-        let number = RequestId::new(u64::from(self.uses) << 32 | slot.key() as u64 & SLOT);
+        let uses = (u64::from(self.uses) << 32) % FIRST_HANDLE_REQUEST;
+        let number = RequestId::new(uses | slot.key() as u64 & SLOT);
         slot.insert(OpenRequest { number, client, id, weight, publish });
         number
     }

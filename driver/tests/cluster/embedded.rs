@@ -1,0 +1,216 @@
+//! Nodes inside a program: state machines and streams through their handles, and the example.
+
+use std::collections::BTreeMap;
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+use jetwake::command::Success;
+use jetwake::event::Request;
+use jetwake::ids::Index;
+use jetwake::machine::{RestoreError, StateMachine};
+use jetwake_driver::embed::{Builder, GroupHandle, HandleError, MachineHandle};
+use jetwake_driver::server::Server;
+use jetwake_driver::settings::{RawSettings, Settings};
+use tokio::task::JoinHandle;
+
+use crate::ports::Ports;
+
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// The concatenation of all entries.
+#[derive(Default)]
+struct Tape {
+    bytes: Vec<u8>,
+    restored: bool,
+}
+
+impl StateMachine for Tape {
+    type Output = usize;
+
+    fn apply(&mut self, _: Index, entry: &[u8]) -> usize {
+        self.bytes.extend_from_slice(entry);
+        self.bytes.len()
+    }
+
+    fn snapshot(&self) -> Vec<u8> {
+        self.bytes.clone()
+    }
+
+    fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        *self = Self { bytes: snapshot.into(), restored: true };
+        Ok(())
+    }
+}
+
+fn raw(dir: &Path, ports: &Ports, number: usize, servers: usize, more: &str) -> RawSettings {
+    let address = |n| format!("127.0.0.1:{}", ports.port(n));
+    RawSettings {
+        name: Some(format!("n{number}")),
+        listen: Some(address(number)),
+        dir: Some(dir.join(format!("n{number}"))),
+        peers: (0..servers).map(|n| (format!("n{n}"), address(n))).collect(),
+        insecure_plaintext: true,
+        ..toml::from_str(more).unwrap()
+    }
+}
+
+fn run(server: Server) -> JoinHandle<()> {
+    tokio::spawn(async { server.run(std::future::pending()).await.unwrap() })
+}
+
+async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
+    let found = async {
+        loop {
+            match probe().await {
+                Some(found) => return found,
+                None => tokio::time::sleep(Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, found).await.expect(what)
+}
+
+async fn leader<H: std::ops::Deref<Target = GroupHandle>>(handles: &[H]) -> usize {
+    until("a leader", async || {
+        for (place, handle) in handles.iter().enumerate() {
+            if handle.watch_leader().await.is_ok_and(|leader| leader.borrow().takes_proposals) {
+                return Some(place);
+            }
+        }
+        None
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_parts() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let limits = "[limits]\nlog_before_snapshot = \"256KiB\"\nsnapshot_part = \"64KiB\"";
+    let (mut tapes, mut tasks) = (Vec::<MachineHandle<Tape>>::new(), Vec::new());
+    for number in 0..4 {
+        let settings = raw(dir.path(), &ports, number, 4, limits).without_streams().unwrap();
+        let mut builder = Builder::new(settings);
+        let tape = builder.machine_with_members("tape", ["n0", "n1", "n2"], Tape::default());
+        tapes.push(tape.unwrap());
+        let twice = builder.machine("tape", Tape::default()).err().unwrap().to_string();
+        assert_eq!(twice, "machine \"tape\": this server already has a group of that name");
+        tasks.push(run(builder.start().await.unwrap()));
+    }
+    let first = leader(&tapes).await;
+    let proposals = (0..100_u8).map(|byte| tapes[first].propose(vec![byte; 10_000]));
+    let lengths = futures_util::future::try_join_all(proposals).await.unwrap();
+    assert_eq!(lengths, (1..=100).map(|n| n * 10_000).collect::<Vec<_>>());
+
+    let follower = &tapes[(first + 1) % 3];
+    let mut watched = follower.watch_leader().await.unwrap();
+    let name = watched.wait_for(|leader| leader.name.is_some()).await.unwrap().name.clone();
+    assert_eq!(name, Some(format!("n{first}")));
+    assert_eq!(follower.propose("x").await, Err(HandleError::NotLeader { leader: name.clone() }));
+    assert_eq!(follower.read(|_| ()).await, Err(HandleError::NotLeader { leader: name.clone() }));
+
+    until("the log is compacted", async || {
+        let Ok(Success::Done(info)) = tapes[first].request(Request::Info).await else { panic!() };
+        let info = String::from_utf8_lossy(&info).into_owned();
+        info.contains("\"snapshot\":{").then_some(())
+    })
+    .await;
+    until("n3 is added", async || tapes[first].add_member("n3").await.ok()).await;
+    let state = |tape: &Tape| (tape.bytes.len() == 1_000_000).then_some(tape.restored);
+    assert!(until("n3 is current", async || tapes[3].read_local(state).await.unwrap()).await);
+
+    tasks[first].abort();
+    assert!((&mut tasks[first]).await.unwrap_err().is_cancelled());
+    assert_eq!(tapes[first].propose("x").await, Err(HandleError::Stopped));
+    watched.wait_for(|leader| leader.name.is_some() && leader.name != name).await.unwrap();
+    let second = &tapes[leader(&tapes).await];
+    assert_eq!(second.read(|tape| tape.bytes[999_999]).await, Ok(99));
+    let dead = format!("n{first}");
+    until("the dead server is removed", async || second.remove_member(&dead).await.ok()).await;
+    let rest: Vec<_> = (0..4).filter(|n| *n != first).map(|n| format!("n{n}")).collect();
+    assert_eq!(second.members().await.unwrap(), rest);
+}
+
+#[tokio::test]
+async fn a_stream_is_published_to_and_read_in_the_same_process() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let stream = "[[stream]]\nname = \"S\"\nsubjects = [\"s.*\"]";
+    let settings = Settings::try_from(raw(dir.path(), &ports, 0, 1, stream)).unwrap();
+    let server = Server::start(&settings, None).await.unwrap();
+    let (streams, unknown) = ([server.stream("S")], server.stream("T"));
+    let _task = run(server);
+    let stream = &streams[leader(&streams).await];
+
+    let header = "NATS/1.0\r\nNats-Msg-Id: 7\r\n\r\n";
+    for duplicate in [false, true] {
+        let ack = stream.publish_with_header("s.a", header, "one").await.unwrap();
+        assert_eq!((ack.sequence.get(), ack.duplicate), (1, duplicate));
+    }
+    assert_eq!(stream.publish("s.b", "two").await.unwrap().sequence.get(), 2);
+    let payloads = |read: Vec<jetwake::command::Message>| -> Vec<_> {
+        read.into_iter().map(|message| message.payload).collect()
+    };
+    assert_eq!(payloads(stream.read(1, 10).await.unwrap()), ["one", "two"]);
+    assert_eq!(payloads(stream.read_local(2, 10).await.unwrap()), ["two"]);
+    assert_eq!(stream.last("s.a").await.unwrap().unwrap().header, header);
+    assert_eq!(stream.last("s.c").await, Ok(None));
+    assert!(matches!(stream.publish("other", "").await, Err(HandleError::Refused(_))));
+    let refusal = unknown.publish("s.a", "").await.unwrap_err().to_string();
+    assert!(refusal.contains("stream not found"), "{refusal}");
+}
+
+/// A process of `examples/kv.rs`. Dropping it sends SIGKILL.
+struct Example(Child, BufReader<ChildStdout>);
+
+impl Example {
+    fn start(dir: &Path, ports: &Ports, number: usize) -> Self {
+        let program = Path::new(env!("CARGO_BIN_EXE_jetwake")).with_file_name("examples/kv");
+        let mut child = Command::new(program)
+            .arg(number.to_string())
+            .arg(dir)
+            .args((0..3).map(|n| format!("127.0.0.1:{}", ports.port(n))))
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::null())
+            .spawn()
+            .expect("examples/kv, which `cargo test --workspace` builds unless a target is named");
+        let output = BufReader::new(child.stdout.take().unwrap());
+        Self(child, output)
+    }
+
+    fn ask(&mut self, command: &str) -> String {
+        writeln!(self.0.stdin.as_mut().unwrap(), "{command}").unwrap();
+        let mut line = String::new();
+        assert_ne!(self.1.read_line(&mut line).unwrap(), 0, "the example has ended");
+        line.trim_end().into()
+    }
+}
+
+impl Drop for Example {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
+#[tokio::test]
+async fn the_key_value_example_survives_kills() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let start = |number| (number, Example::start(dir.path(), &ports, number));
+    let mut nodes: BTreeMap<_, _> = (1..=3).map(start).collect();
+    let ask = async |nodes: &mut BTreeMap<usize, Example>, command: &str| {
+        until(command, async || {
+            let mut answers = nodes.iter_mut().map(|(number, node)| (*number, node.ask(command)));
+            answers.find(|(_, answer)| !answer.starts_with("error"))
+        })
+        .await
+    };
+    let (leader, _) = ask(&mut nodes, "put a 1").await;
+    nodes.remove(&leader);
+    assert_eq!(ask(&mut nodes, "get a").await.1, "Some(\"1\")");
+    assert_eq!(ask(&mut nodes, "put a 2").await.1, "stored, was Some(\"1\")");
+    nodes.clear();
+    nodes.extend((1..=3).map(start));
+    assert_eq!(ask(&mut nodes, "get a").await.1, "Some(\"2\")");
+    assert!(include_str!("../../tokio/examples/kv.rs").lines().count() <= 120);
+}

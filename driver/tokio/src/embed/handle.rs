@@ -1,0 +1,271 @@
+//! The handles through which a program uses the groups of its own node.
+
+use std::marker::PhantomData;
+use std::ops::Deref;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jetwake::command::{Message, Success};
+use jetwake::event::{Query, Request};
+use jetwake::ids::{ByteCount, PeerId, Sequence, Term};
+use jetwake::machine::{Reply, StateMachine};
+use jetwake::wire::ApiError;
+use thiserror::Error;
+use tokio::sync::{mpsc, oneshot, watch};
+
+use super::hub::{Action, Call, Host};
+
+/// The reason why a call did not succeed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum HandleError {
+    /// This node does not lead the group, or does not take proposals yet. The call had no effect,
+    /// so it is safe to repeat it.
+    #[error("not the leader; the leader is {}", .leader.as_deref().unwrap_or("not known"))]
+    NotLeader {
+        /// The name of the other server that leads the group, if known.
+        leader: Option<String>,
+    },
+    /// The call may or may not take effect: the leader lost its leadership, or the node stopped,
+    /// while it was in progress. Repeat it only if it is idempotent.
+    #[error("the outcome is unknown: the request may still take effect")]
+    Unknown,
+    /// The group refused the call, or this node has no such group. The call had no effect.
+    #[error("the request was refused: {0}")]
+    Refused(ApiError),
+    /// The node had stopped before the call, which had no effect.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
+/// A node's view of who leads a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Leader {
+    /// The leader's server name, if known. It may be this server's.
+    pub name: Option<String>,
+    /// The current term.
+    pub term: Term,
+    /// Whether this node leads, and takes proposals and linearizable reads.
+    pub takes_proposals: bool,
+}
+
+/// A message that a quorum has on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Ack {
+    /// The message's sequence.
+    pub sequence: Sequence,
+    /// Whether the stream already had a message with the same `Nats-Msg-Id`, at `sequence`.
+    pub duplicate: bool,
+}
+
+/// The leadership and members of a group. [`MachineHandle`] and [`StreamHandle`] dereference to it.
+///
+/// Every call can fail with a [`HandleError`].
+#[derive(Clone, Debug)]
+pub struct GroupHandle {
+    pub(super) name: Arc<str>,
+    pub(super) calls: mpsc::Sender<Call>,
+}
+
+impl GroupHandle {
+    /// Returns a receiver that sees each change of the group's leadership, until the node stops or
+    /// closes the group.
+    pub async fn watch_leader(&self) -> Result<watch::Receiver<Leader>, HandleError> {
+        self.call(Action::Watch).await
+    }
+
+    /// Returns the server names of the members, as this replica knows them.
+    pub async fn members(&self) -> Result<Vec<String>, HandleError> {
+        self.call(Action::Members).await
+    }
+
+    /// Adds a member, and returns once the change is committed. Leader only.
+    ///
+    /// The server must be running, and be a peer of the members: see
+    /// [`Reloader`](crate::server::Reloader).
+    pub async fn add_member(&self, server: &str) -> Result<(), HandleError> {
+        self.request(Request::AddPeer { peer: PeerId::from_name(server) }).await.map(drop)
+    }
+
+    /// Removes a member, even one that is down, and returns once the change is committed.
+    pub async fn remove_member(&self, server: &str) -> Result<(), HandleError> {
+        self.request(Request::RemovePeer { peer: PeerId::from_name(server) }).await.map(drop)
+    }
+
+    /// Transfers the leadership to the server `to`, or to any current member. Leader only.
+    pub async fn step_down(&self, to: Option<&str>) -> Result<(), HandleError> {
+        self.request(Request::StepDown { to: to.map(PeerId::from_name) }).await.map(drop)
+    }
+
+    /// Sends any request of the core to the group, such as a purge or [`Request::Info`].
+    pub async fn request(&self, request: Request) -> Result<Success, HandleError> {
+        self.call(|done| Action::Request(request, done)).await
+    }
+
+    async fn call<T>(
+        &self,
+        action: impl FnOnce(oneshot::Sender<Result<T, HandleError>>) -> Action,
+    ) -> Result<T, HandleError> {
+        let (done, result) = oneshot::channel();
+        let call = Call { group: Arc::clone(&self.name), action: action(done) };
+        self.calls.send(call).await.map_err(|_| HandleError::Stopped)?;
+        result.await.unwrap_or(Err(HandleError::Unknown))
+    }
+}
+
+/// A replicated state machine, from [`Builder::machine`](super::Builder::machine).
+///
+/// Every call can fail with a [`HandleError`].
+#[derive(Debug)]
+pub struct MachineHandle<M> {
+    pub(super) group: GroupHandle,
+    pub(super) machine: PhantomData<fn() -> M>,
+}
+
+impl<M: StateMachine<Output: Send> + Send + 'static> MachineHandle<M> {
+    /// Proposes an entry. Returns the result of applying it, once a quorum has it on disk. Leader
+    /// only.
+    pub async fn propose(&self, entry: impl Into<Bytes>) -> Result<M::Output, HandleError> {
+        self.submit(Request::Propose { entry: entry.into() }, |reply| match reply {
+            Reply::Applied { output, .. } => Some(output),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Reads a state that contains every entry acknowledged before this call, on any node. Leader
+    /// only. It costs one round trip to a quorum, and no write.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, HandleError> {
+        self.submit(Request::Linearizable(Query::Barrier), |reply| match reply {
+            Reply::Read(state) => Some(read(state)),
+            _ => None,
+        })
+        .await
+    }
+
+    /// Reads this replica's state, which may lag behind the leader's.
+    pub async fn read_local<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&M) -> T + Send + 'static,
+    ) -> Result<T, HandleError> {
+        let action = |done: oneshot::Sender<_>| {
+            Host::<M>::action(move |host, _| {
+                let _ = done.send(Ok(read(host.state())));
+                None
+            })
+        };
+        self.group.call(action).await
+    }
+
+    async fn submit<T: Send + 'static>(
+        &self,
+        request: Request,
+        take: impl FnOnce(Reply<'_, M>) -> Option<T> + Send + 'static,
+    ) -> Result<T, HandleError> {
+        let action = |done: oneshot::Sender<_>| {
+            Host::<M>::action(move |host, id| {
+                host.expect(id, move |reply| {
+                    let taken = reply.and_then(|reply| take(reply).ok_or(HandleError::Unknown));
+                    let _ = done.send(taken);
+                });
+                Some(request)
+            })
+        };
+        self.group.call(action).await
+    }
+}
+
+impl<M> Clone for MachineHandle<M> {
+    fn clone(&self) -> Self {
+        Self { group: self.group.clone(), machine: PhantomData }
+    }
+}
+
+impl<M> Deref for MachineHandle<M> {
+    type Target = GroupHandle;
+
+    fn deref(&self) -> &GroupHandle {
+        &self.group
+    }
+}
+
+/// This node's replica of a stream, from [`Server::stream`](crate::server::Server::stream).
+///
+/// Every call can fail with a [`HandleError`]. A read returns at most
+/// [`Limits::load`](jetwake::Limits::load) bytes, but always one message if there is one.
+#[derive(Clone, Debug)]
+pub struct StreamHandle(pub(super) GroupHandle);
+
+/// The core lowers this to its own limit.
+const ANY_BYTES: ByteCount = ByteCount::new(u64::MAX);
+
+impl StreamHandle {
+    /// Stores a message, and returns once a quorum has it on disk. Leader only.
+    pub async fn publish(
+        &self,
+        subject: impl Into<Bytes>,
+        payload: impl Into<Bytes>,
+    ) -> Result<Ack, HandleError> {
+        self.publish_with_header(subject, Bytes::new(), payload).await
+    }
+
+    /// Like [`publish`](Self::publish), with a NATS header block such as
+    /// `NATS/1.0\r\nNats-Msg-Id: 7\r\n\r\n`. A message that waits for the end of its atomic batch
+    /// has the sequence zero.
+    pub async fn publish_with_header(
+        &self,
+        subject: impl Into<Bytes>,
+        header: impl Into<Bytes>,
+        payload: impl Into<Bytes>,
+    ) -> Result<Ack, HandleError> {
+        let (subject, header, payload) = (subject.into(), header.into(), payload.into());
+        Ok(match self.request(Request::Publish { subject, header, payload }).await? {
+            Success::Stored { sequence, duplicate, .. } => Ack { sequence, duplicate },
+            _ => Ack { sequence: Sequence::ZERO, duplicate: false },
+        })
+    }
+
+    /// Reads up to `max_messages` from the sequence `first` on. It sees every message that was
+    /// acknowledged before this call. Leader only.
+    pub async fn read(&self, first: u64, max_messages: usize) -> Result<Vec<Message>, HandleError> {
+        let query = Query::Messages { first: Sequence::new(first), max_messages, bytes: ANY_BYTES };
+        self.messages(Request::Linearizable(query)).await
+    }
+
+    /// Like [`read`](Self::read), but from this replica, which may lag behind the leader.
+    pub async fn read_local(
+        &self,
+        first: u64,
+        max_messages: usize,
+    ) -> Result<Vec<Message>, HandleError> {
+        let first = Sequence::new(first);
+        self.messages(Request::Read { first, most: max_messages, bytes: ANY_BYTES }).await
+    }
+
+    /// Reads the newest message whose subject matches `filter`. It sees every message that was
+    /// acknowledged before this call. Leader only.
+    pub async fn last(&self, filter: impl Into<Bytes>) -> Result<Option<Message>, HandleError> {
+        let request = Request::Linearizable(Query::Last { filter: filter.into() });
+        Ok(self.messages(request).await?.pop())
+    }
+
+    async fn messages(&self, request: Request) -> Result<Vec<Message>, HandleError> {
+        match self.request(request).await? {
+            Success::Messages { messages, .. } => Ok(messages),
+            _ => Err(HandleError::Unknown),
+        }
+    }
+}
+
+impl Deref for StreamHandle {
+    type Target = GroupHandle;
+
+    fn deref(&self) -> &GroupHandle {
+        &self.0
+    }
+}
