@@ -307,6 +307,11 @@ impl Dialer {
     /// wildcards, but refuses a literal one. Upstream: `addLeafNodeConnection`.
     async fn check_api_reaches_leaf(&self, link: &mut Handshake) -> Result<(), Failure> {
         let api = self.api();
+        let Info { jetstream, domain, .. } = &link.info;
+        if *jetstream && api == format!("$JS.{domain}.API.") {
+            let why = format!("the server's own JetStream has the domain {domain:?}: choose another");
+            return Err(Failure::Withheld(why));
+        }
         let subject = format!("{api}PROBE");
         if !link.info.import.allows(subject.as_bytes()) {
             let why =
@@ -323,15 +328,12 @@ impl Dialer {
                 return result;
             }
         }
-        let Info { remote_account: account, domain, .. } = &link.info;
-        Err(Failure::Withheld(match api == format!("$JS.{domain}.API.") {
-            true => format!("the server's own JetStream has the domain {domain:?}: choose another"),
-            false => format!(
-                "the server withholds {api}> from this leaf: add the line `default_js_domain {{ \
-                 {account:?}: \"\" }}` to its configuration and restart it, or give jetwake a \
-                 domain if the account has JetStream"
-            ),
-        }))
+        Err(Failure::Withheld(format!(
+            "the server withholds {api}> from this leaf: add the line `default_js_domain {{ {:?}: \
+             \"\" }}` to its configuration and restart it, or give jetwake a domain (--domain) if \
+             the account has JetStream",
+            link.info.remote_account
+        )))
     }
 
     /// Fails if another JetStream answers the API, because the two would give conflicting answers.

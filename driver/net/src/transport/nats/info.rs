@@ -13,6 +13,7 @@ pub(super) struct Info {
     pub(super) tls_available: bool,
     /// The text that a holder of an nkey signs.
     pub(super) nonce: String,
+    pub(super) jetstream: bool,
     /// The JetStream domain of the server.
     pub(super) domain: String,
     /// The client addresses of the server's cluster.
