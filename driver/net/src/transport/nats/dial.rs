@@ -309,7 +309,8 @@ impl Dialer {
         let api = self.api();
         let Info { jetstream, domain, .. } = &link.info;
         if *jetstream && api == format!("$JS.{domain}.API.") {
-            let why = format!("the server's own JetStream has the domain {domain:?}: choose another");
+            let why =
+                format!("the server's own JetStream has the domain {domain:?}: choose another");
             return Err(Failure::Withheld(why));
         }
         let subject = format!("{api}PROBE");
