@@ -90,7 +90,7 @@ pub(crate) fn server_program() -> Option<&'static Path> {
 }
 
 /// Builds a package by a folder of `tests/interop`; Go is there.
-fn build(folder: &str, modules: &str, package: &str, name: &str) -> PathBuf {
+pub(crate) fn build(folder: &str, modules: &str, package: &str, name: &str) -> PathBuf {
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/interop").join(folder);
     let mut go = Command::new("go");
