@@ -23,11 +23,6 @@ pub(crate) struct LiveInfo {
 }
 
 impl Consumer {
-    /// Whether this replica delivers to clients, and a client is subscribed to the deliver subject.
-    pub(crate) fn is_push_bound(&self) -> bool {
-        self.live.as_ref().is_some_and(|live| live.bound)
-    }
-
     /// Completes the info, if this replica delivers to clients. The result includes uncommitted
     /// steps, so that a client sees the effect of the acknowledgements that it has sent.
     pub(crate) fn add_live_info(&self, info: &mut ConsumerInfo) {

@@ -160,6 +160,18 @@ impl Node {
         }
     }
 
+    /// Ends the pull requests of the consumers that no other node can take over.
+    pub(super) fn delivery_stopping(&mut self) {
+        for id in self.delivery.dispatchers.keys().copied().collect::<Vec<_>>() {
+            self.dispatch(id, &mut |dispatcher, turn| {
+                if turn.is_alone() {
+                    dispatcher.pulls.end_all(&mut dispatcher.outgoing, "409 Server Shutdown");
+                    dispatcher.outgoing.release(turn);
+                }
+            });
+        }
+    }
+
     /// Brings a consumer's live info up to date, if this node delivers its messages.
     pub(super) fn refresh_consumer(&mut self, id: GroupId) {
         if self.dispatch(id, &mut Dispatcher::report) {

@@ -117,6 +117,11 @@ impl Pulls {
         self.waiting.iter().map(|pull| &pull.inbox)
     }
 
+    /// Ends all requests with a status.
+    pub(super) fn end_all(&mut self, outgoing: &mut Outgoing, text: &str) {
+        self.waiting.drain(..).for_each(|pull| pull.end(outgoing, text));
+    }
+
     /// Drops all requests, and returns their inboxes.
     pub(super) fn take_inboxes(&mut self) -> impl Iterator<Item = Bytes> {
         self.waiting.drain(..).map(|pull| pull.inbox)
