@@ -225,7 +225,8 @@ impl Consumer {
     pub(crate) fn project(&mut self, step: &ConsumerOp) {
         let Some(leadership) = &mut self.leadership else { return };
         // Cannot fail: the step was decided on this same state.
-        let _ = steps::apply(&mut leadership.projected, &self.rules, step);
+        let keeps_exhausted = self.released.keeps_exhausted();
+        let _ = steps::apply(&mut leadership.projected, &self.rules, step, keeps_exhausted);
         leadership.proposed += 1;
     }
 }

@@ -13,6 +13,7 @@
 
 mod leadership;
 mod live;
+mod released;
 mod steps;
 
 use alloc::collections::BTreeSet;
@@ -25,6 +26,7 @@ use crate::time::Time;
 use crate::wire::{ConsumerConfig, ConsumerOp, ConsumerState, WireError};
 
 use leadership::Leadership;
+use released::Released;
 
 #[doc(hidden)]
 pub use crate::event::ConsumerAction as Wish;
@@ -53,6 +55,7 @@ pub struct Consumer {
     inboxes: BTreeSet<Bytes>,
     /// Set while this replica delivers to clients.
     pub(crate) live: Option<LiveInfo>,
+    pub(crate) released: Released,
 }
 
 /// A committed step or snapshot that cannot be applied. The member must halt.
@@ -75,7 +78,7 @@ pub enum ConsumerError {
 /// # Errors
 /// See [`ConsumerState::decode`].
 pub fn check_snapshot(data: &Bytes) -> Result<(), WireError> {
-    ConsumerState::decode(data).map(|_| ())
+    ConsumerState::decode(&released::split(data)?.1).map(|_| ())
 }
 
 impl Consumer {
@@ -93,6 +96,7 @@ impl Consumer {
             revision: 0,
             inboxes: BTreeSet::new(),
             live: None,
+            released: Released::default(),
         }
     }
 
@@ -150,7 +154,8 @@ impl Consumer {
         if let ConsumerOp::Unknown { op, .. } = step {
             return Err(ConsumerError::Unknown(op.as_u8()));
         }
-        steps::apply(&mut self.state, &self.rules, &step)?;
+        self.note_released(&step);
+        steps::apply(&mut self.state, &self.rules, &step, self.released.keeps_exhausted())?;
         match step {
             ConsumerOp::AddPendingRequest { reply } => {
                 if self.inboxes.len() < MAX_INBOXES {
@@ -182,8 +187,10 @@ impl Consumer {
     /// The snapshot cannot be decoded (see [`ConsumerState::decode`]) or holds an impossible state.
     /// The state is unchanged on error.
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
-        let (state, _) = ConsumerState::decode(data)?;
+        let (acked, data) = released::split(data)?;
+        let (state, _) = ConsumerState::decode(&data)?;
         steps::check(&state)?;
+        self.released.installed(acked, state.delivered.stream);
         (self.state, self.applied, self.started) = (state, index, true);
         Ok(())
     }
@@ -192,6 +199,6 @@ impl Consumer {
     pub fn snapshot(&self) -> Bytes {
         // Times are encoded as offsets; the earliest delivery as base keeps them short.
         let first = self.state.pending.values().map(|pending| pending.timestamp).min();
-        self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000)
+        self.released.prepend_to(self.state.to_bytes(first.unwrap_or(0) / 1_000_000_000))
     }
 }

@@ -67,6 +67,7 @@ pub(super) fn apply(
     state: &mut ConsumerState,
     rules: &Rules,
     step: &ConsumerOp,
+    keeps_exhausted: bool,
 ) -> Result<(), StepError> {
     match step {
         ConsumerOp::Delivered { consumer, stream, count, timestamp } => {
@@ -74,7 +75,11 @@ pub(super) fn apply(
             return delivered(state, rules, at, *count, *timestamp);
         }
         ConsumerOp::Acks { consumer, stream } => {
+            let floor = state.ack_floor;
             acknowledged(state, rules, SequencePair { consumer: *consumer, stream: *stream });
+            if state.ack_floor != floor && (!keeps_exhausted || rules.acks == AckPolicy::All) {
+                forget_below_floor(state);
+            }
         }
         ConsumerOp::Skip { stream } => skipped(state, rules, stream.previous()),
         ConsumerOp::ResetSequence { stream, .. } => {
@@ -153,13 +158,14 @@ fn acknowledged(state: &mut ConsumerState, rules: &Rules, at: SequencePair) {
         // The floor never exceeds the last delivery, whatever sequence a client sends.
         let consumer = at.consumer.min(state.delivered.consumer);
         state.pending = state.pending.split_off(&at.stream.next());
-        return floor_moved(state, SequencePair { consumer, stream: at.stream });
+        state.ack_floor = SequencePair { consumer, stream: at.stream };
+        return;
     }
     state.pending.remove(&at.stream);
     state.redelivered.remove(&at.stream);
     let consumer = if first > Sequence::ZERO { at.consumer.min(first) } else { at.consumer };
     if state.pending.is_empty() {
-        floor_moved(state, state.delivered);
+        state.ack_floor = state.delivered;
     } else if consumer == state.ack_floor.consumer.next() {
         let mut floor = SequencePair { consumer, stream: at.stream };
         // Everything before the next pending message is acknowledged.
@@ -170,14 +176,14 @@ fn acknowledged(state: &mut ConsumerState, rules: &Rules, at: SequencePair) {
             let before = waiting.sequence.previous();
             floor = SequencePair { consumer: before, stream: stream.previous() };
         }
-        floor_moved(state, floor);
+        state.ack_floor = floor;
     }
 }
 
-/// Sets the ack floor and drops the redelivery counts at or below it. nats-server drops them at
-/// startup, in `checkRedelivered`.
-fn floor_moved(state: &mut ConsumerState, floor: SequencePair) {
-    state.ack_floor = floor;
+/// Drops the redelivery counts at or below the ack floor. nats-server drops them at startup, in
+/// `checkRedelivered`.
+fn forget_below_floor(state: &mut ConsumerState) {
+    let floor = state.ack_floor;
     while state.redelivered.first_key_value().is_some_and(|(first, _)| *first <= floor.stream) {
         state.redelivered.pop_first();
     }

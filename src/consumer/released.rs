@@ -1,0 +1,124 @@
+//! The messages that a consumer no longer needs, for work-queue and interest retention.
+//!
+//! The consumer's state cannot show whether a message was acknowledged or merely passed, for
+//! example before a change of filters. So each replica of a work queue's consumer lists the
+//! acknowledged messages until the stream has removed them, and its snapshots carry the list.
+
+use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::Consumer;
+use crate::ids::Sequence;
+use crate::wire::{AckPolicy, ConsumerOp, DeliverPolicy, Fault, RetentionPolicy, WireError};
+
+/// The first byte of a snapshot that lists acknowledged messages before the state.
+const WITH_ACKED: u8 = 251;
+
+/// The effects of committed steps that the stream has yet to act on.
+#[derive(Debug, Default)]
+pub(crate) struct Released {
+    /// The stream's policy. With limits retention, nothing is recorded.
+    retention: RetentionPolicy,
+    /// Acknowledged messages.
+    pub(crate) acked: BTreeSet<Sequence>,
+    /// With interest retention, an inclusive range that covers the messages that were passed
+    /// without an acknowledgement.
+    pub(crate) passed: Option<(Sequence, Sequence)>,
+}
+
+impl Released {
+    fn pass(&mut self, first: Sequence, last: Sequence) {
+        if self.retention == RetentionPolicy::Interest && first <= last {
+            let (from, to) = self.passed.unwrap_or((first, last));
+            self.passed = Some((from.min(first), to.max(last)));
+        }
+    }
+
+    /// Whether a message that has exhausted its deliveries is remembered after the ack floor has
+    /// passed it. The stream keeps such a message until it is acknowledged.
+    pub(super) fn keeps_exhausted(&self) -> bool {
+        self.retention != RetentionPolicy::Limits
+    }
+
+    /// Records an installed snapshot, with the list that [`split`] returned.
+    pub(super) fn installed(&mut self, acked: Vec<Sequence>, delivered: Sequence) {
+        self.acked.extend(acked);
+        self.pass(Sequence::ZERO, delivered);
+    }
+
+    /// Completes a snapshot: in a work queue, puts the distances between the acknowledged messages
+    /// before the encoded state.
+    pub(super) fn prepend_to(&self, state: Bytes) -> Bytes {
+        if self.retention != RetentionPolicy::WorkQueue || self.acked.is_empty() {
+            return state;
+        }
+        let mut previous = Sequence::ZERO;
+        let distance = |next: &Sequence| next.since(core::mem::replace(&mut previous, *next));
+        let list = (WITH_ACKED, self.acked.iter().map(distance).collect::<Vec<u64>>());
+        let list = postcard::to_allocvec(&list).expect("numbers can be encoded");
+        [&list[..], &state[..]].concat().into()
+    }
+}
+
+/// Splits a snapshot into its acknowledged messages and the encoded state.
+pub(super) fn split(data: &Bytes) -> Result<(Vec<Sequence>, Bytes), WireError> {
+    let Some(list) = data.strip_prefix(&[WITH_ACKED]) else {
+        return Ok((Vec::new(), data.clone()));
+    };
+    let (distances, state) = postcard::take_from_bytes::<Vec<u64>>(list).map_err(|_| {
+        let fault = Fault::Text("a list of varints");
+        WireError { format: "consumer_state", field: "acknowledged", offset: 1, fault }
+    })?;
+    let mut last = Sequence::ZERO;
+    let acked = distances.into_iter().map(|distance| {
+        last = last.plus(distance);
+        last
+    });
+    Ok((acked.collect(), data.slice_ref(state)))
+}
+
+impl Consumer {
+    /// Sets the retention policy of the consumer's stream.
+    pub(crate) fn set_retention(&mut self, retention: RetentionPolicy) {
+        if self.released.retention != retention {
+            self.released = Released { retention, ..Released::default() };
+        }
+    }
+
+    /// Whether the stream must keep a message that matches the consumer's filters. A message that
+    /// has exhausted its deliveries is still needed. Upstream: `needAck`.
+    pub(crate) fn needs(&self, sequence: Sequence) -> bool {
+        sequence > self.state.delivered.stream
+            || self.state.pending.contains_key(&sequence)
+            || self.state.redelivered.contains_key(&sequence)
+    }
+
+    /// Records the messages that a committed step releases. Call it before the step is applied.
+    pub(super) fn note_released(&mut self, step: &ConsumerOp) {
+        let (state, acks, released) = (&self.state, self.rules.acks, &mut self.released);
+        let next = state.delivered.stream.next();
+        match *step {
+            _ if released.retention == RetentionPolicy::Limits => {}
+            ConsumerOp::Acks { consumer, stream } if consumer > state.ack_floor.consumer => {
+                let cumulative = acks == AckPolicy::All && state.pending.contains_key(&stream);
+                let range = if cumulative { Sequence::ZERO } else { stream }..=stream;
+                let pending = state.pending.range(range.clone()).map(|(sequence, _)| *sequence);
+                let again = state.redelivered.range(range).map(|(sequence, _)| *sequence);
+                released.acked.extend(pending.chain(again));
+            }
+            ConsumerOp::Delivered { stream, .. }
+                if acks == AckPolicy::None
+                    || self.config.deliver_policy == DeliverPolicy::LastPerSubject =>
+            {
+                released.pass(next, stream);
+            }
+            ConsumerOp::Skip { stream } => released.pass(next, stream.previous()),
+            ConsumerOp::ResetSequence { stream, .. } => {
+                released.pass(Sequence::ZERO, stream.previous());
+            }
+            _ => {}
+        }
+    }
+}
