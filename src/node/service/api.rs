@@ -144,7 +144,7 @@ pub(super) fn bad_request(why: impl ToString) -> ApiError {
 }
 
 /// Upstream: `errorOnRequiredApiLevel`.
-pub(super) fn check_api_level(header: &[u8]) -> Result<(), ApiError> {
+pub(in crate::node) fn check_api_level(header: &[u8]) -> Result<(), ApiError> {
     let Some(level) = header_field(header, "Nats-Required-Api-Level") else { return Ok(()) };
     match core::str::from_utf8(level).ok().and_then(|level| level.parse::<i64>().ok()) {
         Some(level) if level <= i64::from(API_LEVEL) => Ok(()),

@@ -15,6 +15,7 @@ mod account;
 mod advisory;
 mod api;
 mod changes;
+mod get;
 mod leaders;
 mod notices;
 mod pending;
@@ -27,6 +28,7 @@ use alloc::vec::Vec;
 
 use self::account::Accounting;
 use self::changes::Unreported;
+use self::get::Gets;
 use self::pending::PendingRequests;
 use self::responder::Standby;
 use self::review::Reviewed;
@@ -50,6 +52,7 @@ pub(super) struct Service {
     /// The local replicas of configured streams, by stream name.
     configured: BTreeMap<alloc::string::String, GroupId>,
     pending: PendingRequests,
+    gets: Gets,
     standby: Standby,
     unreported: Unreported,
     accounting: Accounting,
@@ -82,7 +85,7 @@ impl Node {
     /// a fixed overhead for each. A driver should stop reading from the NATS server well before
     /// this reaches [`ClientOptions::backlog`].
     pub fn client_backlog(&self) -> u64 {
-        self.service.pending.bytes()
+        self.service.pending.bytes() + self.service.gets.bytes()
     }
 
     /// The totals of the service to NATS clients.
@@ -145,13 +148,17 @@ impl Node {
             ClientEvent::Interest { subject, queue, present } => {
                 self.delivery_interest(&subject, queue, present);
             }
-            ClientEvent::Congested(congested) => self.delivery_congested(congested),
+            ClientEvent::Congested(congested) => {
+                self.delivery_congested(congested);
+                self.gets_congested(congested);
+            }
         }
     }
 
     fn set_connection(&mut self, max_payload: Option<u64>) {
         self.out.set_client_connection(max_payload);
         self.delivery_connection_changed();
+        self.gets_congested(false);
         self.schedule_hand_over();
     }
 

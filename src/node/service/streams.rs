@@ -225,16 +225,3 @@ impl Node {
         Ok(())
     }
 }
-
-// The reads of stored messages are not connected yet.
-impl Node {
-    fn handle_message_get(&mut self, _: GroupId, message: ClientMessage) {
-        self.refuse(&message.reply, ResponseType::MessageGet, ApiError::BAD_REQUEST);
-    }
-
-    pub(super) fn handle_direct_get(&mut self, id: GroupId, message: ClientMessage) {
-        self.handle_message_get(id, message);
-    }
-
-    pub(super) fn advance_gets(&mut self, _: GroupId) {}
-}

@@ -193,7 +193,9 @@ impl Stream {
             }
             id = fields.message_id.map_or(id, |id| header.slice_ref(id));
         }
-        let flight = self.check_capacity(staged, subject, (&new_header, &payload), expected)?;
+        let rollup = fields.rollup.is_some();
+        let parts = (&subject[..], &new_header[..], &payload[..]);
+        let flight = self.check_capacity(staged, parts, expected, rollup)?;
         Ok(Checked { stored, header: new_header, payload, id, flight, expected, sum })
     }
 
@@ -345,9 +347,9 @@ impl Stream {
     fn check_capacity(
         &self,
         staged: &Staged,
-        subject: &[u8],
-        (header, payload): (&[u8], &[u8]),
+        (subject, header, payload): (&[u8], &[u8], &[u8]),
         expected: Option<(u64, u64)>,
+        rollup: bool,
     ) -> Result<Flight, ApiError> {
         let Some(leadership) = &self.leadership else { return Err(ApiError::CLUSTER_NOT_LEADER) };
         // The limits that will be in effect when the message is applied.
@@ -366,13 +368,22 @@ impl Stream {
         let full = |why: &str| Err(ApiError::STREAM_STORE_FAILED.with(&[("err", &why)]));
         let messages = index.messages() + leadership.messages() + staged.messages + 1;
         let bytes = index.bytes() + leadership.bytes() + staged.bytes + flight.bytes;
-        if retention.messages.is_some_and(|max| messages > max) {
+        // As in nats-server, only a single replica counts the room that a subject's oldest message
+        // makes. With other messages of the subject in flight, that one may already be evicted.
+        let single = self.members.is_empty()
+            && staged.messages == 0
+            && leadership.messages_of(flight.subject) == 0;
+        let evicted = retention.evicted_by(index, subject).filter(|_| single);
+        if evicted.is_none() && retention.messages.is_some_and(|max| messages > max) {
             return full("maximum messages exceeded");
         }
-        if retention.bytes.is_some_and(|max| bytes > max) {
+        let grows = evicted.is_none_or(|evicted| evicted < flight.bytes);
+        if grows && retention.bytes.is_some_and(|max| bytes > max) {
             return full("maximum bytes exceeded");
         }
-        if let Some(max) = retention.per_subject.filter(|_| self.config.discard_new_per_subject) {
+        // A rollup removes the subject's other messages.
+        let per_subject = self.config.discard_new_per_subject && !rollup;
+        if let Some(max) = retention.per_subject.filter(|_| per_subject) {
             let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
             let in_flight = leadership.messages_of(flight.subject) + staged + 1;
             if index.messages_of(subject) + in_flight > max {
