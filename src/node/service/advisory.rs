@@ -41,7 +41,9 @@ impl Node {
         kind: String,
         mut fields: Value,
     ) {
-        let Some(object) = fields.as_object_mut().filter(|_| self.service.options.api) else {
+        // A user that was set up for the first release may have no permission to publish events.
+        let publishes = self.service.options.api && !self.takes_whole_api();
+        let Some(object) = fields.as_object_mut().filter(|_| publishes) else {
             return;
         };
         let digits = [(); 3].map(|()| self.random.inbox_token());
