@@ -32,59 +32,90 @@
 //!
 //! # Example
 //!
-//! A group with one member and an application state machine commits one entry.
+//! A node has a plain group with an application's state machine, and a stream. It is the only member of
+//! both, and keeps them on a [`MemoryDisk`](memory::MemoryDisk). `docs/embedding.md` continues from here.
 //!
 //! ```
-//! use std::collections::VecDeque;
-//!
-//! use jetwake::bytes::Bytes;
-//! use jetwake::event::Opened;
+//! use jetwake::command::Success;
+//! use jetwake::ids::Index;
+//! use jetwake::machine::{Adapter, Reply, RestoreError, StateMachine};
+//! use jetwake::memory::MemoryDisk;
+//! use jetwake::wire::StreamConfig;
 //! use jetwake::{
-//!     Answer, Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName, Limits, Node,
-//!     Request, RequestId, Time, Timers,
+//!     Command, Config, Event, GroupConfig, GroupId, GroupKind, GroupName, Limits, Node, Request,
+//!     RequestId, Time, Timers,
 //! };
 //!
-//! /// Handles events and performs commands until the node is idle.
-//! fn drive(node: &mut Node, now: &mut Time, mut events: VecDeque<Event>) -> Vec<Answer> {
-//!     let mut answers = Vec::new();
+//! /// Runs a node until it waits for a message, a request or its deadline. Returns the commands that
+//! /// remain for the driver: messages and subscriptions, responses to clients, and reports.
+//! fn drive<M: StateMachine>(
+//!     node: &mut Node,
+//!     now: Time,
+//!     disk: &mut MemoryDisk,
+//!     machines: &mut [Adapter<M>], // one for each plain group
+//! ) -> Vec<Command> {
+//!     let mut rest = Vec::new();
 //!     loop {
-//!         match (events.pop_front(), node.deadline()) {
-//!             (Some(event), _) => node.handle(*now, event),
-//!             (None, Some((when, _why))) => {
-//!                 *now = when; // a real driver sleeps until then, or until the next event
-//!                 node.handle(*now, Event::DeadlineReached);
-//!             }
-//!             (None, None) => return answers,
+//!         while let Some(event) = disk.poll().or_else(|| machines.iter_mut().find_map(Adapter::poll)) {
+//!             node.handle(now, event);
 //!         }
-//!         while let Some(command) = node.poll() {
-//!             match command {
-//!                 // A real driver writes and fsyncs first; many writes may share one fsync.
-//!                 Command::Write { id, .. } => events.push_back(Event::Written { through: id }),
-//!                 Command::Answer { answer, .. } => answers.push(answer),
-//!                 _ => {} // this example has no peers and keeps no state
-//!             }
+//!         let Some(command) = node.poll() else { return rest };
+//!         // Each performs its own commands, and hands back all others.
+//!         let mut command = disk.perform(command);
+//!         for machine in &mut *machines {
+//!             command = command.and_then(|command| machine.perform(command));
 //!         }
+//!         rest.extend(command);
 //!     }
 //! }
 //!
-//! let group = GroupConfig {
-//!     name: GroupName::new("LEDGER")?,
-//!     members: vec!["n1".into()],
-//!     kind: GroupKind::Plain,
-//! };
+//! /// The application's state: a text, to which each entry is appended.
+//! struct Text(Vec<u8>);
+//!
+//! impl StateMachine for Text {
+//!     type Output = usize;
+//!     fn apply(&mut self, _: Index, entry: &[u8]) -> usize {
+//!         self.0.extend(entry);
+//!         self.0.len()
+//!     }
+//!     fn snapshot(&self) -> Vec<u8> {
+//!         self.0.clone()
+//!     }
+//!     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
+//!         self.0 = snapshot.into();
+//!         Ok(())
+//!     }
+//! }
+//!
+//! let group = |name, kind| GroupConfig { name, members: vec!["n1".into()], kind };
+//! let orders = GroupKind::Stream(StreamConfig::new("ORDERS", ["orders.>".into()]));
+//! let groups =
+//!     vec![group(GroupName::new("TEXT")?, GroupKind::Plain), group(GroupName::new("S")?, orders)];
+//! let (text, stream) = (GroupId(0), GroupId(1)); // their positions in `groups`
 //! let (limits, timers) = (Limits::default(), Timers::default());
-//! let (name, domain, seed) = ("n1".into(), "".into(), 7);
-//! let mut node = Node::new(Config { name, domain, seed, limits, timers, groups: vec![group] })?;
-//! let (mut now, group) = (Time::ZERO, GroupId(0));
+//! let config = Config { name: "n1".into(), domain: "".into(), seed: 7, limits, timers, groups };
 //!
-//! let opened = Event::Opened { group, disk: Opened::default() };
-//! drive(&mut node, &mut now, VecDeque::from([opened]));
+//! let mut machines = [Adapter::new(text, Text(Vec::new()), &config.limits)];
+//! let mut disk = MemoryDisk::new();
+//! disk.start(&config); // queues `Event::Opened`, with `RecoveryStatus::Unknown` for a new disk
+//! let (mut node, mut now) = (Node::new(config)?, Time::ZERO);
+//! drive(&mut node, now, &mut disk, &mut machines);
+//! while ![text, stream].iter().all(|group| node.leadership(*group).unwrap().takes_proposals) {
+//!     // A real driver sleeps until then, or until a message or a request arrives.
+//!     (now, _) = node.deadline().expect("an election is due");
+//!     node.handle(now, Event::DeadlineReached);
+//!     drive(&mut node, now, &mut disk, &mut machines);
+//! }
 //!
-//! let (subject, header, payload) = (Bytes::new(), Bytes::new(), Bytes::from_static(b"paid 5"));
+//! node.handle(now, machines[0].propose(RequestId::new(1), "paid 5"));
+//! let (subject, header, payload) = ("orders.new".into(), "".into(), "two blue ones".into());
 //! let request = Request::Publish { subject, header, payload };
-//! let publish = Event::Request { id: RequestId::new(1), group, request };
-//! let answers = drive(&mut node, &mut now, VecDeque::from([publish]));
-//! assert_eq!(answers, [Answer::Json(Bytes::from_static(b"{\"index\":2}"))]);
+//! node.handle(now, Event::Submit { id: RequestId::new(2), group: stream, request });
+//! let rest = drive(&mut node, now, &mut disk, &mut machines);
+//!
+//! assert!(matches!(machines[0].poll_reply(), Some((_, Ok(Reply::Applied { output: 6, .. })))));
+//! let stored = |it| matches!(it, Command::Outcome { outcome: Ok(Success::Stored { .. }), .. });
+//! assert!(rest.into_iter().any(stored));
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -118,7 +149,8 @@
 //! |---|---|
 //! | configure a node | [`config`], [`limits`], [`options`] |
 //! | write a driver | [`node`], [`event`], [`command`], [`ids`], [`time`] |
-//! | replicate your own state machine | [`GroupKind::Plain`], [`event::StateMachineEvent`] |
+//! | replicate your own state machine | [`machine`], [`GroupKind::Plain`] |
+//! | keep groups in memory, or test power cuts | [`memory`] |
 //! | monitor groups and consumers | [`status`], [`consumer`], [`command::Report`] |
 //! | parse API requests, validate stream configurations | [`api`] |
 //! | encode and decode nats-server's formats | [`wire`] |

@@ -5,6 +5,7 @@ mod determinism;
 mod disk_corruption;
 mod divergence;
 mod jepsen;
+mod kit;
 mod membership;
 mod outcomes;
 mod raft;

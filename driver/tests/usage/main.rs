@@ -1,6 +1,7 @@
 //! The program and the library as their users meet them, with one node or none.
 
 mod client;
+mod conformance;
 mod decode;
 mod demo;
 #[path = "../ports/mod.rs"]

@@ -1,6 +1,8 @@
 //! A simulated cluster of real nodes: the same [`Node`](jetwake::node::Node) that a driver runs,
 //! with a network, disks and clocks that follow from one seed.
 //!
+//! * [`Simulation`] runs an application's own state machine, workload and invariants.
+//! * [`conformance::check`] tests an application's own disk against the contract of commands.
 //! * [`Cluster`] is for scenarios: a test kills, cuts, pauses and asks, lets time pass, and in the
 //!   end lets the cluster settle. Every rule of [`checkers`] is checked meanwhile.
 //! * [`lone::Lone`] is for situations of one node: a test plays its peers, its disk and the clock.
@@ -31,6 +33,7 @@ pub mod checkers;
 pub mod client;
 pub mod clock;
 pub mod cluster;
+pub mod conformance;
 pub mod coverage;
 pub mod deliveries;
 pub mod dice;
@@ -53,6 +56,7 @@ pub mod report;
 pub mod script;
 pub mod setup;
 pub mod shrink;
+pub mod simulation;
 pub mod steps;
 pub mod store;
 pub mod story;
@@ -65,3 +69,4 @@ pub use cluster::Cluster;
 pub use membership::Change;
 pub use network::Machine;
 pub use setup::Setup;
+pub use simulation::Simulation;

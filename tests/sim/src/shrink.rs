@@ -21,8 +21,8 @@ pub struct Shrunk {
     pub tries: usize,
 }
 
-struct Search {
-    seed: u64,
+struct Search<'a> {
+    attempt: &'a dyn Fn(&Options, Detail) -> Outcome,
     rule: &'static str,
     tries: usize,
     most: usize,
@@ -33,11 +33,20 @@ struct Search {
 
 /// Looks for a smaller run that breaks the rule that `outcome` broke, in at most so many tries.
 pub fn shrink(outcome: &Outcome, options: &Options, most: usize) -> Shrunk {
+    shrink_with(outcome, options, most, &|options, detail| attempt(outcome.seed, options, detail))
+}
+
+/// Like [`shrink`], for the runs of one seed that `attempt` plays.
+pub(crate) fn shrink_with(
+    outcome: &Outcome,
+    options: &Options,
+    most: usize,
+    attempt: &dyn Fn(&Options, Detail) -> Outcome,
+) -> Shrunk {
     let rule = outcome.violations.first().map_or("", |violation| violation.rule);
     let mut options = options.clone();
     options.machines = outcome.machines;
-    let mut search =
-        Search { seed: outcome.seed, rule, tries: 0, most, options, outcome: outcome.clone() };
+    let mut search = Search { attempt, rule, tries: 0, most, options, outcome: outcome.clone() };
     search.single_group();
     search.fewer_machines();
     search.shorter();
@@ -45,18 +54,18 @@ pub fn shrink(outcome: &Outcome, options: &Options, most: usize) -> Shrunk {
     search.shorter();
     // Once more, to tell of it.
     let detail = Detail::from_environment(Detail::Events);
-    let outcome = attempt(search.seed, &search.options, detail);
+    let outcome = attempt(&search.options, detail);
     Shrunk { options: search.options, outcome, tries: search.tries }
 }
 
-impl Search {
+impl Search<'_> {
     /// Takes these options if the rule is broken with them too.
     fn try_with(&mut self, options: Options) -> bool {
         if self.tries >= self.most {
             return false;
         }
         self.tries += 1;
-        let outcome = attempt(self.seed, &options, Detail::None);
+        let outcome = (self.attempt)(&options, Detail::None);
         let same = |violation: &Violation| violation.rule == self.rule;
         let found = outcome.violations.first().is_some_and(same);
         if found {

@@ -14,6 +14,7 @@ use crate::bounds;
 use crate::checkers::Violation;
 use crate::client::ClientPlan;
 use crate::cluster::Cluster;
+use crate::cluster::application::Replicas;
 use crate::coverage::Coverage;
 use crate::deliveries::DeliveryPlan;
 use crate::dice::{Dice, PerMillion};
@@ -127,6 +128,19 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 
 /// Runs a seed once, telling this much.
 pub fn attempt(seed: u64, options: &Options, detail: Detail) -> Outcome {
+    attempt_with(seed, options, detail, None)
+}
+
+/// Creates an application's state machines for nodes with these limits.
+type NewReplicas<'a> = &'a dyn Fn(&Limits) -> Box<dyn Replicas>;
+
+/// Like [`attempt`]. An application replaces the simulator's own state machine and clients.
+pub(crate) fn attempt_with(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    application: Option<NewReplicas<'_>>,
+) -> Outcome {
     let options = &Options { groups: options.groups.of_seed(seed), ..options.clone() };
     let mut dice = Dice::new(seed);
     let mut setup = draw_setup(options, &mut dice);
@@ -147,10 +161,14 @@ pub fn attempt(seed: u64, options: &Options, detail: Detail) -> Outcome {
     }
     let machines = setup.machines;
     let mut cluster = Cluster::new(dice.bits(), setup);
-    add_clients(&mut cluster, !plan.falsifies(), &mut dice, &mut apart, &mut of_bounds);
-    let mut of_reads = Dice::new(seed ^ READS);
-    if of_reads.chance(WITH_READS) {
-        cluster.add_reader(of_reads);
+    if let Some(new_replicas) = application {
+        cluster.add_application(new_replicas(&cluster.setup().limits), dice);
+    } else {
+        add_clients(&mut cluster, !plan.falsifies(), &mut dice, &mut apart, &mut of_bounds);
+        let mut of_reads = Dice::new(seed ^ READS);
+        if of_reads.chance(WITH_READS) {
+            cluster.add_reader(of_reads);
+        }
     }
     let mut strikes = Vec::new();
     let played = AssertUnwindSafe(|| play(&mut cluster, &mut plan, options, &mut strikes));
@@ -187,6 +205,7 @@ fn play(cluster: &mut Cluster, plan: &mut FaultPlan, options: &Options, strikes:
     }
     if cluster.advance(Time::ZERO + options.time) {
         cluster.settle();
+        cluster.settle_application();
     }
 }
 

@@ -44,7 +44,9 @@ impl Cluster {
     pub fn begin_checkpoint(&mut self, machine: Machine, group: GroupId, force: bool) {
         if self.is_up(machine) {
             self.coverage.count("checkpoints asked for");
-            self.say(machine, group, CheckpointStep::Begin { force });
+            if !self.snapshot_application(machine) {
+                self.say(machine, group, CheckpointStep::Begin { force });
+            }
         }
     }
 

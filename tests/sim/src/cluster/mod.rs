@@ -4,6 +4,7 @@
 //! What is drawn is drawn from one seed, and everything happens in one order: two clusters with
 //! the same seed and the same calls do the same, byte for byte.
 
+pub(crate) mod application;
 mod assigned;
 mod bounded;
 mod checkpoint;
@@ -93,6 +94,7 @@ pub struct Cluster {
     answers: BTreeMap<RequestId, Answer>,
     requested: u64,
     reader: reader::Reader,
+    application: Option<Box<application::Application>>,
     ledger: Ledger,
     inboxes: Inboxes,
     checkers: Checkers,
@@ -123,6 +125,7 @@ enum Due {
     Restart(Machine),
     Relief(Relief),
     ReaderActs,
+    ApplicationActs,
     ClientActs(usize),
     ClientHears(usize, RequestId, Told),
     ClientGivesUp(usize, RequestId),
@@ -198,6 +201,7 @@ impl Cluster {
             answers: BTreeMap::new(),
             requested: 0,
             reader: reader::Reader::default(),
+            application: None,
             ledger,
             inboxes,
             checkers: Checkers::new(&setup.limits),
@@ -362,6 +366,7 @@ impl Cluster {
             }
             Due::Relief(relief) => self.relieve(relief),
             Due::ReaderActs => self.reader_acts(),
+            Due::ApplicationActs => self.application_acts(),
             Due::ClientActs(client) => self.client_acts(client),
             Due::ClientHears(client, id, told) => self.client_hears(client, id, told),
             Due::ClientGivesUp(client, id) => self.client_gives_up(client, id),

@@ -21,6 +21,7 @@ pub(super) const CONTRACT: &str = "the contract of commands";
 
 impl Cluster {
     pub(super) fn perform(&mut self, machine: Machine, command: Command) {
+        let Some(command) = self.offer_to_application(machine, command) else { return };
         let now = self.now;
         match command {
             Command::Send { to, subject, reply, payload } => {
@@ -254,7 +255,12 @@ impl Cluster {
     }
 
     /// What a process applies is committed, in its term at the latest.
-    fn applies(&mut self, machine: Machine, group: GroupId, through: jetwake::ids::Index) {
+    pub(super) fn applies(
+        &mut self,
+        machine: Machine,
+        group: GroupId,
+        through: jetwake::ids::Index,
+    ) {
         let role = self.processes[machine.0].roles.get(&group);
         let term = role.map_or(jetwake::ids::Term::MAX, |(_, term, _)| *term);
         if let Some(log) = self.disks[machine.0].log(group) {

@@ -1,0 +1,51 @@
+//! The real disk passes the conformance suite for storage.
+
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use jetwake::command::Command;
+use jetwake::event::{Event, Opened};
+use jetwake::ids::GroupName;
+use jetwake_driver::disk::Disk;
+use jetwake_sim::conformance::{DiskUnderTest, check};
+use tempfile::TempDir;
+
+/// A data directory, and the disk that has it open.
+struct Directory {
+    running: Option<(Disk, Receiver<Event>)>,
+    dir: TempDir,
+}
+
+impl DiskUnderTest for Directory {
+    fn start(&mut self, groups: &[GroupName]) -> Vec<Opened> {
+        let (sender, events) = channel();
+        let report = move |event| drop(sender.send(event));
+        let (disk, opened) = Disk::open(self.dir.path(), groups, report).unwrap();
+        self.running = Some((disk, events));
+        opened
+    }
+
+    fn submit(&mut self, command: Command) {
+        assert_eq!(self.running.as_ref().unwrap().0.perform(command), None);
+    }
+
+    fn next_event(&mut self) -> Option<Event> {
+        self.running.as_ref()?.1.recv_timeout(Duration::from_secs(60)).ok()
+    }
+
+    fn stop(&mut self) {
+        self.running = None;
+    }
+
+    /// A real file system cannot be made to lose unsynced data from here.
+    fn cut_power(&mut self, _seed: u64) {
+        self.stop();
+    }
+}
+
+/// `JETWAKE_CONFORMANCE_SEEDS` sets the number of seeds.
+#[test]
+fn the_real_disk_conforms() {
+    let seeds = std::env::var("JETWAKE_CONFORMANCE_SEEDS").map_or(3, |it| it.parse().unwrap());
+    check(0..seeds, || Directory { running: None, dir: tempfile::tempdir().unwrap() }).unwrap();
+}

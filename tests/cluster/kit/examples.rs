@@ -1,0 +1,62 @@
+//! The examples run and stay short, and the embedding guide lists every command.
+
+#[path = "../../sim/examples/simulated_kv.rs"]
+mod simulated_kv;
+#[path = "../../../examples/threads.rs"]
+mod threads;
+#[path = "../../../examples/three_nodes.rs"]
+mod three_nodes;
+
+#[test]
+fn three_nodes_in_memory_agree() {
+    three_nodes::main();
+}
+
+#[test]
+fn a_driver_on_threads_survives_a_restart_of_the_leader() {
+    threads::main();
+}
+
+#[test]
+fn the_simulator_finds_the_planted_bug() {
+    simulated_kv::main();
+}
+
+#[test]
+fn the_examples_keep_their_line_limits() {
+    for (name, source, limit) in [
+        ("three_nodes", include_str!("../../../examples/three_nodes.rs"), 80),
+        ("threads", include_str!("../../../examples/threads.rs"), 200),
+        ("simulated_kv", include_str!("../../sim/examples/simulated_kv.rs"), 60),
+    ] {
+        let lines = source.lines().count();
+        assert!(lines <= limit, "{name} has {lines} lines, expected at most {limit}");
+    }
+}
+
+/// The names of an enum's variants, from source in rustfmt's format.
+fn variants<'a>(source: &'a str, name: &str) -> Vec<&'a str> {
+    let (_, rest) = source.split_once(&format!("pub enum {name} {{\n")).expect("the enum is there");
+    let lines = rest.lines().take_while(|line| *line != "}");
+    let names = lines.filter_map(|line| line.strip_prefix("    ")?.split([' ', '(', ',']).next());
+    names.filter(|name| name.starts_with(char::is_uppercase)).collect()
+}
+
+#[test]
+fn the_embedding_guide_has_a_row_for_every_command_and_change() {
+    let guide = include_str!("../../../docs/embedding.md");
+    let changes = include_str!("../../../src/command/change.rs");
+    let commands = include_str!("../../../src/command.rs");
+    for (source, name) in [(commands, "Command"), (changes, "LogChange"), (changes, "StoreChange")]
+    {
+        let (_, table) = guide.split_once(&format!("\n| `{name}` |")).expect("it has the table");
+        let rows = table.lines().skip(2).take_while(|line| line.starts_with('|'));
+        let cells = rows.filter_map(|row| row.split('|').nth(1));
+        let mut listed: Vec<_> =
+            cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
+        let mut declared = variants(source, name);
+        listed.sort_unstable();
+        declared.sort_unstable();
+        assert_eq!(listed, declared, "the table of {name} in docs/embedding.md");
+    }
+}
