@@ -32,6 +32,9 @@ pub enum ClientEvent {
     /// The bytes that wait to be written to the connection passed a high mark, or fell below a low
     /// one. Deliveries to consumers pause in between. A new connection is not congested.
     Congested(bool),
+    /// The node is about to stop. It tells the waiting clients of consumers that have no other
+    /// replica.
+    Stopping,
 }
 
 /// A NATS message, with its bytes as they are on the wire.

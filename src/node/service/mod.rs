@@ -27,6 +27,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use self::account::Accounting;
+pub(super) use self::api::check_api_level;
 use self::changes::Unreported;
 use self::get::Gets;
 use self::pending::PendingRequests;
@@ -148,6 +149,7 @@ impl Node {
             ClientEvent::Interest { subject, queue, present } => {
                 self.delivery_interest(&subject, queue, present);
             }
+            ClientEvent::Stopping => self.delivery_stopping(),
             ClientEvent::Congested(congested) => {
                 self.delivery_congested(congested);
                 self.gets_congested(congested);
