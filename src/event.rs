@@ -224,6 +224,9 @@ pub enum Event {
     /// * a new server can be added while a minority of the members is down;
     /// * a server becomes a member of a stream only once it has all messages;
     /// * `num_replicas` is the number of members, and a server that is not a member refuses reads.
+    ///
+    /// If this is the meta group, the rule on new members also applies to the streams that it
+    /// assigns, and a new group elects its first leader without waiting for a timeout.
     SelfManaged {
         /// The group.
         group: GroupId,

@@ -104,8 +104,7 @@ pub struct Node {
     pace: Pace,
     batches: OpenBatches,
     usage: Usage,
-    /// Indexed by [`GroupId`]; `None` for a closed group.
-    groups: Vec<Option<Box<Group>>>,
+    groups: groups::Slots,
     /// The number of groups ever opened, which is the id of the next one.
     groups_opened: u64,
     names: BTreeMap<GroupName, GroupId>,
@@ -155,7 +154,7 @@ impl Node {
             pace: Pace::default(),
             batches: OpenBatches::default(),
             usage: Usage::default(),
-            groups: Vec::new(),
+            groups: groups::Slots::default(),
             groups_opened: 0,
             names: BTreeMap::new(),
             peers: names_of_peers(&config),
@@ -197,7 +196,7 @@ impl Node {
             StateMachine::Meta(meta) => meta.name_servers(self.peers.clone()),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
         }
-        self.groups.push(Some(Box::new(group)));
+        self.groups.insert(group);
         self.groups_opened += 1;
     }
 

@@ -355,6 +355,10 @@ impl Node {
         let topic = Some(topic);
         let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
         self.add_group(group, new);
+        let meta = self.meta.and_then(|meta| self.group_at(meta));
+        if meta.is_some_and(|meta| meta.raft.is_self_managed()) {
+            self.with(group, |group, _| group.raft.set_assigned());
+        }
         Ok(Running { group, name })
     }
 
@@ -364,9 +368,7 @@ impl Node {
     }
 
     pub(super) fn close_group(&mut self, id: GroupId) {
-        let Some(mut group) = self.groups.get_mut(id.0 as usize).and_then(Option::take) else {
-            return;
-        };
+        let Some(mut group) = self.groups.remove(id) else { return };
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());

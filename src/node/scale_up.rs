@@ -4,8 +4,9 @@
 //! the log, and not the messages that a snapshot covers, all acknowledged messages would depend on
 //! how long it takes to fetch them.
 //!
-//! A self-managed stream applies the rule to every new member. A jetwake node is admitted only on
-//! proof; a nats-server cannot give one, and is admitted once it has stopped requesting messages.
+//! A stream that is self-managed, or that a self-managed meta group assigned, applies the rule to
+//! every new member. A jetwake node is admitted only on proof; a nats-server cannot give one, and is
+//! admitted once it has stopped requesting messages.
 //!
 //! nats-server counts a peer as soon as it has the log.
 

@@ -34,8 +34,8 @@ use crate::transport::{
     Connection, ConnectionError, Dialed, FrameReader, Lane, NotTaken, Outbox, dial,
 };
 
-/// The name that addresses the meta group in place of a stream's. `STREAM.CONSUMER` addresses a
-/// consumer's group.
+/// The name that addresses the meta group in place of a stream's. Its leader takes
+/// [`Request::Api`]. `STREAM.CONSUMER` addresses a consumer's group.
 pub const META_GROUP: &str = ".meta";
 /// The name whose info lists the addresses of a node's peers.
 #[doc(hidden)]

@@ -12,7 +12,7 @@ use jetwake::ids::PeerId;
 use crate::rig::{Cluster, NAMES, eventually, jetwake};
 
 impl Cluster {
-    fn http_address(&self, node: usize) -> String {
+    pub(crate) fn http_address(&self, node: usize) -> String {
         format!("127.0.0.1:{}", self.ports.port(8 + node))
     }
 
@@ -32,7 +32,7 @@ impl Cluster {
         (head[9..12].parse().unwrap(), body.to_owned())
     }
 
-    fn scrape(&self, node: usize) -> Metrics {
+    pub(crate) fn scrape(&self, node: usize) -> Metrics {
         let answered = || Some(self.http_get(node, "/metrics")).filter(|(code, _)| *code == 200);
         Metrics(eventually("metrics", answered).1)
     }
@@ -50,11 +50,11 @@ impl Cluster {
     }
 }
 
-struct Metrics(String);
+pub(crate) struct Metrics(pub(crate) String);
 
 impl Metrics {
     /// The value of a series, given without `jetwake_` and with `'` for `"`.
-    fn get(&self, series: &str) -> f64 {
+    pub(crate) fn get(&self, series: &str) -> f64 {
         let prefix = format!("jetwake_{} ", series.replace('\'', "\""));
         let value = self.0.lines().find_map(|line| line.strip_prefix(&prefix));
         value.unwrap_or_else(|| panic!("no {series} in {}", self.0)).parse().unwrap()
@@ -70,7 +70,8 @@ impl Metrics {
                 _ => (name.to_owned(), name.to_owned()),
             };
             let is_series = |line: &&str| line.split(['{', ' ']).next() == Some(&series);
-            let line = self.0.lines().find(is_series).unwrap_or_else(|| panic!("no {series}"));
+            // A node without a NATS connection declares `nats_connected`, but has no value for it.
+            let line = self.0.lines().find(is_series).unwrap_or_default();
             let labels = line.split(['{', ',']).filter_map(|label| label.split_once('='));
             let labels: Vec<_> = labels.map(|(label, _)| format!(" `{label}`")).collect();
             format!("| `{name}` | {kind} |{} ", labels.join(","))

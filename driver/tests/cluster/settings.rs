@@ -107,6 +107,42 @@ fn invalid_options_are_refused_by_name() {
     }
 }
 
+#[test]
+#[cfg(feature = "nats")]
+fn jetstream_and_the_leaf_have_short_and_long_forms() {
+    let read = |text: &str| {
+        let (dir, path) = write(&format!("{SERVER}{text}"));
+        ServerConfig::read(&path).map(|config| (dir, config)).map_err(|error| error.to_string())
+    };
+    let (_, short) = read("jetstream = true\nnats_leaf = 'nats://a'").expect("no stream is needed");
+    assert_eq!(short.jetstream, Some(Default::default()));
+    assert_eq!(short.nats_leaf.expect("a leaf").servers, ["nats://a"]);
+    let sections = "[jetstream]\ntags = 'az:1'\nmax_file_store = '2GB'\n\
+                    [nats_leaf]\nservers = ['nats://a', 'tls://b']\nnkey = 'seed'\ndomain = 'hub'";
+    let (dir, long) = read(sections).expect("valid");
+    let (jetstream, leaf) = (long.jetstream.expect("a section"), long.nats_leaf.expect("a section"));
+    assert_eq!((jetstream.tags, jetstream.max_file_store), (vec!["az:1".into()], Some(2 << 30)));
+    assert_eq!((leaf.servers.len(), leaf.nkey), (2, Some(dir.path().join("seed"))));
+    for (text, expected) in [
+        ("jetstream = false", "stream: missing, expected at least one stream, or jetstream"),
+        ("jetstream = 1", "line 5, column 13: jetstream: expected true, false or a section"),
+        ("[jetstream]\ntag = 'a'", "unknown field `tag`"),
+        ("[jetstream]\ntags = [\"\\u001b\"]", "jetstream.tags: found \"\\u{1b}\", expected no control"),
+        ("[jetstream]\nmax_file_store = -1", "found -1, expected 0 or more"),
+        ("[jetstream]\nservers = 'n1, n9'", "jetstream.servers: \"n9\" is not among the peers"),
+        ("[jetstream]\njoins = true", "jetstream.joins: found no peers"),
+        ("[jetstream]\njoins = true\nservers = 'n1'", "jetstream.joins: this server is already"),
+        ("peers.n2 = 'a:1'\n[jetstream]\nservers = 'n2'", "jetstream.joins: expected true"),
+        ("jetstream = true\ntransport = 'nats'\nnats.servers = 'a'", "nats.prefix: missing"),
+        ("jetstream = true\nnats_leaf = []", "nats_leaf.servers: missing"),
+        ("nats_leaf = 'a'\nnats_clients.servers = 'b'", "nats_leaf: cannot be combined"),
+        ("nats_leaf = 'a'\n[[stream]]\nname = 'A'\nsubjects = ['>']", "overlaps the reserved"),
+    ] {
+        let error = read(text).expect_err(text);
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
 /// Nodes of different versions compare the configuration, so nothing may be added or normalized.
 #[test]
 fn a_file_of_the_first_release_yields_the_same_stream() {
@@ -443,7 +479,8 @@ fn the_manual_has_every_key() {
     };
     let sections = [
         #[cfg(feature = "nats")]
-        ("Server", listed("").into_iter().chain(["http".to_owned()]).collect()),
+        ("Server", listed("").into_iter().chain(["http", "jetstream", "nats_leaf"].map(str::to_owned)).collect()),
+        ("JetStream", listed("[jetstream]")),
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),
         ("TLS", listed("[tls]")),
@@ -464,7 +501,7 @@ fn the_manual_has_every_flag() {
     let flags = help.lines().filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
     // The flags for logging belong to every command.
     let flags = flags.filter(|flag| !flag.starts_with("log")).map(|flag| format!("--{flag}"));
-    let rows = ["Server", "TLS", "NATS"].into_iter().flat_map(table);
+    let rows = ["Server", "JetStream", "TLS", "NATS"].into_iter().flat_map(table);
     let documented: BTreeSet<_> = rows.filter_map(|row| code(row[1])).map(str::to_owned).collect();
     assert_eq!(documented, flags.collect());
 }

@@ -155,3 +155,12 @@ impl AccessArguments {
         Ok((nodes, Access { name, cluster, security }))
     }
 }
+
+/// Adds the peers of the first node that answers. A meta group may have placed a stream on any.
+pub(super) async fn add_peers(nodes: &mut Vec<NodeAddress>, access: &Access) {
+    for node in nodes.clone() {
+        if let Ok(mut client) = crate::client::Client::connect(&node, access).await {
+            return client.add_peers(nodes).await;
+        }
+    }
+}

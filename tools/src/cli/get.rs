@@ -16,7 +16,7 @@ use tokio::net::unix::pipe;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::access::AccessArguments;
+use super::access::{AccessArguments, add_peers};
 use super::print::{Format, Printer};
 use super::{Failure, block_on, print_stderr};
 
@@ -171,12 +171,20 @@ struct Reader {
 impl Reader {
     /// Reads from the nodes in turn, until it is done or all of them have failed in a row.
     async fn run(&mut self, nodes: &[NodeAddress]) -> Result<(), Failure> {
-        for node in nodes.iter().cycle() {
-            match self.read_from(node, nodes.len() > 1).await {
+        let (named, mut nodes) = (nodes.len(), nodes.to_vec());
+        let mut place = 0;
+        loop {
+            match self.read_from(&nodes[place], nodes.len() > 1).await {
                 Ok(()) => break,
                 Err(Interruption::Fatal(failure)) => return Err(failure),
                 Err(Interruption::Node(failure)) => self.warnings.push(failure),
             }
+            let has_no_stream = |failure: &NodeFailure| failure.kind == FailureKind::NoStream;
+            if nodes.len() == named && self.warnings.len() == named && self.warnings.iter().any(has_no_stream) {
+                add_peers(&mut nodes, &self.access).await;
+                place = if nodes.len() > named { named - 1 } else { place };
+            }
+            place = (place + 1) % nodes.len();
             if self.warnings.len() < nodes.len() {
                 continue;
             }

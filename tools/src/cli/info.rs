@@ -4,11 +4,13 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::time::Duration;
 
-use crate::client::{Access, Client, ClientError, NodeAddress};
+use crate::client::{Access, Client, ClientError, META_GROUP, NodeAddress};
 use crate::decode::JsonEscaper;
 use crate::text::printable;
 use anyhow::anyhow;
 use clap::Args;
+use jetwake::command::Answer;
+use jetwake::event::Request;
 use jetwake::wire::ApiError;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
@@ -27,11 +29,17 @@ const APPLY_WAIT: Duration = Duration::from_millis(50);
 /// Prints one line for each node and stream: the leader as the node knows it, the number of
 /// members, the contents of the node's replica, and its health. Disk damage, repair progress and
 /// settings that differ between nodes follow below that line. Fails if a node does not answer, or
-/// does not keep the named stream.
+/// does not know the named stream. For a stream that a client created, a node without a replica
+/// names the servers that have one.
 #[derive(Args)]
 pub(super) struct InfoArguments {
-    /// The stream. Without it, all streams of the given nodes are listed.
+    /// The stream, a consumer as STREAM.CONSUMER, or .meta for the meta group. Without it, the meta
+    /// group and all streams of the given nodes are listed.
     stream: Option<String>,
+
+    /// Also list all consumers.
+    #[arg(long, conflicts_with = "stream")]
+    consumers: bool,
 
     /// Print each node's full response, one JSON object per line.
     #[arg(long)]
@@ -55,26 +63,28 @@ struct Node<'a> {
 struct Replica {
     stream: String,
     server: String,
-    /// None if the node does not keep the stream.
+    /// None if the node does not know the stream. An error if it knows the stream's assignment, but
+    /// has no replica.
     info: Option<Value>,
 }
 
 pub(super) fn run(arguments: InfoArguments) -> Result<(), Failure> {
-    let InfoArguments { stream, json, check, access } = arguments;
+    let InfoArguments { stream, consumers, json, check, access } = arguments;
     let (addresses, access) = access.load()?;
     let named = stream.as_deref();
     if named == Some("") {
         return Err(Failure::Usage("the stream's name is empty".into()));
     }
-    let (replicas, failed) = block_on(query_nodes(&addresses, &access, named, check))?;
+    let (replicas, failed) = block_on(query_nodes(&addresses, &access, named, consumers, check))?;
     let out = &mut std::io::stdout();
     let printed = match json {
         true => print_json(out, &replicas),
         false => print_table(out, &replicas, named.is_none()),
     };
     let mut unhealthy = 0;
-    for replica in replicas.iter().filter(|_| check) {
-        if let Some(problem) = replica.problem(&replicas) {
+    let streams = replicas.chunk_by(|one, other| one.stream == other.stream).filter(|_| check);
+    for (replica, all) in streams.flat_map(|all| all.iter().map(move |replica| (replica, all))) {
+        if let Some(problem) = replica.problem(all) {
             unhealthy += 1;
             print_stderr(&printable(&format!(
                 "{} on {}: {problem}",
@@ -101,6 +111,7 @@ async fn query_nodes(
     addresses: &[NodeAddress],
     access: &Access,
     named: Option<&str>,
+    consumers: bool,
     check: bool,
 ) -> Result<(Vec<Replica>, usize), Failure> {
     let mut failed = 0;
@@ -115,7 +126,7 @@ async fn query_nodes(
             let client = with_timeout(address, Client::connect(address, access)).await?;
             let mut node = Node { address, client };
             if named.is_none()
-                && let Some(listed) = node.streams().await?
+                && let Some(listed) = node.streams(consumers).await?
             {
                 streams.get_or_insert_default().extend(listed);
             }
@@ -168,17 +179,19 @@ async fn with_timeout<T>(
 }
 
 impl Node<'_> {
-    /// Returns the node's info on a stream, or `None` if it does not keep the stream.
+    /// Returns the node's info on a stream, as [`Replica::info`] holds it.
     async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
-        let request = async {
-            match self.client.info(stream).await {
-                Err(ClientError::Refused(error)) if error.is(&ApiError::STREAM_NOT_FOUND) => {
-                    Ok(None)
-                }
-                answer => answer.map(Some),
+        let answer = with_timeout(self.address, self.client.request(stream, &Request::Info)).await?;
+        let unexpected = || anyhow!("node {}: expected an answer in JSON", self.address);
+        let Answer::Json(json) = answer else { return Err(unexpected()) };
+        let info: Value = serde_json::from_slice(&json).map_err(|_| unexpected())?;
+        match crate::client::refusal(&json) {
+            None => Ok(Some(info)),
+            Some(error) if error.is(&ApiError::STREAM_NOT_FOUND) => {
+                Ok(info["jetwake"].is_object().then_some(info))
             }
-        };
-        with_timeout(self.address, request).await
+            Some(error) => Err(anyhow!("node {}: {error}", self.address)),
+        }
     }
 
     /// Like [`Self::info`], but a replica counts as healthy if it only has committed records left
@@ -203,16 +216,26 @@ impl Node<'_> {
         Ok(Some(info))
     }
 
-    /// Returns the streams that the node keeps, or `None` if its version cannot list them.
-    async fn streams(&mut self) -> anyhow::Result<Option<Vec<String>>> {
+    /// Returns the streams that the node knows, with the meta group and optionally the consumers, or
+    /// `None` if its version cannot list them.
+    async fn streams(&mut self, consumers: bool) -> anyhow::Result<Option<Vec<String>>> {
         let address = self.address;
         let Some(listed) = self.info("").await? else {
             print_stderr(&format!("warning: node {address} is too old to list its streams"));
             return Ok(None);
         };
         let names = serde_json::from_value(listed["streams"].clone());
-        names.map(Some).map_err(|_| anyhow!("node {address}: expected a list of streams"))
+        let mut names: Vec<String> =
+            names.map_err(|_| anyhow!("node {address}: expected a list of streams"))?;
+        names.extend((listed["meta"] == true).then(|| META_GROUP.into()));
+        names.extend(texts(&listed["consumers"]).filter(|_| consumers).map(str::to_owned));
+        Ok(Some(names))
     }
+}
+
+/// The reason why a node that knows a stream's assignment has no replica; `None` if it has one.
+fn no_replica(info: &Value) -> Option<&str> {
+    info["error"]["description"].as_str()
 }
 
 fn health(info: &Value) -> &str {
@@ -233,6 +256,10 @@ impl Replica {
                 .any(|info| texts(&info["members"]).any(|member| member == self.server));
             return is_member.then_some("the node is a member, but does not keep the stream");
         };
+        if let Some(why) = no_replica(info) {
+            let is_assigned = texts(&info["jetwake"]["members"]).any(|name| name == self.server);
+            return is_assigned.then_some(why);
+        }
         let healthy = info["jetwake"]["healthy"] == true && info["jetwake"]["removed"] != true;
         (!healthy).then(|| health(info))
     }
@@ -244,7 +271,7 @@ fn texts(array: &Value) -> impl Iterator<Item = &str> {
 
 fn print_json(out: &mut impl Write, replicas: &[Replica]) -> std::io::Result<()> {
     for Replica { server, info, .. } in replicas {
-        let Some(mut info) = info.clone() else { continue };
+        let Some(mut info) = info.clone().filter(|info| no_replica(info).is_none()) else { continue };
         if let Some(own) = info.get_mut("jetwake").and_then(Value::as_object_mut) {
             own.insert("node".into(), server.as_str().into());
         }
@@ -265,8 +292,9 @@ fn print_table(out: &mut impl Write, replicas: &[Replica], all: bool) -> std::io
     let titles = ["members", "messages", "bytes", "first", "last", "deleted"];
     line("stream", "node", &columns("leader", titles, "health"))?;
     for Replica { stream, server, info } in replicas {
-        let Some(info) = info else {
-            line(stream, server, &columns("-", ["-"; 6], "does not keep this stream"))?;
+        let Some(info) = info.as_ref().filter(|info| no_replica(info).is_none()) else {
+            let why = info.as_ref().and_then(no_replica).unwrap_or("does not keep this stream");
+            line(stream, server, &columns("-", ["-"; 6], why))?;
             continue;
         };
         let numbers = [
@@ -277,10 +305,18 @@ fn print_table(out: &mut impl Write, replicas: &[Replica], all: bool) -> std::io
             "/state/last_seq",
             "/state/num_deleted",
         ];
-        let numbers =
-            numbers.map(|at| info.pointer(at).and_then(Value::as_u64).unwrap_or_default());
+        let mut numbers = numbers
+            .map(|at| info.pointer(at).and_then(Value::as_u64).unwrap_or_default().to_string());
+        if info["state"].is_null() {
+            numbers[1..].fill("-".into());
+        }
         let leader = info["cluster"]["leader"].as_str().filter(|name| !name.is_empty());
         line(stream, server, &columns(leader.unwrap_or("-"), numbers, health(info)))?;
+        if let Some(pending) = info["num_ack_pending"].as_u64() {
+            let [delivered, floor] = ["delivered", "ack_floor"].map(|at| &info[at]["stream_seq"]);
+            let state = format!("delivered to {delivered}, acknowledged to {floor}, {pending} unacknowledged");
+            line(stream, server, &state)?;
+        }
         for remark in remarks(&info["jetwake"]) {
             line(stream, server, &remark)?;
         }

@@ -1,9 +1,9 @@
-//! `jetwake peer`: adds a server to the members of a stream, or removes one.
+//! `jetwake peer`: adds a server to the members of a stream or of the meta group, or removes one.
 
 use std::io::Write;
 use std::time::Duration;
 
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, META_GROUP};
 use crate::text::printable;
 use clap::{Args, Subcommand};
 use jetwake::ids::PeerId;
@@ -11,13 +11,13 @@ use jetwake::raft::Change;
 use jetwake::wire::ApiError;
 use tokio::time::timeout;
 
-use super::access::AccessArguments;
+use super::access::{AccessArguments, add_peers};
 use super::{Failure, block_on, print_stderr};
 
 /// Time limit for a membership change. A new server must first receive all of the stream's data.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Add or remove a member of a stream, one server at a time.
+/// Add or remove a member of a stream or of the meta group, one server at a time.
 #[derive(Args)]
 pub(super) struct PeerArguments {
     #[command(subcommand)]
@@ -26,17 +26,19 @@ pub(super) struct PeerArguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Add a server to a stream.
+    /// Add a server to a stream, or to the meta group.
     #[command(long_about = ADD_HELP)]
     Add(ServerArguments),
-    /// Remove a server from a stream, whether it is running or not.
+    /// Remove a server from a stream or from the meta group, whether it is running or not.
     ///
     /// The leader refuses if a quorum of the remaining members is not reachable. Afterwards you can
-    /// delete the server from the settings of the other nodes, and send them SIGHUP.
+    /// delete the server from the settings of the other nodes, and send them SIGHUP. The meta group
+    /// moves the replicas of a server that has left it to other servers.
     Remove(ServerArguments),
 }
 
-const ADD_HELP: &str = r#"Add a server to a stream. The other nodes do not restart.
+const ADD_HELP: &str = r#"Add a server to a stream of the settings files, or to the meta group. The other nodes do
+not restart.
 
 To add n4 to the stream ORDERS, whose members are n1, n2 and n3:
   1. Create its certificate: jetwake certify --dir certs n4
@@ -47,12 +49,21 @@ To add n4 to the stream ORDERS, whose members are n1, n2 and n3:
   4. Run: jetwake peer add ORDERS n4
 
 The leader sends n4 the log and all messages, and then makes it a member. The command returns when
-that change is committed. If n4 stops making progress, it fails and the members stay as they are."#;
+that change is committed. If n4 stops making progress, it fails and the members stay as they are.
+
+To add n4 to the meta group, so that it can hold streams that clients create, start it in step 3 with
+--jetstream --joins, and run: jetwake peer add --meta n4"#;
 
 #[derive(Args)]
+#[command(allow_missing_positional = true)]
 struct ServerArguments {
+    /// Change the members of the meta group instead of a stream's.
+    #[arg(long, conflicts_with = "stream")]
+    meta: bool,
+
     /// The stream.
-    stream: String,
+    #[arg(required_unless_present = "meta")]
+    stream: Option<String>,
 
     /// The server's name.
     server: String,
@@ -66,11 +77,15 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
         Action::Add(server) => (server, "added"),
         Action::Remove(server) => (server, "removed"),
     };
-    let ServerArguments { stream, server, access } = server;
+    let ServerArguments { meta, stream, server, access } = server;
+    let stream = stream.unwrap_or_else(|| META_GROUP.into());
     let peer = PeerId::from_name(&server);
     let change = if done == "added" { Change::Add(peer) } else { Change::Remove(peer) };
-    let (nodes, access) = access.load()?;
+    let (mut nodes, access) = access.load()?;
     block_on(async {
+        if meta {
+            add_peers(&mut nodes, &access).await;
+        }
         let mut refused = false;
         let mut names: Vec<String> = nodes.iter().filter_map(|node| node.name.clone()).collect();
         names.push(server.clone());
@@ -107,6 +122,7 @@ pub(super) fn run(arguments: PeerArguments) -> Result<(), Failure> {
         }
         Err(match refused {
             true => anyhow::anyhow!("{server} was not {done}"),
+            false if meta => anyhow::anyhow!("none of these nodes leads the meta group"),
             false => anyhow::anyhow!("none of these nodes is the leader of {stream}"),
         }
         .into())

@@ -235,6 +235,14 @@ enum BorrowedRequest<'a> {
     Observe {
         observer: bool,
     },
+    Api {
+        #[serde(borrow, with = "serde_bytes")]
+        client: &'a [u8],
+        #[serde(borrow, with = "serde_bytes")]
+        subject: &'a [u8],
+        #[serde(borrow, with = "serde_bytes")]
+        payload: &'a [u8],
+    },
 }
 
 impl<'a> BorrowedRequest<'a> {
@@ -258,6 +266,11 @@ impl<'a> BorrowedRequest<'a> {
             Self::Forward { payload } => Request::Forward { payload: values.share(payload) },
             Self::Campaign => Request::Campaign,
             Self::Observe { observer } => Request::Observe { observer },
+            Self::Api { client, subject, payload } => Request::Api {
+                client: values.share(client),
+                subject: values.share(subject),
+                payload: values.share(payload),
+            },
         }
     }
 }
@@ -339,6 +352,7 @@ mod tests {
             Request::Forward { payload: bytes("entry") },
             Request::Campaign,
             Request::Observe { observer: true },
+            Request::Api { client: bytes(""), subject: bytes("$JS.API.INFO"), payload: bytes("{}") },
         ]
         .into_iter()
         .enumerate()

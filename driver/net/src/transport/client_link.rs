@@ -161,6 +161,7 @@ impl ClientLink {
         match request {
             // Charge the maximum: even the smallest read returns at least one message.
             Request::Read { .. } | Request::ReadLast { .. } | Request::Info => self.bounds.read,
+            Request::Api { client, payload, .. } => self.bounds.read + client.len() + payload.len(),
             other => published_bytes(other).unwrap_or(0),
         }
     }

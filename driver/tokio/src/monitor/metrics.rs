@@ -146,7 +146,10 @@ impl Scrape {
         out.gauge("replicas_leading", "Replicas on this node that lead their group.", led)?;
         let unhealthy = totals.map(|(label, totals)| (label, totals.unhealthy));
         out.gauge("replicas_unhealthy", "Unhealthy replicas on this node.", unhealthy)?;
-        let assigned = self.sample.assigned.iter().map(|(kind, count)| (label(*kind), *count));
+        let assigned = [
+            (label(Kind::Stream), self.sample.assigned_streams),
+            (label(Kind::Consumer), self.sample.assigned_consumers),
+        ];
         out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned)
     }
 
@@ -160,6 +163,30 @@ impl Scrape {
         out.gauge("disk_bytes", "Bytes allocated in the data directory.", parts)?;
         let available = self.disk.as_ref().and_then(|usage| Some(([], usage.available?)));
         out.gauge("disk_available_bytes", "Free bytes on the data's file system.", available)
+    }
+
+    fn nats_clients(&self, out: &mut Families<'_>) -> fmt::Result {
+        let Sample { drops, nats, nats_connected, nats_backlog, .. } = &self.sample;
+        let connected = nats_connected.map(|connected| ([], connected.into()));
+        out.gauge("nats_connected", "1 if the connection for NATS clients is up.", connected)?;
+        let backlog = [([], *nats_backlog)];
+        out.gauge("nats_backlog_bytes", "Unanswered messages of NATS clients.", backlog)?;
+        let unsent = drops.answers.get() + nats.unconnected + nats.oversized;
+        for (name, help, count) in [
+            ("nats_messages_received", "Messages from NATS clients.", nats.received),
+            ("nats_messages_sent", "Responses, deliveries and advisories.", nats.sent),
+            ("nats_messages_unrouted", "Messages that nothing here takes.", nats.unrouted),
+            ("nats_api_requests", "JetStream API requests answered.", nats.api_requests),
+            ("nats_api_errors", "JetStream API requests that failed.", nats.api_errors),
+            ("nats_acks_ignored", "Consumer acks that had no effect.", nats.ignored_acks),
+            ("nats_disconnects", "Losses of the connection.", drops.nats_disconnects.get()),
+            ("nats_pauses", "Times that the backlog paused input.", drops.nats_pauses.get()),
+            ("client_messages_dropped", "Messages refused by the backlog.", nats.over_backlog),
+            ("answers_dropped", "Answers that could not be sent.", unsent),
+        ] {
+            out.counter(name, help, [([], count)])?;
+        }
+        Ok(())
     }
 
     fn transport(&self, out: &mut Families<'_>) -> fmt::Result {
@@ -189,8 +216,6 @@ impl Scrape {
             ("peer_messages_received", "Messages from peers.", messages_received),
             ("requests", "Requests from clients.", requests),
             ("requests_denied", "Requests that a role does not allow.", &drops.requests_denied),
-            ("client_messages_dropped", "Overflows of a subscription.", &drops.client_messages),
-            ("answers_dropped", "Answers that could not be sent.", &drops.answers),
         ] {
             out.counter(name, help, [([], count.get())])?;
         }
@@ -204,7 +229,10 @@ impl Scrape {
         let dropped = dropped.map(|(reason, count)| ([("reason", reason)], count.get()));
         out.counter("peer_messages_dropped", "Dropped messages from or to peers.", dropped)?;
 
-        let refusals = drops.refusals();
+        let mut refusals = drops.refusals();
+        for (code, count) in &self.sample.nats.refusals {
+            *refusals.entry(*code).or_default() += count;
+        }
         let codes: Vec<_> = refusals.iter().map(|(code, n)| (code.to_string(), *n)).collect();
         let codes = codes.iter().map(|(code, count)| ([("err_code", &**code)], *count));
         out.counter("requests_refused", "Requests answered with an error.", codes)?;
@@ -226,6 +254,7 @@ impl Collector for Scrape {
         self.streams(&mut out)?;
         self.totals(&mut out)?;
         self.disk(&mut out)?;
+        self.nats_clients(&mut out)?;
         self.transport(&mut out)
     }
 }

@@ -18,6 +18,7 @@ use std::thread::JoinHandle;
 
 use bytes::Bytes;
 use jetwake::ids::GroupId;
+use jetwake::node::ClientCounters;
 use jetwake::raft::{Health, Status};
 use jetwake::time::Time;
 use tokio::sync::{mpsc, oneshot};
@@ -55,14 +56,19 @@ pub(crate) struct Sample {
     pub(crate) groups: Vec<GroupSample>,
     /// Counts of all groups on the node.
     pub(crate) totals: BTreeMap<Kind, Totals>,
-    /// The number of streams and of consumers that the meta group has assigned to any server.
-    pub(crate) assigned: Vec<(Kind, u64)>,
+    /// The number of streams that the meta group has assigned to any server.
+    pub(crate) assigned_streams: u64,
+    pub(crate) assigned_consumers: u64,
     /// The reasons, other than an open group's, why the node is unhealthy.
     pub(crate) problems: Vec<String>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,
     pub(crate) certificate_expires: Option<Time>,
+    /// Whether the connection for NATS clients is up; `None` if the node has none.
+    pub(crate) nats_connected: Option<bool>,
+    pub(crate) nats: ClientCounters,
+    pub(crate) nats_backlog: u64,
 }
 
 /// What a group replicates.

@@ -52,8 +52,8 @@ impl<S: Storage> Runtime<S> {
         let answer = match (group.and_then(|group| self.names.refusal(group, request)), request) {
             (Some(why), _) => error(&ApiError::BAD_REQUEST, &format!("{name}: {why}")),
             (_, Request::Info) if name.is_empty() => self.list().to_string(),
-            (_, Request::Info) if name == PEERS && has_meta => {
-                json!({ "peers": self.transport.peer_addresses() }).to_string()
+            (_, Request::Info) if name == PEERS => {
+                json!({ "peers": has_meta.then(|| self.transport.peer_addresses()) }).to_string()
             }
             _ if name == META_GROUP => {
                 error(&ApiError::STREAM_NOT_FOUND, "this server runs without --jetstream")

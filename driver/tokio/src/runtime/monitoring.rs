@@ -93,6 +93,10 @@ impl<S: Storage> Runtime<S> {
             drops: Arc::clone(&monitoring.drops),
             open_requests: self.requests.len(),
             certificate_expires: self.transport.certificate_expires(),
+            nats_connected: self.node.clients_connected(),
+            nats: self.node.client_counters().clone(),
+            nats_backlog: self.node.client_backlog(),
+            problems: self.transport.nats_problem().into_iter().collect(),
             ..Sample::default()
         };
         let now = self.clock.now();
@@ -183,7 +187,7 @@ impl<S: Storage> Runtime<S> {
                 }
             }
         }
-        sample.assigned = vec![(Kind::Stream, streams), (Kind::Consumer, consumers)];
+        (sample.assigned_streams, sample.assigned_consumers) = (streams, consumers);
     }
 
     /// Asks each group with metrics for its info. These are ordinary requests, so a trace records

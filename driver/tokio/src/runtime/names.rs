@@ -205,6 +205,13 @@ impl Names {
                 let difference = difference.describe(|id| self.server(Some(id)));
                 tracing::warn!(target: LOG, group, "settings differ: {}", printable(&difference));
             }
+            Report::Misuse(misuse) => {
+                tracing::error!(target: LOG, group, "the driver broke its contract: {}", self.readable(misuse));
+            }
+            Report::ClientsUnreachable { to } => {
+                let to = self.server(Some(*to));
+                tracing::warn!(target: LOG, group, to, "no connection to the NATS server: leadership transferred");
+            }
             Report::SettingsAgree => {
                 tracing::info!(target: LOG, group, "settings no longer differ between the reachable members");
             }

@@ -7,6 +7,8 @@ use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::Event;
 use jetwake::ids::GroupId;
 use jetwake::options::Options;
+#[cfg(feature = "nats")]
+use jetwake::options::{ClientOptions, ConfiguredStream};
 use serde_json::{Value, json};
 
 use super::stream::Stream;
@@ -84,6 +86,10 @@ impl ServerConfig {
         }
         #[cfg(feature = "nats")]
         if let Some(leaf) = &self.nats_leaf {
+            if self.settings.nats_clients.is_some() {
+                let why = "cannot be combined with nats_clients".into();
+                return Err(ConfigError { field: "nats_leaf".into(), why });
+            }
             config.domain = leaf.domain.clone().unwrap_or_default();
         }
         Ok(config)
@@ -103,7 +109,35 @@ impl ServerConfig {
     fn options(&self) -> Options {
         let mut options = Options::default();
         options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
+        #[cfg(feature = "nats")]
+        {
+            options.clients = self.client_options();
+        }
         options
+    }
+
+    #[cfg(feature = "nats")]
+    fn client_options(&self) -> Option<ClientOptions> {
+        let mut options = ClientOptions::default();
+        let streams = match (&self.nats_leaf, &self.settings.nats_clients) {
+            (Some(_), _) => &self.leaf_streams,
+            (None, Some(service)) => {
+                (options.leaf, options.api) = (false, service.api);
+                &service.streams
+            }
+            (None, None) => return None,
+        };
+        // The settings have no creation time, and that of the data directory survives a restart.
+        let born = self.settings.dir.metadata().and_then(|metadata| metadata.created()).ok();
+        let born = born.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        let describe = |stream: &ServedStream| {
+            let mut stream = ConfiguredStream::new(stream.name.clone(), stream.subjects.clone());
+            stream.created = born.map(|since| jetwake::time::Time::ZERO + since);
+            stream
+        };
+        options.configured_streams = streams.iter().map(describe).collect();
+        options.cluster.clone_from(&self.settings.cluster);
+        Some(options)
     }
 
     /// Names the settings that differ in `new` and that a running server cannot change.
