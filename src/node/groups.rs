@@ -37,8 +37,12 @@ impl Slots {
     pub(super) fn get_disjoint_mut(&mut self, [a, b]: [usize; 2]) -> Result<[&mut Slot; 2], ()> {
         let mut between = self.0.range_mut(a.min(b)..=a.max(b));
         match (between.next(), between.next_back()) {
-            (Some((low, first)), Some((high, last))) if (*low, *high) == (a, b) => Ok([first, last]),
-            (Some((low, first)), Some((high, last))) if (*low, *high) == (b, a) => Ok([last, first]),
+            (Some((low, first)), Some((high, last))) if (*low, *high) == (a, b) => {
+                Ok([first, last])
+            }
+            (Some((low, first)), Some((high, last))) if (*low, *high) == (b, a) => {
+                Ok([last, first])
+            }
             _ => Err(()),
         }
     }

@@ -120,14 +120,18 @@ fn jetstream_and_the_leaf_have_short_and_long_forms() {
     let sections = "[jetstream]\ntags = 'az:1'\nmax_file_store = '2GB'\n\
                     [nats_leaf]\nservers = ['nats://a', 'tls://b']\nnkey = 'seed'\ndomain = 'hub'";
     let (dir, long) = read(sections).expect("valid");
-    let (jetstream, leaf) = (long.jetstream.expect("a section"), long.nats_leaf.expect("a section"));
+    let (jetstream, leaf) =
+        (long.jetstream.expect("a section"), long.nats_leaf.expect("a section"));
     assert_eq!((jetstream.tags, jetstream.max_file_store), (vec!["az:1".into()], Some(2 << 30)));
     assert_eq!((leaf.servers.len(), leaf.nkey), (2, Some(dir.path().join("seed"))));
     for (text, expected) in [
         ("jetstream = false", "stream: missing, expected at least one stream, or jetstream"),
         ("jetstream = 1", "line 5, column 13: jetstream: expected true, false or a section"),
         ("[jetstream]\ntag = 'a'", "unknown field `tag`"),
-        ("[jetstream]\ntags = [\"\\u001b\"]", "jetstream.tags: found \"\\u{1b}\", expected no control"),
+        (
+            "[jetstream]\ntags = [\"\\u001b\"]",
+            "jetstream.tags: found \"\\u{1b}\", expected no control",
+        ),
         ("[jetstream]\nmax_file_store = -1", "found -1, expected 0 or more"),
         ("[jetstream]\nservers = 'n1, n9'", "jetstream.servers: \"n9\" is not among the peers"),
         ("[jetstream]\njoins = true", "jetstream.joins: found no peers"),
@@ -479,7 +483,13 @@ fn the_manual_has_every_key() {
     };
     let sections = [
         #[cfg(feature = "nats")]
-        ("Server", listed("").into_iter().chain(["http", "jetstream", "nats_leaf"].map(str::to_owned)).collect()),
+        (
+            "Server",
+            listed("")
+                .into_iter()
+                .chain(["http", "jetstream", "nats_leaf"].map(str::to_owned))
+                .collect(),
+        ),
         ("JetStream", listed("[jetstream]")),
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),

@@ -367,7 +367,9 @@ impl Settings {
             match (self.catchups.get(&config.name), &config.kind) {
                 (Some(sync), _) => events.push(Event::Assigned { group, sync: sync.clone() }),
                 // Its members are jetwake nodes, each with its own settings.
-                (None, GroupKind::Stream(_) | GroupKind::Plain) => events.push(Event::SelfManaged { group }),
+                (None, GroupKind::Stream(_) | GroupKind::Plain) => {
+                    events.push(Event::SelfManaged { group })
+                }
                 _ => {}
             }
             if self.observes {

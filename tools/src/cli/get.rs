@@ -180,7 +180,10 @@ impl Reader {
                 Err(Interruption::Node(failure)) => self.warnings.push(failure),
             }
             let has_no_stream = |failure: &NodeFailure| failure.kind == FailureKind::NoStream;
-            if nodes.len() == named && self.warnings.len() == named && self.warnings.iter().any(has_no_stream) {
+            if nodes.len() == named
+                && self.warnings.len() == named
+                && self.warnings.iter().any(has_no_stream)
+            {
                 add_peers(&mut nodes, &self.access).await;
                 place = if nodes.len() > named { named - 1 } else { place };
             }

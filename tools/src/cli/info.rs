@@ -181,7 +181,8 @@ async fn with_timeout<T>(
 impl Node<'_> {
     /// Returns the node's info on a stream, as [`Replica::info`] holds it.
     async fn info(&mut self, stream: &str) -> anyhow::Result<Option<Value>> {
-        let answer = with_timeout(self.address, self.client.request(stream, &Request::Info)).await?;
+        let answer =
+            with_timeout(self.address, self.client.request(stream, &Request::Info)).await?;
         let unexpected = || anyhow!("node {}: expected an answer in JSON", self.address);
         let Answer::Json(json) = answer else { return Err(unexpected()) };
         let info: Value = serde_json::from_slice(&json).map_err(|_| unexpected())?;
@@ -271,7 +272,9 @@ fn texts(array: &Value) -> impl Iterator<Item = &str> {
 
 fn print_json(out: &mut impl Write, replicas: &[Replica]) -> std::io::Result<()> {
     for Replica { server, info, .. } in replicas {
-        let Some(mut info) = info.clone().filter(|info| no_replica(info).is_none()) else { continue };
+        let Some(mut info) = info.clone().filter(|info| no_replica(info).is_none()) else {
+            continue;
+        };
         if let Some(own) = info.get_mut("jetwake").and_then(Value::as_object_mut) {
             own.insert("node".into(), server.as_str().into());
         }
@@ -314,7 +317,9 @@ fn print_table(out: &mut impl Write, replicas: &[Replica], all: bool) -> std::io
         line(stream, server, &columns(leader.unwrap_or("-"), numbers, health(info)))?;
         if let Some(pending) = info["num_ack_pending"].as_u64() {
             let [delivered, floor] = ["delivered", "ack_floor"].map(|at| &info[at]["stream_seq"]);
-            let state = format!("delivered to {delivered}, acknowledged to {floor}, {pending} unacknowledged");
+            let state = format!(
+                "delivered to {delivered}, acknowledged to {floor}, {pending} unacknowledged"
+            );
             line(stream, server, &state)?;
         }
         for remark in remarks(&info["jetwake"]) {

@@ -352,7 +352,11 @@ mod tests {
             Request::Forward { payload: bytes("entry") },
             Request::Campaign,
             Request::Observe { observer: true },
-            Request::Api { client: bytes(""), subject: bytes("$JS.API.INFO"), payload: bytes("{}") },
+            Request::Api {
+                client: bytes(""),
+                subject: bytes("$JS.API.INFO"),
+                payload: bytes("{}"),
+            },
         ]
         .into_iter()
         .enumerate()

@@ -1,0 +1,20 @@
+#!/usr/bin/env bash
+# Measures jetwake beside nats-server with the same nats.go client, and prints a table of medians.
+# Needs Linux and Go, and 10 GB of disk for the purge. JETWAKE and NATS_SERVER name programs to use
+# instead of building them.
+# Usage: jetstream.sh [-list] [-run REGEXP] [-systems REGEXP] [-runs 3] [-scale 1] [-dir DIR]
+set -euo pipefail
+root=$(cd "$(dirname "$0")/.." && pwd)
+target=${CARGO_TARGET_DIR:-$root/target}
+out=$target/bench-jetstream
+mkdir -p "$out/data"
+
+if [ -z "${JETWAKE:-}" ]; then
+    cargo build --release --manifest-path "$root/Cargo.toml" --workspace --bin jetwake
+fi
+if [ -z "${NATS_SERVER:-}" ]; then
+    go -C "$root/tests/interop/bed" build -o "$out/nats-server" github.com/nats-io/nats-server/v2
+fi
+go -C "$root/tests/interop/bench" build -o "$out/bench" .
+exec "$out/bench" -jetwake "${JETWAKE:-$target/release/jetwake}" \
+    -nats-server "${NATS_SERVER:-$out/nats-server}" -dir "$out/data" "$@"

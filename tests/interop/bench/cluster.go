@@ -1,0 +1,246 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/nats-io/nats.go"
+	"github.com/nats-io/nats.go/jetstream"
+)
+
+type system string
+
+const (
+	// Three jetwake nodes as leaves of one plain nats-server.
+	jetwake system = "jetwake"
+	// Three nats-servers that fsync every write.
+	natsAlways system = "always"
+	// Three nats-servers with the default, which acknowledges before the fsync.
+	natsDefault system = "default"
+)
+
+var systems = []system{jetwake, natsAlways, natsDefault}
+
+// A node is one process.
+type node struct {
+	name, data, url, health string
+	arguments               []string
+	process                 *exec.Cmd
+}
+
+// A cluster is three nodes that store streams, and a client.
+type cluster struct {
+	system system
+	dir    string
+	ctx    context.Context
+	nodes  []*node
+	// The plain nats-server in front of jetwake.
+	hub *node
+	nc  *nats.Conn
+	js  jetstream.JetStream
+}
+
+// freeAddresses returns distinct loopback addresses that nothing listens on.
+func freeAddresses(count int) (addresses []string) {
+	for range count {
+		listener := must(net.Listen("tcp", "127.0.0.1:0"))
+		defer listener.Close()
+		addresses = append(addresses, listener.Addr().String())
+	}
+	return addresses
+}
+
+func (c *cluster) start() {
+	free := freeAddresses(11)
+	clients, peers, monitors, hub, leaves := free[0:3], free[3:6], free[6:9], free[9], free[10]
+	server := func(name, config string) []string {
+		file := filepath.Join(c.dir, name+".conf")
+		check(os.WriteFile(file, []byte(config), 0o600))
+		return []string{*serverProgram, "-c", file}
+	}
+	if c.system == jetwake {
+		config := fmt.Sprintf("listen: %q\nleafnodes { listen: %q }\ndefault_js_domain { \"$G\": \"\" }\n", hub, leaves)
+		c.hub = &node{name: "hub", arguments: server("hub", config)}
+		c.run(c.hub)
+	}
+	for i := range 3 {
+		n := &node{name: fmt.Sprint("n", i+1), health: "http://" + monitors[i] + "/healthz"}
+		n.data = filepath.Join(c.dir, n.name)
+		if c.system == jetwake {
+			n.url = hub
+			n.arguments = []string{*jetwakeProgram, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
+				"--dir", n.data, "--insecure-plaintext", "--jetstream", "--nats-leaf", "nats://" + leaves,
+				"--peer", fmt.Sprintf("n1=%s,n2=%s,n3=%s", peers[0], peers[1], peers[2])}
+		} else {
+			sync := map[system]string{natsAlways: ", sync_interval: always"}[c.system]
+			n.url = clients[i]
+			n.arguments = server(n.name, fmt.Sprintf(
+				"server_name: %s\nlisten: %q\nhttp: %q\njetstream { store_dir: %q%s }\n"+
+					"cluster { name: C, listen: %q, routes: [\"nats://%s\", \"nats://%s\", \"nats://%s\"] }\n",
+				n.name, clients[i], monitors[i], n.data, sync, peers[i], peers[0], peers[1], peers[2]))
+		}
+		c.nodes = append(c.nodes, n)
+		c.run(n)
+	}
+	for _, n := range c.nodes {
+		c.await(n.name+" is healthy", n.isHealthy)
+	}
+	c.connect(c.nodes[0])
+	c.await("a stream with three replicas can be created", func() bool {
+		ctx, cancel := context.WithTimeout(c.ctx, 5*time.Second)
+		defer cancel()
+		_, err := c.js.CreateStream(ctx, jetstream.StreamConfig{Name: "PROBE", Replicas: 3})
+		return err == nil && c.js.DeleteStream(ctx, "PROBE") == nil
+	})
+}
+
+func (c *cluster) run(n *node) {
+	log := must(os.OpenFile(filepath.Join(c.dir, n.name+".log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600))
+	defer log.Close()
+	process := exec.Command(n.arguments[0], n.arguments[1:]...)
+	process.Stdout, process.Stderr = log, log
+	process.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	check(process.Start())
+	n.process = process
+}
+
+// stop sends a signal, and waits until the process has ended.
+func (n *node) stop(signal syscall.Signal) {
+	if n != nil && n.process != nil {
+		_ = n.process.Process.Signal(signal)
+		_ = n.process.Wait()
+		n.process = nil
+	}
+}
+
+// close ends all processes and deletes their data, but not their logs.
+func (c *cluster) close() {
+	if c.nc != nil {
+		c.nc.Close()
+	}
+	c.hub.stop(syscall.SIGKILL)
+	for _, n := range c.nodes {
+		n.stop(syscall.SIGKILL)
+		_ = os.RemoveAll(n.data)
+	}
+}
+
+// connect replaces the client's connection by one to this node, or to the server in front of it.
+func (c *cluster) connect(n *node) {
+	if c.nc != nil {
+		c.nc.Close()
+	}
+	c.await("the server accepts clients", func() bool {
+		c.nc, _ = nats.Connect("nats://" + n.url)
+		return c.nc != nil
+	})
+	c.js = must(jetstream.New(c.nc))
+}
+
+// await polls a condition until the run's time limit.
+func (c *cluster) await(what string, condition func() bool) {
+	for !condition() {
+		if c.ctx.Err() != nil {
+			panic("timed out before " + what)
+		}
+		time.Sleep(20 * time.Millisecond)
+	}
+}
+
+func (n *node) isHealthy() bool {
+	response, err := (&http.Client{Timeout: 5 * time.Second}).Get(n.health)
+	if err != nil {
+		return false
+	}
+	defer response.Body.Close()
+	return response.StatusCode == http.StatusOK
+}
+
+// info returns a stream's info, or nil if no leader answers promptly.
+func (c *cluster) info(name string) *jetstream.StreamInfo {
+	ctx, cancel := context.WithTimeout(c.ctx, time.Second)
+	defer cancel()
+	stream, err := c.js.Stream(ctx, name)
+	if err != nil || stream.CachedInfo().Cluster == nil || stream.CachedInfo().Cluster.Leader == "" {
+		return nil
+	}
+	return stream.CachedInfo()
+}
+
+// awaitCurrent waits until both followers of a stream are current, and returns its info.
+func (c *cluster) awaitCurrent(name string) (info *jetstream.StreamInfo) {
+	c.await("the replicas of "+name+" are current", func() bool {
+		if info = c.info(name); info == nil || len(info.Cluster.Replicas) != 2 {
+			return false
+		}
+		one, other := info.Cluster.Replicas[0], info.Cluster.Replicas[1]
+		return one.Current && other.Current && one.Lag+other.Lag == 0
+	})
+	return info
+}
+
+// connectToLeader connects the client to a stream's leader, and returns one of its followers.
+func (c *cluster) connectToLeader(name string) (follower *node) {
+	leader := c.awaitCurrent(name).Cluster.Leader
+	for _, n := range c.nodes {
+		if n.name == leader {
+			c.connect(n)
+		} else {
+			follower = n
+		}
+	}
+	return follower
+}
+
+// counter reads a number from a "NAME: VALUE" file of the process.
+func (n *node) counter(file, name string) float64 {
+	text := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/%s", n.process.Process.Pid, file))))
+	_, rest, _ := strings.Cut(text, "\n"+name+":")
+	return must(strconv.ParseFloat(strings.Fields(rest)[0], 64))
+}
+
+func (n *node) memoryMiB() float64 { return n.counter("status", "VmRSS") / 1024 }
+
+// cpuSeconds is the user and system time of the process, which Linux counts in hundredths.
+func (n *node) cpuSeconds() float64 {
+	text := string(must(os.ReadFile(fmt.Sprintf("/proc/%d/stat", n.process.Process.Pid))))
+	fields := strings.Fields(text[strings.LastIndex(text, ")")+1:])
+	return (must(strconv.ParseFloat(fields[11], 64)) + must(strconv.ParseFloat(fields[12], 64))) / 100
+}
+
+// diskMiB is the space that the node's files occupy.
+func (n *node) diskMiB() (size float64) {
+	_ = filepath.Walk(n.data, func(_ string, info fs.FileInfo, err error) error {
+		if err == nil {
+			size += float64(info.Sys().(*syscall.Stat_t).Blocks) * 512 / (1 << 20)
+		}
+		return nil
+	})
+	return size
+}
+
+// written is the bytes that all nodes have sent to the disk.
+func (c *cluster) written() (bytes float64) {
+	for _, n := range c.nodes {
+		bytes += n.counter("io", "write_bytes")
+	}
+	return bytes
+}
+
+// highest is the largest of a figure over the nodes.
+func (c *cluster) highest(figure func(*node) float64) (most float64) {
+	for _, n := range c.nodes {
+		most = max(most, figure(n))
+	}
+	return most
+}

@@ -1,0 +1,157 @@
+// Bench measures jetwake beside nats-server with the same nats.go client, and prints a table of
+// medians. Every run starts a new cluster of three on loopback, and the systems take turns.
+// benches/jetstream.sh builds the programs and runs it. It reads /proc, so it needs Linux.
+package main
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log"
+	"math"
+	"os"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+var (
+	jetwakeProgram = flag.String("jetwake", "jetwake", "the jetwake program")
+	serverProgram  = flag.String("nats-server", "nats-server", "the nats-server program")
+	filter         = flag.String("run", "", "a regular expression that selects workloads by name")
+	systemFilter   = flag.String("systems", "", "a regular expression that selects among jetwake, always and default")
+	runs           = flag.Int("runs", 3, "runs of each workload on each system")
+	scale          = flag.Float64("scale", 1, "a factor for the number of messages and streams")
+	parent         = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
+	timeout        = flag.Duration("timeout", 15*time.Minute, "the time limit of one run")
+	list           = flag.Bool("list", false, "list the workloads and exit")
+)
+
+// A workload produces one figure for each of its rows.
+type workload struct {
+	name string
+	rows []row
+	run  func(*cluster) []float64
+}
+
+type row struct{ what, target string }
+
+func main() {
+	log.SetFlags(log.Ltime)
+	flag.Parse()
+	chosen := slices.DeleteFunc(workloads, func(w workload) bool { return !matches(*filter, w.name) })
+	if len(chosen) == 0 || flag.NArg() > 0 || *runs < 1 || !(*scale > 0) {
+		log.Fatal("expected only flags, a -run that matches a workload of -list, and positive -runs and -scale")
+	}
+	if *list {
+		for _, w := range chosen {
+			fmt.Printf("%-14s %s\n", w.name, w.rows[0].what)
+		}
+		return
+	}
+	table := "| work | jetwake | nats-server, `sync_interval: always` | ratio | nats-server, default | ratio | target |\n" +
+		"|---|---|---|---|---|---|---|\n"
+	failed := false
+	for _, w := range chosen {
+		results := map[system][][]float64{}
+		for round := range *runs {
+			for turn := range systems {
+				// Each round starts with another system.
+				s := systems[(round+turn)%len(systems)]
+				if !matches(*systemFilter, string(s)) {
+					continue
+				}
+				figures, err := measure(s, w)
+				if err != nil {
+					log.Printf("%s on %s FAILED: %v", w.name, s, err)
+					failed = true
+					continue
+				}
+				log.Printf("%s on %s: %.2f", w.name, s, figures)
+				results[s] = append(results[s], figures)
+			}
+		}
+		for place, r := range w.rows {
+			ours, always, usual := median(results[jetwake], place), median(results[natsAlways], place), median(results[natsDefault], place)
+			cells := []string{r.what, format(ours), format(always), format(ours / always), format(usual), format(ours / usual), r.target}
+			table += "| " + strings.Join(cells, " | ") + " |\n"
+		}
+	}
+	fmt.Printf("Medians of %d runs at scale %v, with 3 replicas. A ratio is jetwake over nats-server.\n\n%s", *runs, *scale, table)
+	if failed {
+		log.Fatal("some runs failed, and are not in the medians")
+	}
+}
+
+func matches(pattern, name string) bool {
+	matched, err := regexp.MatchString(pattern, name)
+	if err != nil {
+		log.Fatal(err)
+	}
+	return matched
+}
+
+// measure runs a workload once. After a failure it keeps the logs, and names their directory.
+func measure(s system, w workload) (figures []float64, err error) {
+	dir, err := os.MkdirTemp(*parent, "jetwake-bench-")
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), *timeout)
+	defer cancel()
+	c := &cluster{system: s, dir: dir, ctx: ctx}
+	defer func() {
+		c.close()
+		if cause := recover(); cause != nil {
+			err = fmt.Errorf("%v; the logs are in %s", cause, dir)
+		} else {
+			err = os.RemoveAll(dir)
+		}
+	}()
+	c.start()
+	return w.run(c), nil
+}
+
+func median(results [][]float64, place int) float64 {
+	var figures []float64
+	for _, result := range results {
+		figures = append(figures, result[place])
+	}
+	return middle(figures)
+}
+
+func middle(figures []float64) float64 {
+	if len(figures) == 0 {
+		return math.NaN()
+	}
+	slices.Sort(figures)
+	return (figures[len(figures)/2] + figures[(len(figures)-1)/2]) / 2
+}
+
+func format(figure float64) string {
+	switch {
+	case math.IsNaN(figure) || math.IsInf(figure, 0):
+		return "-"
+	case figure >= 100:
+		return strconv.FormatFloat(figure, 'f', 0, 64)
+	default:
+		return strconv.FormatFloat(figure, 'f', 2, 64)
+	}
+}
+
+// scaled applies -scale to a count.
+func scaled(count int) int { return max(1, int(float64(count)**scale)) }
+
+// check and must end the run on an error; measure reports it.
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}
+
+func must[T any](value T, err error) T {
+	check(err)
+	return value
+}
