@@ -35,6 +35,7 @@ mod outcomes;
 mod plain;
 mod replica_gc;
 mod resizing;
+mod retention;
 mod scale_up;
 mod server_report;
 mod service;
@@ -82,6 +83,7 @@ use delivery::Delivery;
 use group::{Group, NewGroup, StateMachine};
 use info::Names;
 use ledger::Ledger;
+use retention::Retention;
 use service::Service;
 use timers::Timers;
 
@@ -124,6 +126,7 @@ pub struct Node {
     unflushed: BTreeSet<GroupId>,
     service: Service,
     delivery: Delivery,
+    retention: Retention,
 }
 
 /// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
@@ -167,6 +170,7 @@ impl Node {
             resized: Vec::new(),
             service: Service::default(),
             delivery: Delivery::default(),
+            retention: Retention::default(),
             config,
         };
         #[cfg(feature = "canaries")]
@@ -351,6 +355,10 @@ impl Node {
     /// Returns the next command. Call it until it returns `None`.
     pub fn poll(&mut self) -> Option<Command> {
         while self.out.is_empty() {
+            if self.retention.is_due() {
+                self.run_retention();
+                continue;
+            }
             if self.service_is_due() {
                 self.run_service();
                 continue;
@@ -371,12 +379,13 @@ impl Node {
     /// Returns when to send [`Event::DeadlineReached`], and why; `None` if no timer is running.
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
-        let due = self.service_is_due() || self.delivery.is_due();
+        let due = self.service_is_due() || self.delivery.is_due() || self.retention.is_due();
         if !self.out.is_empty() || !self.unflushed.is_empty() || due {
             return Some((self.now, Wake::Commands));
         }
         let groups = self.timers.first().map(|(time, _, wake)| (time, wake));
-        groups.into_iter().chain(self.service.deadline()).chain(self.delivery.deadline()).min()
+        let others = [self.service.deadline(), self.delivery.deadline(), self.retention.deadline()];
+        others.into_iter().flatten().chain(groups).min()
     }
 
     /// The configuration that the node was created with.
@@ -468,6 +477,7 @@ impl Node {
         }
         self.note_for_service(id);
         self.note_for_delivery(id);
+        self.note_for_retention(id);
     }
 
     fn receive(
@@ -486,7 +496,9 @@ impl Node {
         if id == service::SERVICE {
             return self.handle_notice(from, payload);
         }
-        if self.receive_server_report(id, from, subject, payload) {
+        if self.receive_server_report(id, from, subject, payload)
+            || self.receive_barrier(from, subject, payload)
+        {
             return;
         }
         if self.group_at(id).is_some_and(|group| group.is_info_subject(subject)) {
@@ -541,6 +553,7 @@ impl Node {
     fn deadline_reached(&mut self) {
         self.service_deadline_reached();
         self.delivery.deadline_reached(self.now);
+        self.retention_deadline_reached();
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

@@ -158,6 +158,7 @@ impl Node {
                         self.settle_consumer(key, name);
                     }
                 }
+                self.reassign_retention(change);
             }
             for name in changes.gone {
                 // A group with an invalid name was never opened, and is on no disk.
@@ -372,6 +373,7 @@ impl Node {
         self.assigned.removed.closed(id);
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
+        self.close_retention(&mut group);
         let bytes = group.stored_bytes();
         group.close(&mut self.context());
         self.usage.changed(group.account, (bytes, 0));

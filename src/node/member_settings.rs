@@ -252,6 +252,9 @@ fn decode(context: &Context<'_>, payload: &Bytes, name: &str) -> Result<StreamCo
     let config = entry.map_err(|error| error.to_string())?.config;
     check_config(&config).map_err(|error| error.to_string())?;
     check_described(&config, context.limits)?;
+    if config.retention != crate::wire::RetentionPolicy::Limits {
+        return Err("retention: expected limits".into());
+    }
     match config.name == name {
         true => Ok(config),
         false => Err(format!("name: expected {name:?}")),

@@ -67,6 +67,10 @@ pub(super) fn check(config: &Config) -> Result<(), ConfigError> {
                 field: format!("groups[{index}].kind.{}", found.field),
                 why: found.why,
             })?;
+            if stream.retention != crate::wire::RetentionPolicy::Limits {
+                let why = "needs consumers, which only a stream of the meta group can have".into();
+                return error(format!("groups[{index}].kind.retention"), why);
+            }
             stream::check_described(stream, &config.limits)
                 .map_err(|why| ConfigError { field: format!("groups[{index}].kind"), why })?;
         }

@@ -66,7 +66,7 @@ use crate::subject::{Subject, Token};
 use crate::subject_transform::Transform;
 use crate::time::{Time, WallClock};
 use crate::wake::Wake;
-use crate::wire::{DiscardPolicy, PublishAckTemplate, RetentionPolicy, StreamConfig, SyncRequest};
+use crate::wire::{DiscardPolicy, PublishAckTemplate, StreamConfig, SyncRequest};
 
 use catchup::cancel::Stopped;
 use catchup::follower::{CatchupProgress, Follower};
@@ -207,7 +207,6 @@ pub fn sync_subject(group: &GroupName) -> Subject {
 /// [`ConfigError`] names the field that is invalid or unsupported.
 pub fn check_config(config: &StreamConfig) -> Result<(), ConfigError> {
     let unsupported = [
-        ("retention", config.retention != RetentionPolicy::Limits),
         ("mirror", config.mirror.is_some()),
         ("sources", !config.sources.is_empty()),
         ("republish", config.republish.is_some()),

@@ -7,7 +7,7 @@ use jetwake::limits::Limits;
 use jetwake::time::Duration;
 use jetwake::wire::{
     ClientInfo, ConsumerAssignment, ConsumerConfig, GoTime, MetaSnapshot, RaftGroup,
-    RetentionPolicy, StreamAssignment, StreamConfig,
+    StreamAssignment, StreamConfig,
 };
 use serde_json::json;
 
@@ -253,9 +253,9 @@ fn expect_online(servers: &mut Servers, stream: &str) {
 fn a_stream_of_a_kind_that_ours_cannot_be_is_kept_offline() {
     let mut servers = Servers::led(3);
     let mut stream = requiring(None);
-    stream.config.retention = RetentionPolicy::Interest;
+    stream.config.republish = Some(Default::default());
     servers.propose(stream.encode_assign());
-    expect_offline(&mut servers, STREAM, "stopped - retention: not supported yet");
+    expect_offline(&mut servers, STREAM, "stopped - republish: not supported yet");
     // And one that runs, once it is changed as only a restart could take it up.
     servers.propose(stream.encode_remove());
     let mut stream = requiring(None);

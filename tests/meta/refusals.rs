@@ -126,7 +126,7 @@ fn a_stream_allows_its_consumers_what_they_have() {
     };
     let error = limit(r#""max_ack_pending":10"#);
     let why = "change to limits violates consumers: a, b";
-    assert_eq!((&error["err_code"], &error["description"]), (&10051.into(), &why.into()));
+    assert_eq!((&error["err_code"], &error["description"]), (&10069.into(), &why.into()));
     let error = limit(r#""inactive_threshold":999999999"#);
     assert_eq!(error["description"], "change to limits violates consumers: a, b, c");
     assert_eq!(limit(r#""max_ack_pending":30,"inactive_threshold":1000000000"#), Value::Null);
@@ -213,8 +213,8 @@ fn a_refusal_has_the_type_of_its_answer_and_says_why() {
     assert_eq!(told["error"]["code"], 400);
     let why = told["error"]["description"].as_str().expect("a text");
     assert!(why.starts_with("no suitable peers for placement"), "{why}");
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","retention":"interest"}"#);
-    assert_eq!(told["error"]["description"], "retention: not supported yet");
+    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","republish":{"dest":"x"}}"#);
+    assert_eq!(told["error"]["description"], "republish: not supported yet");
     let told = servers.api("STREAM.INFO.S", "");
     assert_eq!((&told["total"], &told["limit"]), (&0.into(), &0.into()), "{told}");
     let told = servers.api("STREAM.DELETE.S", "");

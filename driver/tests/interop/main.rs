@@ -27,6 +27,7 @@ mod ours;
 mod ports;
 mod quorums;
 mod raw;
+mod reads;
 mod served;
 mod serving;
 mod shadow;

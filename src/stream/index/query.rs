@@ -124,11 +124,6 @@ impl StreamIndex {
         found.pop_front().map(Sequence::new)
     }
 
-    /// The number of messages at or after `from` that match.
-    pub(crate) fn count_matching(&self, filters: &Filters, from: Sequence) -> u64 {
-        self.count_selected(Selection { filters, newest_through: 0 }, from.get())
-    }
-
     /// The first message whose timestamp is at least `nanos`, or the next sequence if there is
     /// none. Like nats-server, the search assumes that timestamps do not decrease.
     pub(crate) fn first_at_or_after_time(&self, nanos: i64) -> Sequence {

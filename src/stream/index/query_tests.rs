@@ -52,7 +52,7 @@ fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
     let (all, later) = (scan(index, texts, zero, zero), scan(index, texts, from, zero));
     assert_eq!(index.last_matching(&filters), all.last().copied());
     assert_eq!(index.next_matching(&filters, from), later.first().copied());
-    assert_eq!(index.count_matching(&filters, from), later.len() as u64);
+    assert_eq!(Cursor::new(filters.clone(), from).pending(index), later.len() as u64);
     let mut newest = scan(index, texts, zero, from);
     newest.retain(|sequence| *sequence <= from);
     assert_eq!(index.last_per_subject(&filters, from, 5), (newest.len() <= 5).then_some(newest));
@@ -113,7 +113,7 @@ fn stored_tokens_are_literal_and_so_is_a_misplaced_full_wildcard() {
     for subject in ["a.>.b", "a.*", "a.x.b", "a.x"] {
         append(&mut index, subject);
     }
-    let count = |filter| index.count_matching(&Filters::new([filter]), Sequence::ZERO);
+    let count = |filter| Cursor::new(Filters::new([filter]), Sequence::ZERO).pending(&index);
     assert_eq!(["a.>.b", "a.*.b", "a.*", "a.x", "a.>"].map(count), [1, 2, 2, 1, 4]);
 }
 

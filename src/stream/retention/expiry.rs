@@ -60,7 +60,7 @@ impl Stream {
         self.proposals.push_back(Proposal::json(delete.to_bytes(), pending));
     }
 
-    fn propose_purge_below(&mut self, before: Sequence) {
+    pub(super) fn propose_purge_below(&mut self, before: Sequence) {
         let purge = StreamPurge {
             stream: self.config.name.clone(),
             last: self.contents.index.last(),

@@ -1,6 +1,8 @@
-//! Retention: removing messages because of a stream's limits, their age or their TTL.
+//! Retention: removing messages because of a stream's limits, their age or their TTL, or because
+//! its consumers no longer need them.
 
 pub(super) mod expiry;
 pub(super) mod limits;
 pub(super) mod markers;
+mod release;
 pub(super) mod ttl;

@@ -45,8 +45,7 @@ fn catches_up(deleted: Deleted, has: u64) {
          allocations",
         used.bytes_max, used.bytes_current, used.count_total
     );
-    // A message takes 24 bytes of the index, 32 where it is alone; its place next to another that is
-    // gone takes as much.
+    // A message takes less than 24 bytes of the index, and so does a deleted one next to it.
     let kept = messages * 56 + IN_FLIGHT.min(SEQUENCES * 256);
     assert!(used.bytes_max < kept, "{used:?}, expected {kept} at most");
 }

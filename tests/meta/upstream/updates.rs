@@ -65,7 +65,6 @@ fn jetstream_update_stream() {
         (r#"{"name":"TEST","storage":"memory"}"#, "can not change storage type"),
         (r#"{"name":"TEST","num_replicas":10}"#, "maximum replicas is 5"),
         (r#"{"name":"TEST","retention":"workqueue"}"#, "can not change retention policy"),
-        (r#"{"name":"TEST","retention":"interest"}"#, "retention: not supported yet"),
     ] {
         let told = servers.api("STREAM.UPDATE.TEST", config);
         let description = told["error"]["description"].as_str().expect("it is refused");

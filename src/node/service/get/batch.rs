@@ -119,6 +119,8 @@ fn newest(request: &GetRequest, index: &StreamIndex) -> Result<Source, &'static 
     let up_to = match (request.up_to_time, request.up_to_seq) {
         (Some(time), _) => first_at(index, time).previous(),
         (None, 0) => index.last(),
+        // This replica cannot know the messages as of a later sequence.
+        (None, sequence) if sequence > index.last().get() => return Err(NO_RESULTS),
         (None, sequence) => Sequence::new(sequence),
     };
     // Here an empty filter matches nothing.

@@ -3,18 +3,19 @@
 //! Upstream: `processDirectGetRequest` and `processDirectGetLastBySubjectRequest` in
 //! `server/stream.go`, and `jsMsgGetRequest` in `server/jetstream_api.go`.
 
-use alloc::string::String;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::Deserialize;
+use serde_json::Value;
 
 use crate::cluster::api;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
 use crate::limits::Limits;
 use crate::stream::index::StreamIndex;
-use crate::wire::{ApiError, GoTime, null_as_default, read_json_allowing};
+use crate::wire::{ApiError, GoTime, null_as_default, read_json, read_json_allowing};
 
 const EMPTY: &str = "408 Empty Request";
 const MALFORMED: &str = "408 Malformed Request";
@@ -59,16 +60,7 @@ impl GetRequest {
     pub(super) fn direct(message: &ClientMessage, limits: &Limits) -> Result<Self, &'static str> {
         // `$JS.API.DIRECT.GET.<stream>.<key>`
         let key = message.subject.splitn(6, |byte| *byte == b'.').nth(5);
-        // nats-server ignores unknown fields here.
-        let mut request: Self = match message.payload.is_empty() {
-            true => Self::default(),
-            false => {
-                read_json_allowing::<Option<Self>>("api_request", &message.payload, "", limits)
-                    .map_err(|_| MALFORMED)?
-                    .0
-                    .unwrap_or_default()
-            }
-        };
+        let mut request = Self::lenient(&message.payload, limits).ok_or(MALFORMED)?;
         let multi = !request.multi_last.is_empty();
         let (up_to_seq, up_to_time) = (request.up_to_seq > 0, request.up_to_time.is_some());
         if let Some(key) = key {
@@ -85,6 +77,23 @@ impl GetRequest {
             || multi && (last || next)
             || up_to_seq && up_to_time;
         if conflict { Err(BAD) } else { Ok(request) }
+    }
+
+    /// Parses a payload as Go does by default: keys match in any letter case, and unknown ones are
+    /// ignored.
+    fn lenient(payload: &Bytes, limits: &Limits) -> Option<Self> {
+        if payload.is_empty() || payload.trim_ascii() == b"null" {
+            return Some(Self::default());
+        }
+        if let Ok((request, None)) = read_json_allowing("api_request", payload, "", limits) {
+            return Some(request);
+        }
+        let Value::Object(fields) = read_json("api_request", payload, limits).ok()? else {
+            return None;
+        };
+        let folded = fields.into_iter().map(|(key, value)| (key.to_ascii_lowercase(), value));
+        let folded = Bytes::from(Value::Object(folded.collect()).to_string());
+        read_json_allowing("api_request", &folded, "", limits).ok().map(|(request, _)| request)
     }
 
     /// Parses the payload of `STREAM.MSG.GET`, which returns a single message.

@@ -1,0 +1,322 @@
+//! Work-queue and interest retention.
+
+use std::collections::BTreeSet;
+
+use jetwake::time::Duration;
+use serde_json::{Value, json};
+
+use crate::rig::Servers;
+
+fn configure(servers: &mut Servers, action: &str, retention: &str, replicas: usize) {
+    let config =
+        json!({"name": "S", "subjects": ["s.*"], "retention": retention, "num_replicas": replicas});
+    let response = servers.js(&format!("STREAM.{action}.S"), &config.to_string());
+    assert_eq!(response["error"], Value::Null);
+}
+
+fn with_stream(retention: &str) -> Servers {
+    let mut servers = Servers::serving(3);
+    configure(&mut servers, "CREATE", retention, 3);
+    servers.listen("_PULL", "");
+    servers
+}
+
+/// Creates or updates a consumer. It acknowledges explicitly unless `config` says otherwise.
+fn consumer(servers: &mut Servers, name: &str, mut config: Value) {
+    config["durable_name"] = name.into();
+    config.as_object_mut().expect("an object").entry("ack_policy").or_insert("explicit".into());
+    let request = json!({"stream_name": "S", "config": config}).to_string();
+    assert_eq!(servers.js(&format!("CONSUMER.CREATE.S.{name}"), &request)["error"], Value::Null);
+}
+
+/// Publishes to `s.<letter>` for each letter.
+fn publish(servers: &mut Servers, letters: &str) {
+    for letter in letters.chars() {
+        assert_eq!(servers.js_publish(&format!("s.{letter}"), "x")["error"], Value::Null);
+    }
+}
+
+/// Pulls so many messages, and returns their ack subjects.
+fn pull(servers: &mut Servers, name: &str, count: usize) -> Vec<String> {
+    servers.wait_for("a consumer leader", |servers| servers.consumer_leader("S", name).is_some());
+    servers.wait(Duration::from_millis(10));
+    let subject = format!("$JS.API.CONSUMER.MSG.NEXT.S.{name}");
+    servers.client_send(&subject, "_PULL", "", &count.to_string());
+    servers.wait(Duration::from_millis(10));
+    let replies = servers.received("_PULL").into_iter().map(|message| message.reply);
+    let replies = replies.filter(|reply| !reply.is_empty());
+    let acks: Vec<_> = replies.map(|reply| String::from_utf8_lossy(&reply).into_owned()).collect();
+    assert_eq!(acks.len(), count, "{acks:?}");
+    acks
+}
+
+fn ack(servers: &mut Servers, subject: &str, body: &str) {
+    servers.request(subject, "", body).expect("the consumer has a leader");
+}
+
+/// Lets time pass, and checks that each of these servers has exactly these messages.
+#[track_caller]
+fn expect_on(servers: &mut Servers, on: impl IntoIterator<Item = usize>, expected: &[u64]) {
+    servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+    servers.wait(Duration::from_secs(3));
+    for at in on {
+        assert_eq!(servers.stored(at, "S"), Some(expected.len()), "server {at}");
+    }
+    for sequence in expected {
+        let response = servers.js("STREAM.MSG.GET.S", &json!({"seq": sequence}).to_string());
+        assert_eq!(response["message"]["seq"], *sequence, "{response}");
+    }
+    assert_eq!(servers.complaints, [""; 0]);
+}
+
+#[track_caller]
+fn expect(servers: &mut Servers, expected: &[u64]) {
+    expect_on(servers, 0..servers.count(), expected);
+}
+
+#[test]
+fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
+    let mut servers = with_stream("workqueue");
+    publish(&mut servers, "abaaaa");
+    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+    let acks = pull(&mut servers, "A", 5);
+    expect(&mut servers, &[1, 2, 3, 4, 5, 6]);
+    for (subject, body) in acks.iter().zip(["+ACK", "+WPI", "+TERM", "-NAK", ""]) {
+        ack(&mut servers, subject, body);
+    }
+    expect(&mut servers, &[2, 3, 5]);
+    // The consumer is past message 2, but never delivered it.
+    consumer(&mut servers, "A", json!({"filter_subject": "s.*"}));
+    servers.restart();
+    expect(&mut servers, &[2, 3, 5]);
+    servers.js("CONSUMER.DELETE.S.A", "");
+    expect(&mut servers, &[2, 3, 5]);
+}
+
+#[test]
+fn an_exhausted_message_stays_until_it_is_terminated() {
+    for retention in ["workqueue", "interest"] {
+        let mut servers = with_stream(retention);
+        consumer(&mut servers, "A", json!({"max_deliver": 1, "ack_wait": 100_000_000}));
+        publish(&mut servers, "a");
+        let dead = pull(&mut servers, "A", 1);
+        servers.wait(Duration::from_secs(1));
+        publish(&mut servers, "a");
+        let next = pull(&mut servers, "A", 1);
+        ack(&mut servers, &next[0], "");
+        (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "A"));
+        servers.restart();
+        expect(&mut servers, &[1]);
+        servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+        ack(&mut servers, &dead[0], "+TERM");
+        expect(&mut servers, &[]);
+    }
+}
+
+/// Keeps the stream's members from campaigning, so that it has no leader.
+fn suspend_stream(servers: &mut Servers, observer: bool) {
+    for at in 0..servers.count() {
+        let group = servers.group(at, "S").expect("a replica");
+        servers.ask(at, group, jetwake::event::Request::Observe { observer });
+    }
+    if let Some(at) = servers.stream_leader("S").filter(|_| observer) {
+        let group = servers.group(at, "S").expect("a replica");
+        servers.ask(at, group, jetwake::event::Request::StepDown { to: None });
+    }
+}
+
+#[test]
+fn acks_without_a_stream_leader_survive_snapshots_restarts_and_the_consumer() {
+    for outcome in ["restart", "snapshot", "delete"] {
+        let mut servers = with_stream("workqueue");
+        consumer(&mut servers, "A", json!({}));
+        publish(&mut servers, "aaa");
+        let acks = pull(&mut servers, "A", 3);
+        suspend_stream(&mut servers, true);
+        ack(&mut servers, &acks[0], "");
+        ack(&mut servers, &acks[2], "");
+        servers.wait(Duration::from_secs(1));
+        assert_eq!(servers.stored(0, "S"), Some(3));
+        if outcome == "snapshot" {
+            (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "A"));
+        }
+        if outcome == "delete" {
+            assert_eq!(servers.api("CONSUMER.DELETE.S.A", "")["success"], true);
+            suspend_stream(&mut servers, false);
+        } else {
+            servers.restart();
+        }
+        if outcome != "delete" {
+            servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+        }
+        expect(&mut servers, &[2]);
+    }
+}
+
+#[test]
+fn an_interest_stream_keeps_a_message_while_some_consumer_needs_it() {
+    let mut servers = with_stream("interest");
+    publish(&mut servers, "a");
+    expect(&mut servers, &[]);
+    consumer(&mut servers, "A", json!({"filter_subjects": ["s.a", "s.b"]}));
+    consumer(&mut servers, "B", json!({"filter_subjects": ["s.b", "s.c"], "ack_policy": "all"}));
+    consumer(&mut servers, "D", json!({"filter_subject": "s.d", "ack_policy": "none"}));
+    publish(&mut servers, "abcdebbd");
+    expect(&mut servers, &[2, 3, 4, 5, 7, 8, 9]);
+    for subject in pull(&mut servers, "A", 3) {
+        ack(&mut servers, &subject, "");
+    }
+    pull(&mut servers, "D", 1);
+    expect(&mut servers, &[3, 4, 7, 8, 9]);
+    let acks = pull(&mut servers, "B", 4);
+    ack(&mut servers, &acks[1], "");
+    expect(&mut servers, &[7, 8, 9]);
+    consumer(&mut servers, "D", json!({"filter_subject": "s.e", "ack_policy": "none"}));
+    expect(&mut servers, &[7, 8]);
+    // A consumer of new messages needs none of these.
+    consumer(&mut servers, "N", json!({"deliver_policy": "new"}));
+    servers.js("CONSUMER.DELETE.S.B", "");
+    expect(&mut servers, &[8]);
+    servers.js("CONSUMER.DELETE.S.A", "");
+    expect(&mut servers, &[]);
+}
+
+#[test]
+fn a_leader_that_has_not_heard_of_a_consumer_keeps_its_messages() {
+    let mut servers = with_stream("interest");
+    while servers.stream_leader("S") == servers.leader() {
+        servers.js("STREAM.LEADER.STEPDOWN.S", "");
+        servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+    }
+    let leader = servers.stream_leader("S").expect("a leader");
+    servers.delay_meta(leader);
+    let request = r#"{"stream_name":"S","config":{"durable_name":"A","filter_subject":"s.a"}}"#;
+    assert_eq!(servers.api("CONSUMER.CREATE.S.A", request)["error"], Value::Null);
+    publish(&mut servers, "ab");
+    assert!(servers.assigned_consumer(leader, "S", "A").is_none());
+    assert_eq!(servers.stored(leader, "S"), Some(2));
+    servers.let_meta_arrive();
+    expect(&mut servers, &[1]);
+}
+
+#[test]
+fn a_change_to_interest_removes_a_backlog_of_many_batches() {
+    let mut servers = with_stream("limits");
+    consumer(&mut servers, "A", json!({"filter_subject": "s.a", "num_replicas": 1}));
+    publish(&mut servers, "a");
+    for _ in 0..4200 {
+        servers.client_queue("s.b", "", "", "x");
+    }
+    publish(&mut servers, "aa");
+    let acks = pull(&mut servers, "A", 2);
+    ack(&mut servers, &acks[1], "");
+    configure(&mut servers, "UPDATE", "interest", 3);
+    servers.wait(Duration::from_secs(20));
+    expect(&mut servers, &[1, 4203]);
+    configure(&mut servers, "UPDATE", "limits", 3);
+    publish(&mut servers, "b");
+    expect(&mut servers, &[1, 4203, 4204]);
+}
+
+#[test]
+fn removal_continues_on_a_leader_that_joined_after_the_consumer_was_created() {
+    for retention in ["workqueue", "interest"] {
+        let mut servers = Servers::serving(3);
+        configure(&mut servers, "CREATE", retention, 1);
+        servers.listen("_PULL", "");
+        consumer(&mut servers, "A", json!({"num_replicas": 1, "ack_wait": 600_000_000_000_u64}));
+        publish(&mut servers, "aaa");
+        let (acks, first) = (pull(&mut servers, "A", 3), servers.stream_leader("S"));
+        ack(&mut servers, &acks[1], "");
+        configure(&mut servers, "UPDATE", retention, 3);
+        servers.wait_for("three replicas", |servers| {
+            [servers.members_of_stream("S"), servers.members_of_consumer("S", "A")] == [Some(3); 2]
+        });
+        expect(&mut servers, &[1, 3]);
+        servers.stop(first.expect("a leader"));
+        servers.wait(Duration::from_secs(20));
+        ack(&mut servers, &acks[0], "");
+        expect_on(&mut servers, (0..3).filter(|at| Some(*at) != first), &[3]);
+        servers.start(first.expect("a leader"));
+        expect(&mut servers, &[3]);
+    }
+}
+
+#[test]
+fn each_message_of_a_work_queue_has_at_most_one_consumer() {
+    let mut servers = with_stream("workqueue");
+    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+    consumer(&mut servers, "B", json!({"filter_subject": "s.b"}));
+    for (name, fields, code) in [
+        ("C", r#""ack_policy":"all","filter_subject":"s.c""#, 10098),
+        ("C", r#""ack_policy":"explicit""#, 10099),
+        ("C", r#""ack_policy":"explicit","filter_subject":"s.*""#, 10100),
+        ("C", r#""ack_policy":"explicit","filter_subject":"s.c","deliver_policy":"new""#, 10101),
+        ("B", r#""ack_policy":"explicit","filter_subject":"s.a""#, 10100),
+    ] {
+        let request =
+            format!(r#"{{"stream_name":"S","config":{{"durable_name":"{name}",{fields}}}}}"#);
+        let response = servers.js(&format!("CONSUMER.CREATE.S.{name}"), &request);
+        assert_eq!(response["error"]["err_code"], code, "{fields}");
+    }
+}
+
+/// The stream sequence in an ack subject, which may have a prefix.
+fn sequence_in(subject: &[u8]) -> u64 {
+    let sequence = String::from_utf8_lossy(subject).rsplit('.').nth(3).map(str::parse);
+    sequence.expect("an ack subject").expect("a number")
+}
+
+/// Publishes, pulls and acknowledges while servers fail and are cut off.
+fn run_with_faults(seed: u64) {
+    let mut servers = with_stream(["workqueue", "interest"][seed as usize % 2]);
+    consumer(&mut servers, "A", json!({"ack_wait": 2_000_000_000}));
+    ["_STORED", "_CONFIRMED.>"].iter().for_each(|subject| servers.listen(subject, ""));
+    let (mut state, mut acked) = (seed, BTreeSet::new());
+    let mut random = |bound: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % bound
+    };
+    for _ in 0..12 {
+        let (at, stops) = (random(3) as usize, random(2) == 0);
+        if stops {
+            servers.stop(at)
+        } else {
+            servers.cut_off(at, true)
+        }
+        for _ in 0..4 {
+            servers.client_queue("s.a", "_STORED", "", "x");
+            servers.client_send("$JS.API.CONSUMER.MSG.NEXT.S.A", "_PULL", "", "2");
+            servers.wait(Duration::from_millis(random(5000)));
+            for message in servers.received("_PULL").iter().filter(|one| !one.reply.is_empty()) {
+                // Every fifth message is never acknowledged.
+                if !sequence_in(&message.reply).is_multiple_of(5) {
+                    let subject = String::from_utf8_lossy(&message.reply);
+                    acked.insert(sequence_in(&message.reply));
+                    servers.client_queue(&subject, &format!("_CONFIRMED.{subject}"), "", "");
+                }
+            }
+        }
+        if stops { servers.start(at) } else { servers.cut_off(at, false) }
+    }
+    servers.wait(Duration::from_secs(30));
+    let stored = servers.received("_STORED");
+    let stored = stored.iter().filter_map(|ack| serde_json::from_slice::<Value>(&ack.payload).ok());
+    let stored: BTreeSet<u64> = stored.filter_map(|ack| ack["seq"].as_u64()).collect();
+    let confirmed = servers.received("_CONFIRMED.>");
+    let confirmed: BTreeSet<u64> = confirmed.iter().map(|one| sequence_in(&one.subject)).collect();
+    let exists = |sequence: &u64| {
+        servers.js("STREAM.MSG.GET.S", &json!({"seq": sequence}).to_string())["error"].is_null()
+    };
+    let kept: Vec<u64> = (1..=48).filter(exists).collect();
+    let context = format!("seed {seed}: kept {kept:?}, confirmed {confirmed:?}");
+    assert!(!confirmed.is_empty() && confirmed.iter().all(|one| !kept.contains(one)), "{context}");
+    assert!(stored.difference(&acked).all(|one| *one == 0 || kept.contains(one)), "{context}");
+    assert!((0..3).all(|at| servers.stored(at, "S") == Some(kept.len())), "{context}");
+}
+
+#[test]
+fn exactly_the_acknowledged_messages_are_removed_while_servers_fail() {
+    let seeds = std::env::var("JETWAKE_RETENTION_SEEDS").ok().and_then(|seeds| seeds.parse().ok());
+    (0..seeds.unwrap_or(4)).for_each(run_with_faults);
+}
