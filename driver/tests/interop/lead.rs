@@ -2,12 +2,14 @@
 //! stream, end with the same contents, and keep the stream when ours goes.
 
 use bytes::Bytes;
-use jetwake::event::Request;
+use jetwake::command::{RequestError, Success};
+use jetwake::event::{Query, RecoveryStatus, Request};
 use jetwake::ids::{PeerId, Sequence};
 use serde_json::{Value, json};
 
 use super::bed::{Bed, PATIENCE, Plan, Release, api, name, publish};
 use super::follow::{publish_some, remove_some, two_of_three};
+use super::member::{Member, Part, Voice, listen};
 use super::ours::{Ours, compare};
 
 /// Makes our node the leader, by asking the real one to hand over.
@@ -114,4 +116,34 @@ async fn real_followers(release: Release) {
     compare(&client, "ORDERS", kept, None).await;
     publish(&client, "orders.1", "they keep it").await.expect("an ack");
     publish_some(&client, 0, 10).await;
+}
+
+/// A read succeeds only if a real follower responds on the numbered reply subject.
+#[tokio::test]
+async fn real_followers_confirm_linearizable_reads() {
+    for release in [Release::Newest, Release::Older] {
+        let Some(mut bed) = Bed::start(&Plan::of(release, 3)).await else { return };
+        let (client, system) = (bed.client(0).await, bed.system(0).await);
+        let (group, down) = two_of_three(&mut bed, &client).await;
+        let heard = listen(&system).await;
+        let ours = Member::start(system, heard, &name(down), &[&group], 3, Voice::Speaks);
+        let intact = |part: &Part| (part.status(0).standing == RecoveryStatus::Whole).then_some(());
+        ours.until("recovered", intact).await;
+        ours.submit(Request::Observe { observer: false }).await.expect("a follower");
+
+        let read = || ours.submit(Request::Linearizable(Query::Barrier));
+        let me = PeerId::from_name(&name(down)).to_string();
+        let begun = tokio::time::Instant::now();
+        while let Err(RequestError::NotLeader { .. }) = read().await {
+            assert!(begun.elapsed() < PATIENCE, "no read is confirmed");
+            for server in (0..3).filter(|server| *server != down) {
+                // A server that does not lead refuses.
+                let _ =
+                    bed.ask(server, json!({"do": "stepdown", "group": group, "peer": me})).await;
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+        let outcome = read().await;
+        assert!(matches!(outcome, Ok(Success::Readable { .. })), "{outcome:?}");
+    }
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use async_nats::{Client, Subscriber};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use jetwake::command::{Command, LogChange, Report};
+use jetwake::command::{Command, LogChange, Outcome, Report};
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{Event, Opened, Request, SnapshotFound, Standing, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, RequestId};
@@ -88,6 +88,8 @@ pub(crate) struct Part {
     /// Messages that it refused to take, with the reasons of the last of them.
     pub(crate) refused: u64,
     pub(crate) last_refused: VecDeque<String>,
+    /// The outcome of the last submitted request.
+    outcome: Option<Outcome>,
 }
 
 impl Part {
@@ -153,6 +155,10 @@ impl Part {
                 }
                 None
             }
+            Command::Outcome { outcome, .. } => {
+                self.outcome = Some(outcome);
+                None
+            }
             Command::Report { .. } | Command::Checkpoint { .. } | Command::Answer { .. } => None,
             other => panic!("a plain group does not ask this: {other:?}"),
         }
@@ -208,7 +214,7 @@ pub(crate) async fn listen(client: &Client) -> Subscriber {
 
 impl Member {
     /// A node of this name in these groups, each of the servers of the bed. It hears all that
-    /// `heard` has kept, and never leads.
+    /// `heard` has kept, and starts as an observer.
     pub(crate) fn start(
         client: Client,
         heard: Subscriber,
@@ -251,6 +257,7 @@ impl Member {
             marker: 0,
             refused: 0,
             last_refused: VecDeque::new(),
+            outcome: None,
         };
         for group in (0..).map(GroupId).take(groups.len()) {
             let files = part.files(group);
@@ -275,6 +282,13 @@ impl Member {
     /// From now on it speaks, or does not.
     pub(crate) fn set_voice(&self, voice: Voice) {
         self.look().voice = voice;
+    }
+
+    /// Submits a request to the first group, and waits for its outcome.
+    pub(crate) async fn submit(&self, request: Request) -> Outcome {
+        self.look().outcome = None;
+        self.look().handle(Event::Submit { id: RequestId::new(2), group: GroupId(0), request });
+        self.until("an outcome", |part| part.outcome.clone()).await
     }
 
     /// Waits until something is true of it.

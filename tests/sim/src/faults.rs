@@ -363,7 +363,9 @@ impl Cluster {
                 self.relieve_after(lasts, Relief::Links);
             }
             Fault::Isolate => {
-                self.isolate(victim);
+                // Only a deposed leader can give a stale answer to a linearizable read.
+                let leader = self.leader(group).filter(|_| self.has_reader());
+                self.isolate(leader.unwrap_or(victim));
                 self.relieve_after(lasts, Relief::Links);
             }
             Fault::Partition => {

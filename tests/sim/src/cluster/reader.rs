@@ -10,8 +10,9 @@ use jetwake::ids::{ByteCount, GroupId, RequestId, Sequence};
 use jetwake::time::{Duration, Time};
 
 use super::{Cluster, Due};
+use crate::bounds;
 use crate::checkers::linearizable::{Floor, RULE};
-use crate::client::Told;
+use crate::client::{ClientPlan, Told};
 use crate::dice::Dice;
 use crate::network::Machine;
 use crate::record::Kind;
@@ -64,9 +65,25 @@ impl Cluster {
 
     /// Starts a client that sends linearizable reads, until the faults are over, to every machine that
     /// believes it leads a plain group or a stream.
+    ///
+    /// The first group also gets a slow writer that never waits for answers. Other clients may be
+    /// stuck at a deposed leader, and a read can be stale only after a write to its successor.
     pub fn add_reader(&mut self, dice: Dice) {
+        let writable = match &self.setup.groups[0] {
+            GroupKind::Stream(config) => !bounds::is_bounded(config),
+            kind => *kind == GroupKind::Plain,
+        };
+        if writable {
+            let interval = self.setup.timers.heartbeat;
+            self.add_client(ClientPlan { interval, ..ClientPlan::default() });
+        }
         self.reader.dice = Some(dice);
         self.agenda.put(self.now, Due::ReaderActs);
+    }
+
+    /// Whether [`add_reader`](Self::add_reader) was called.
+    pub(crate) const fn has_reader(&self) -> bool {
+        self.reader.dice.is_some()
     }
 
     pub(super) fn reader_acts(&mut self) {
