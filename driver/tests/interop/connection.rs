@@ -11,7 +11,7 @@ use jetwake_driver::transport::nats::{NatsAccess, Service};
 use jetwake_driver::transport::tls::Security;
 use jetwake_driver::transport::{Bounds, PeerTransport, Transport, TransportSettings};
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::bed::{self, PATIENCE};
 use super::leaf::{DEFAULT_DOMAIN, Layout, Rig, eventually};
@@ -363,13 +363,17 @@ async fn tls_verifies_both_sides_also_if_the_handshake_comes_first() {
              timeout: 30, handshake_first: {first} }}"
         );
         let Some(mut rig) = server(true, &format!("{DEFAULT_DOMAIN}{tls}"), &tls) else { return };
-        rig.layout.url_prefix = "tls://".into();
+        (rig.layout.url_prefix, rig.layout.leaf) = ("tls://".into(), false);
+        let mut client = Link::connect(&rig, &format!("{trust}{show}")).await;
+        let subscribe = ClientCommand::Subscribe { subject: "s".into(), queue: Bytes::new() };
+        client.perform([subscribe, publish("s", "echo")]).await;
+        assert_eq!(client.message().await.payload, "echo");
+        rig.layout.leaf = true;
+        let mut leaf = Link::connect(&rig, &format!("{trust}{show}")).await;
+        leaf.perform([publish("s", vec![0; 1 << 20])]).await;
+        assert_eq!(client.message().await.payload.len(), 1 << 20);
         for leaf in [true, false] {
             rig.layout.leaf = leaf;
-            let mut link = Link::connect(&rig, &format!("{trust}{show}")).await;
-            link.perform([publish("s", vec![0; 1 << 20])]).await;
-            sleep(Duration::from_millis(20)).await;
-            assert_eq!(link.transport.nats_problem(), None);
             refused(Link::start(&rig, &show).await, "from another certificate authority").await;
             refused(Link::start(&rig, &trust).await, "CertificateRequired").await;
         }

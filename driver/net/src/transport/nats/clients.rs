@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{NatsAccess, NatsError};
 use super::codec::Dialect;
-use super::connection::{Batch, Connection, MAX_UNTAKEN, Status};
+use super::connection::{Batch, Connection, Status};
 use super::dial::Dialer;
 use super::sender::Sender;
 use crate::transport::{Drops, Shared};
@@ -27,10 +27,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time for which a high backlog stops input. Then the core gets the messages and refuses
 /// what exceeds its limit, so that one stalled stream does not block the others.
 const MAX_PAUSE: Duration = Duration::from_secs(2);
-/// Maximum average size of messages for which a client connection pauses. A server slows a
-/// publisher by milliseconds for each message, and disconnects a subscriber that is 64 MiB behind,
-/// which loses those messages. So larger messages must be refused, and cannot be held back.
-const MAX_PAUSABLE_MESSAGE: usize = 16 * 1024;
+/// Events after which a turn of the event loop takes no further batch, so that it stays short.
+const MAX_EVENTS: usize = 1024;
+/// Maximum batches in one turn. A batch is one read, or one large message.
+const MAX_BATCHES: usize = 8;
 /// Output is congested from this fraction of its limit on, until it falls below [`LOW_MARK`].
 const HIGH_MARK: usize = 2;
 const LOW_MARK: usize = 8;
@@ -75,7 +75,7 @@ pub(in crate::transport) struct ClientsLink {
     pause_ends: Option<Instant>,
     /// Whether the server can hold back messages of the size that arrived last.
     can_pause: bool,
-    /// The bytes of input in this turn of the event loop.
+    /// The part of [`MAX_EVENTS`] that this turn of the event loop has used.
     taken: usize,
 }
 
@@ -197,17 +197,17 @@ impl ClientsLink {
                 return Some(vec![ClientEvent::Congested(sender.congested)]);
             }
         }
-        if self.taken >= MAX_UNTAKEN
+        if self.taken >= MAX_EVENTS
             || self.pause(backlog).is_some()
             || self.sender.as_ref().is_some_and(|sender| sender.output.holds(self.limit))
         {
             return None;
         }
-        let Batch { mut events, subscriptions, bytes, sender } =
+        let Batch { mut events, subscriptions, weight, urgent, sender } =
             self.next.take().or_else(|| self.batches.try_recv().ok())?;
-        self.status.untaken.release(bytes);
-        self.taken += bytes;
-        self.can_pause = self.options.leaf || bytes <= events.len() * MAX_PAUSABLE_MESSAGE;
+        self.status.untaken.release(weight);
+        self.taken += events.len().max(MAX_EVENTS / MAX_BATCHES);
+        self.can_pause = !urgent;
         self.sender = sender.or(self.sender.take());
         if let Some(sender) = self.sender.as_ref().filter(|_| !subscriptions.is_empty()) {
             let mut ids = subscriptions.into_iter();
@@ -226,7 +226,7 @@ impl ClientsLink {
                     sender.queue_groups.set(subject, queue.clone(), *present);
                 }
                 // The turn must end, so that no command for this connection reaches the next one.
-                (ClientEvent::Disconnected, _) => (self.sender, self.taken) = (None, MAX_UNTAKEN),
+                (ClientEvent::Disconnected, _) => (self.sender, self.taken) = (None, MAX_EVENTS),
                 _ => {}
             }
         }

@@ -25,7 +25,13 @@ const READ_BUFFER: usize = 64 * 1024;
 /// Space behind a large message, for the line that follows it.
 const SPARE: usize = 4 * 1024;
 /// Bytes waiting for the event loop at which the task stops reading.
-pub(super) const MAX_UNTAKEN: usize = 512 * 1024;
+const MAX_UNTAKEN: usize = 512 * 1024;
+/// The average size of messages beyond which a client connection must keep reading. A server slows
+/// a publisher by milliseconds for each message, and disconnects a subscriber that is 64 MiB behind,
+/// which loses those messages. So it can hold back small messages, but not large ones.
+const URGENT_MESSAGE: usize = 16 * 1024;
+/// The task reads this many times [`MAX_UNTAKEN`] of such messages ahead.
+const URGENT_READ_AHEAD: usize = 64;
 /// Bytes that a message may have beyond the server's `max_payload`: another server of its cluster
 /// may have a higher limit, and servers add headers.
 const EXCESS: usize = 64 * 1024 * 1024;
@@ -43,8 +49,10 @@ pub(super) struct Batch {
     pub(super) events: Vec<ClientEvent>,
     /// On a client connection, the ID of each message's subscription.
     pub(super) subscriptions: Vec<usize>,
-    /// The bytes that the events had on the wire.
-    pub(super) bytes: usize,
+    /// The bytes that the batch counts against [`MAX_UNTAKEN`].
+    pub(super) weight: usize,
+    /// Whether the server cannot hold back messages like these, so that input must not pause.
+    pub(super) urgent: bool,
     /// The sending side of a new connection, if the events begin with `Connected`.
     pub(super) sender: Option<Box<Sender>>,
 }
@@ -179,7 +187,7 @@ impl Connection {
     }
 
     fn push(&self, batch: Batch) {
-        self.status.untaken.acquire(1, batch.bytes);
+        self.status.untaken.acquire(1, batch.weight);
         // The task is aborted when the receiver is dropped.
         let _ = self.batches.send(batch);
     }
@@ -227,7 +235,11 @@ impl Reader<'_> {
             let buffered = self.input.len();
             let decoded = self.decode(&mut batch);
             if !batch.events.is_empty() {
-                (expected, batch.bytes) = (batch.events.len(), buffered - self.input.len());
+                let bytes = buffered - self.input.len();
+                expected = batch.events.len();
+                batch.urgent = self.connection.dialer.dialect == Dialect::Client
+                    && bytes > expected * URGENT_MESSAGE;
+                batch.weight = if batch.urgent { bytes / URGENT_READ_AHEAD } else { bytes };
                 self.connection.push(batch);
             }
             let missing = decoded?;
