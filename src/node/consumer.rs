@@ -15,9 +15,28 @@ use crate::context::Context;
 use crate::event::ConsumerAction;
 use crate::ids::RequestId;
 use crate::raft::Committed;
-use crate::wire::{ApiError, ConsumerOp, EntryKind};
+use crate::wire::{AckPolicy, ApiError, ConsumerOp, EntryKind};
+
+/// The log at which a consumer that serves NATS clients takes a snapshot. Its state is small, and a
+/// node may have thousands of consumers.
+const MAX_LOG_BYTES: u64 = 16 << 20;
+/// The same for one in memory without acknowledgements, whose state is four numbers.
+const MAX_ORDERED_LOG_BYTES: u64 = 32 << 10;
 
 impl Group {
+    /// The bytes of log at which the group takes a snapshot.
+    pub(super) fn log_before_snapshot(&self, context: &Context<'_>) -> u64 {
+        let limit = context.limits.log_before_snapshot.get();
+        match &self.machine {
+            StateMachine::Consumer(consumer) if context.out.clients.leaf => {
+                let config = consumer.config();
+                let is_ordered = config.mem_storage && config.ack_policy == AckPolicy::None;
+                limit.min(if is_ordered { MAX_ORDERED_LOG_BYTES } else { MAX_LOG_BYTES })
+            }
+            _ => limit,
+        }
+    }
+
     /// Proposes an application's action. The response is sent once it is committed.
     pub(super) fn handle_consumer_action(
         &mut self,

@@ -503,7 +503,7 @@ impl Group {
     /// same amount. Log catchups in progress delay it until the log is twice the threshold.
     fn compact_log(&mut self, context: &mut Context<'_>) {
         // A snapshot larger than the log that it frees would take disk bandwidth from the log.
-        let step = context.limits.log_before_snapshot.get().max(self.raft.snapshot_bytes());
+        let step = self.log_before_snapshot(context).max(self.raft.snapshot_bytes());
         let bytes = match self.raft.log_bytes() < step {
             true => 0,
             false => self.raft.compactable().bytes,

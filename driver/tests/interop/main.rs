@@ -9,6 +9,8 @@ mod catchups;
 mod cli;
 mod clients;
 mod connection;
+mod consuming;
+mod delivery_parity;
 mod demo;
 mod faults;
 mod features;

@@ -264,6 +264,9 @@ impl<S: Storage> Runtime<S> {
     /// Steps down in every group, so that the other members need not wait for an election timeout.
     async fn step_down(&mut self) {
         let now = self.clock.now();
+        if self.node.clients_connected() == Some(true) {
+            self.handle(now, Event::Client(jetwake::event::ClientEvent::Stopping));
+        }
         for group in self.node.groups().collect::<Vec<_>>() {
             let request = Request::StepDown { to: None };
             self.handle(now, Event::Request { id: OWN_REQUEST, group, request });

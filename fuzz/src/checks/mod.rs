@@ -3,6 +3,7 @@
 //! They know nothing of a fuzzer, so that the project's tests can replay the corpora through them.
 
 pub mod catchups;
+pub mod delivery;
 mod draws;
 pub mod formats;
 pub mod lives;
@@ -32,6 +33,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("consumer_op", formats::consumer_op),
     ("consumer_state", formats::consumer_state),
     ("delete_range", formats::delete_range),
+    ("delivery", delivery::delivery),
     ("go_time", formats::go_time),
     ("legacy_stream_state", formats::legacy_stream_state),
     ("message_delete", formats::message_delete),

@@ -103,8 +103,7 @@ impl Group {
     fn source(&self) -> Option<Source<'_>> {
         let StateMachine::Stream(stream) = &self.machine else { return None };
         // A follower learns of a commit after the publisher may have.
-        let required =
-            if self.leading.is_some() { self.applied() } else { self.raft.status().last.index };
+        let required = if self.leading.is_some() { self.applied() } else { self.raft.last_index() };
         let source = Source { index: stream.index(), applied: self.applied(), required };
         (stream.is_current() && !self.is_outside()).then_some(source)
     }

@@ -16,6 +16,7 @@ use super::reader::first_at_start_time;
 use super::turn::{Advisory, Task, Turn};
 use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::Sequence;
+use crate::node::service::check_api_level;
 use crate::outbox::Outbox;
 use crate::wire::{
     Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
@@ -45,7 +46,7 @@ pub(super) fn subscriptions(config: &ConsumerConfig, names: &str) -> Vec<(Bytes,
 impl Dispatcher {
     /// Handles a message to one of the [`subscriptions`].
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) {
-        let ClientMessage { subject, reply, payload, .. } = message;
+        let ClientMessage { subject, reply, header, payload } = message;
         let is = |prefix: &str| subject.starts_with(prefix.as_bytes());
         if is("$JS.ACK.") {
             if self.acknowledge(turn, message).is_none() {
@@ -55,18 +56,22 @@ impl Dispatcher {
             if let Some(push) = &mut self.push {
                 push.confirm(turn, &mut self.outgoing, subject);
             }
-        } else if is(NEXT) {
-            self.pull(turn, reply, payload);
-        } else if is(RESET) && !reply.is_empty() {
-            if let Err(error) = self.reset(turn, reply, payload) {
-                let refusal = ApiResponse::error(ResponseType::ConsumerReset, error);
-                respond(turn.context.out, reply.clone(), refusal.to_bytes());
+        } else if !reply.is_empty() {
+            let level = check_api_level(header);
+            if is(NEXT) && level.is_err() {
+                send_status(turn.context.out, reply.clone(), "412 Required Api Level");
+            } else if is(NEXT) {
+                self.pull(turn, reply, payload);
+            } else if is(UNPIN) {
+                let error = level.and_then(|()| self.unpin(turn, payload)).err();
+                let done = ApiResponse::success(ResponseType::ConsumerUnpin);
+                let response = ApiResponse { error, success: false, ..done };
+                respond(turn.context.out, reply.clone(), response.to_bytes());
+            } else if let Err(error) = level.and_then(|()| self.reset(turn, reply, payload)) {
+                // nats-server does not omit the sequence from an error.
+                let refusal = ApiResponse::error(ResponseType::ConsumerReset, error).to_bytes();
+                respond(turn.context.out, reply.clone(), with_reset_seq(&refusal, Sequence::ZERO));
             }
-        } else if is(UNPIN) {
-            let error = self.unpin(turn, payload).err();
-            let done = ApiResponse::success(ResponseType::ConsumerUnpin);
-            let response = ApiResponse { error, success: false, ..done };
-            respond(turn.context.out, reply.clone(), response.to_bytes());
         }
     }
 
@@ -208,9 +213,13 @@ fn invalid(why: impl core::fmt::Display) -> ApiError {
     ApiError::INVALID_JSON.with(&[("err", &why)])
 }
 
+/// Completes the JSON of a response to a reset.
+pub(super) fn with_reset_seq(json: &[u8], sequence: Sequence) -> Bytes {
+    let end = format!(",\"reset_seq\":{sequence}}}");
+    [json.strip_suffix(b"}").unwrap_or(json), end.as_bytes()].concat().into()
+}
+
 pub(super) fn respond(out: &mut Outbox, subject: Bytes, payload: Bytes) {
-    if !subject.is_empty() {
-        // The outbox counts a failure.
-        let _ = out.publish_to_clients(ClientMessage { subject, payload, ..Default::default() });
-    }
+    // The outbox counts a failure.
+    let _ = out.publish_to_clients(ClientMessage { subject, payload, ..Default::default() });
 }

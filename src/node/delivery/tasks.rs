@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde_json::Value;
 
 use super::dispatcher::Dispatcher;
-use super::requests::respond;
+use super::requests::{respond, with_reset_seq};
 use super::turn::{Advisory, Task};
 use crate::ids::{GroupId, Sequence};
 use crate::node::Node;
@@ -75,9 +75,7 @@ impl Node {
         self.with_names(id, |group, cx, names| {
             let Some(info) = group.consumer_info_for_clients(cx, names) else { return };
             let json = ConsumerInfoResponse::info(ResponseType::ConsumerReset, info).to_bytes();
-            let end = format!(",\"reset_seq\":{sequence}}}");
-            let json = [json.strip_suffix(b"}").unwrap_or(&json), end.as_bytes()].concat();
-            respond(cx.out, reply, json.into());
+            respond(cx.out, reply, with_reset_seq(&json, sequence));
         });
     }
 

@@ -1,5 +1,6 @@
 //! Delivery across crashes, partitions and lost connections.
 
+use jetwake::event::ClientEvent;
 use jetwake::time::Duration;
 
 use super::{Client, NEXT};
@@ -87,4 +88,14 @@ fn a_batch_of_deliveries_takes_one_record() {
     assert_eq!(servers.received("in.a").len(), 50);
     // The other record holds the inbox.
     assert_eq!(servers.node(leader).applied(group), Some(before.plus(2)));
+}
+
+#[test]
+fn a_single_replica_ends_its_pulls_when_the_node_stops() {
+    let mut client = Client::new();
+    client.script("consumer {\"num_replicas\":1} \n pull a 3");
+    client.servers.client_send(NEXT, "in.b", "NATS/1.0\r\nNats-Required-Api-Level: 99\r\n\r\n", "");
+    client.script("nothing => b:412 Required Api Level");
+    client.servers.client_event(client.leader(), ClientEvent::Stopping);
+    client.script("nothing => a:409 Server Shutdown Pending-Messages: 3 Pending-Bytes: 0");
 }

@@ -156,3 +156,18 @@ fn a_message_reaches_exactly_the_waiting_consumers_that_match_it() {
         }
     }
 }
+
+#[test]
+fn the_log_of_an_ordered_consumer_stays_small() {
+    let mut client = Client::new();
+    client.script(
+        r#"consumer {"deliver_subject":"in.a","ack_policy":"none","mem_storage":true,"num_replicas":1}
+        listen in.a"#,
+    );
+    let (leader, servers) = (client.leader(), &mut client.servers);
+    (0..800).for_each(|_| assert_eq!(servers.client_send("s.a", "", "", ""), 1));
+    assert_eq!(servers.received("in.a").len(), 800);
+    let group = servers.consumer_group(leader, "S", "C").expect("it runs there");
+    let log = servers.node(leader).status(group).expect("it is open").size;
+    assert!(log.records < 600, "{log:?}");
+}
