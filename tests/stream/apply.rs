@@ -60,7 +60,7 @@ fn deletes_and_purges_are_answered_as_upstream_does() {
     assert!(one.answer(beyond).contains(r#""err_code":10057"#), "{}", one.answer(beyond));
     assert_eq!(one.answer(filtered), success("stream_purge") + r#","purged":3}"#);
     assert_eq!(one.answer(rest), success("stream_purge") + r#","purged":1}"#);
-    assert_eq!(one.store.messages.keys().copied().collect::<Vec<_>>(), [6]);
+    assert_eq!(one.store.messages.keys().map(|at| at.get()).collect::<Vec<_>>(), [6]);
     let state = one.stream.state();
     assert_eq!((state.first.get(), state.last.get(), state.messages), (6, 6, 1));
 }
@@ -79,7 +79,7 @@ fn a_purge_of_everything_keeps_the_last_sequence() {
     three(&mut log, &mut one);
     log.purge(&mut one, "", 0, 0);
     log.commit_to(&mut [&mut one]);
-    assert_eq!(one.store.messages.keys().copied().collect::<Vec<_>>(), [7, 8, 9]);
+    assert_eq!(one.store.messages.keys().map(|at| at.get()).collect::<Vec<_>>(), [7, 8, 9]);
     let next = log.publish(&mut one, "s.a", "x");
     log.commit_to(&mut [&mut one]);
     assert_eq!(one.answer(next), r#"{"stream":"S","seq":10}"#);
@@ -310,7 +310,7 @@ fn a_store_that_lost_its_first_message_is_not_trusted() {
     log.commit_to(&mut [&mut one]);
     let mut other = Replica::new("n2", Store::default());
     let mut store = one.store.clone();
-    store.messages.remove(&1);
+    store.messages.remove(&Sequence::new(1));
     other.store = store.clone();
     // Opened by hand, as the rig expects every store to be good.
     let (mark, mut stopped) = (store.mark, false);
@@ -408,7 +408,8 @@ fn an_id_whose_message_was_passed_over_can_be_used_again() {
 fn an_emptied_stream_begins_where_it_is_to_begin_after_each_start() {
     let config = StreamConfig { first_seq: 100, ..config() };
     let mark = StoreMark { only_added: true, ..StoreMark::default() };
-    let store = Store { mark: Some(mark), ..Store::default() };
+    let mut store = Store::default();
+    store.mark = Some(mark);
     let mut one = Replica::with("n1", store, config, Limits::default()).restart();
     let mut log = Log::new();
     one.with_stream(|stream, cx| stream.leadership_gained(cx));

@@ -198,7 +198,7 @@ pub(crate) fn message(request: &Sent, payload: Bytes) -> Sent {
 
 /// A message of a replica's store as a catchup carries it.
 pub(crate) fn stored(one: &Replica, sequence: u64) -> Bytes {
-    let message = StreamMessage::decode(&one.store.messages[&sequence], &one.limits);
+    let message = StreamMessage::decode(&one.store.messages[&Sequence::new(sequence)], &one.limits);
     let sequence = Sequence::new(sequence);
     let message = message.expect("a stored message");
     StreamMessageView { sequence, ..message.view() }.to_bytes().expect("short")

@@ -24,7 +24,7 @@ fn most(messages: i64) -> StreamConfig {
 }
 
 fn falsify(replica: &mut Replica, sequence: u64) {
-    let record = replica.store.messages.get_mut(&sequence).expect("a message");
+    let record = replica.store.messages.get_mut(&Sequence::new(sequence)).expect("a message");
     *record = spoilt(record);
 }
 
@@ -195,12 +195,13 @@ fn what_a_wrong_message_said_of_its_life_is_forgotten_with_it() {
     let (mut one, mut two, mut log) = crate::rig::two(&config);
     publish(&mut log, &mut one, 2);
     log.commit_to(&mut [&mut one, &mut two]);
-    let message = StreamMessage::decode(&two.store.messages[&1], &two.limits).expect("stored");
+    let message =
+        StreamMessage::decode(&two.store.messages[&Sequence::new(1)], &two.limits).expect("stored");
     let header = b"NATS/1.0\r\nNats-TTL: 5s\r\n\r\n";
     let mut wrong = BytesMut::new();
     let view = StreamMessageView { header, ..message.view() };
     view.encode_allow_compress(&mut wrong).expect("it is short");
-    two.store.messages.insert(1, wrong.freeze());
+    two.store.messages.insert(Sequence::new(1), wrong.freeze());
     let mut two = two.restart();
     with_others(&mut two);
     two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Command;
-use jetwake::ids::ByteCount;
+use jetwake::ids::{ByteCount, Sequence};
 use jetwake::wire::{StreamConfig, StreamMessage, StreamMessageView};
 
 use crate::apply::push_purge;
@@ -25,7 +25,7 @@ pub(crate) fn told(sequence: u64, value: &str) -> String {
 }
 
 pub(crate) fn payload(replica: &Replica, sequence: u64) -> String {
-    let record = replica.store.messages.get(&sequence).expect("stored");
+    let record = replica.store.messages.get(&Sequence::new(sequence)).expect("stored");
     let message = StreamMessage::decode(record, &replica.limits).expect("a message");
     String::from_utf8(message.payload().to_vec()).expect("text")
 }
@@ -208,7 +208,7 @@ fn what_other_streams_have_counted_is_handed_on() {
     let next = add(&mut log, &mut one, "s.a", "2");
     log.commit_to(&mut [&mut one, &mut two]);
     assert_eq!(one.answer(next), told(2, "42"));
-    let stored = one.store.messages.get(&2).expect("stored");
+    let stored = one.store.messages.get(&Sequence::new(2)).expect("stored");
     assert!(stored.windows(sources.len()).any(|part| part == sources.as_bytes()));
 }
 

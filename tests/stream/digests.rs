@@ -179,8 +179,8 @@ fn replicas_that_are_the_same_are_compared_once() {
 #[test]
 fn who_was_slow_is_asked_again() {
     let (mut all, _) = three(100);
-    let once = spoilt(&all[2].store.messages[&50]);
-    all[2].store.messages.insert(50, once);
+    let once = spoilt(&all[2].store.messages[&Sequence::new(50)]);
+    all[2].store.messages.insert(Sequence::new(50), once);
     all[0].wait();
     let slow = all[2].me;
     let question = all[0].sent.iter().find(|sent| sent.to == slow).expect("it is asked").clone();
@@ -199,7 +199,8 @@ fn the_majority_says_who_fetches_messages_anew() {
     for wrong in 0..3 {
         let (mut all, log) = three(5000);
         for sequence in [17, 2500, 2501, 4999] {
-            let record = all[wrong].store.messages.get_mut(&sequence).expect("a message");
+            let record =
+                all[wrong].store.messages.get_mut(&Sequence::new(sequence)).expect("a message");
             *record = spoilt(record);
         }
         compare(&mut all);
@@ -216,9 +217,9 @@ fn the_majority_says_who_fetches_messages_anew() {
 #[test]
 fn without_a_majority_nothing_is_changed() {
     let (mut all, _) = three(100);
-    let once = all[1].store.messages[&50].clone();
-    all[1].store.messages.insert(50, spoilt(&once));
-    all[2].store.messages.remove(&50);
+    let once = all[1].store.messages[&Sequence::new(50)].clone();
+    all[1].store.messages.insert(Sequence::new(50), spoilt(&once));
+    all[2].store.messages.remove(&Sequence::new(50));
     let before = all.each_ref().map(|replica| replica.store.messages.clone());
     compare(&mut all);
     assert_eq!(all[0].differences, [(50, 50, vec![])]);
@@ -230,9 +231,9 @@ fn without_a_majority_nothing_is_changed() {
 fn messages_that_one_replica_lacks_or_has_too_many_are_found() {
     let (mut all, log) = three(100);
     // 53 is deleted; the ends count as well.
-    let gone = all[1].store.messages[&52].clone();
-    all[1].store.messages.insert(53, gone);
-    all[2].store.messages.retain(|sequence, _| !matches!(sequence, 1 | 70..=80 | 100));
+    let gone = all[1].store.messages[&Sequence::new(52)].clone();
+    all[1].store.messages.insert(Sequence::new(53), gone);
+    all[2].store.messages.retain(|sequence, _| !matches!(sequence.get(), 1 | 70..=80 | 100));
     compare(&mut all);
     let [_, two, three] = all.each_ref().map(|replica| replica.me);
     let found =
@@ -286,8 +287,8 @@ fn what_goes_while_it_is_compared_is_no_difference() {
         log.publish(&mut all[0], &format!("s.{number}"), "x");
     }
     log.commit_to(&mut all.each_mut());
-    let spoilt_one = spoilt(&all[1].store.messages[&700]);
-    all[1].store.messages.insert(700, spoilt_one);
+    let spoilt_one = spoilt(&all[1].store.messages[&Sequence::new(700)]);
+    all[1].store.messages.insert(Sequence::new(700), spoilt_one);
     all[0].wait();
     // Each message that is carried finds another subject with a newer value.
     let mut next = 0;
@@ -367,8 +368,8 @@ fn who_has_asked_as_a_leader_is_waited_for_by_the_next() {
     }
     all[0].with_stream(|stream, cx| stream.leadership_gained(cx));
     compare(&mut all[..2]);
-    let message = spoilt(&all[2].store.messages[&42]);
-    all[2].store.messages.insert(42, message);
+    let message = spoilt(&all[2].store.messages[&Sequence::new(42)]);
+    all[2].store.messages.insert(Sequence::new(42), message);
     assert!(all[0].stream.deadline().is_some(), "one has not answered");
     for _ in 0..4 {
         if all[0].stream.deadline().is_some() {

@@ -1,14 +1,18 @@
 //! Replicas of one stream with a store each, one log for all, and a network that is carried by hand.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Deref, DerefMut};
 
 use bytes::{Bytes, BytesMut};
 use jetwake::budget::Budget;
-use jetwake::command::{Answer, Command, Destination, Place, Report, StoreChange};
+use jetwake::command::{Answer, Command, Destination, Report, StoreChange};
 use jetwake::context::Context;
 use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
-use jetwake::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, Term};
+use jetwake::ids::{
+    ByteCount, GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, Term,
+};
 use jetwake::limits::{Limits, Timers};
+use jetwake::memory;
 use jetwake::outbox::Outbox;
 use jetwake::pace::Pace;
 use jetwake::random::Random;
@@ -20,78 +24,45 @@ use jetwake::wire::{ApiError, AppendEntry, AppendEntryBuilder, EntryKind, Stream
 
 pub(crate) const GROUP: GroupId = GroupId(7);
 
-/// What a store in memory holds, written in one piece with its mark.
+/// The in-memory store, with a range of messages that cannot be read.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Store {
-    pub(crate) messages: BTreeMap<u64, Bytes>,
-    pub(crate) mark: Option<StoreMark>,
-    pub(crate) only_adds: Option<Bytes>,
-    pub(crate) configured: Option<Bytes>,
-    pub(crate) schedules: Option<Bytes>,
+    data: memory::Store,
     /// The first and last of the messages that cannot be read.
     pub(crate) lost: Option<(u64, u64)>,
     /// How many these were, if that is known.
     pub(crate) lost_count: Option<u64>,
 }
 
+impl Deref for Store {
+    type Target = memory::Store;
+
+    fn deref(&self) -> &memory::Store {
+        &self.data
+    }
+}
+
+impl DerefMut for Store {
+    fn deref_mut(&mut self) -> &mut memory::Store {
+        &mut self.data
+    }
+}
+
 impl Store {
     fn change(&mut self, change: StoreChange, mark: StoreMark) {
-        let old = self.mark.filter(|_| change != StoreChange::Clear);
-        // What comes in the place of messages may begin before them.
-        let mends = matches!(change, StoreChange::Mend(_));
-        assert!(mends || old.is_none_or(|old| old.first <= mark.first), "{old:?} before {mark:?}");
-        match change {
-            StoreChange::Messages { block, places } => self.add(&block, &places),
-            StoreChange::Remove(ranges) => self.remove(&ranges),
-            StoreChange::Exchange(exchange) => {
-                let gone = exchange.removed.last().expect("something to remove").1;
-                let first = exchange.places.first().expect("something to add").sequence;
-                assert!(gone < first, "{gone} is removed, {first} added");
-                self.remove(&exchange.removed);
-                self.add(&exchange.block, &exchange.places);
-            }
-            StoreChange::Mend(mend) => {
-                self.messages.retain(|at, _| !(mend.first.get()..=mend.last.get()).contains(at));
-                self.lost = None;
-                let later = self.messages.split_off(&mend.first.get());
-                self.add(&mend.block, &mend.places);
-                self.messages.extend(later);
-            }
-            StoreChange::Clear => self.messages.clear(),
-            StoreChange::Mark => {}
-            StoreChange::OnlyAdds(until) => self.only_adds = Some(until),
-            StoreChange::Configure(entry) => self.configured = Some(entry),
-            StoreChange::Schedules(times) => self.schedules = Some(times),
-            other => panic!("unknown change {other:?}"),
-        }
-        self.only_adds.take_if(|_| !mark.only_added);
-        self.mark = Some(mark);
+        assert_eq!(self.check(&change, &mark), Ok(()));
+        self.apply(&change, &mark);
+        self.lost.take_if(|_| matches!(change, StoreChange::Mend(_)));
     }
 
-    fn add(&mut self, block: &Bytes, places: &[Place]) {
-        for place in places {
-            let start = place.offset as usize;
-            let record = block.slice(start..start + place.length as usize);
-            let sequence = place.sequence.get();
-            let last = self.messages.last_key_value().map_or(0, |(last, _)| *last);
-            assert!(sequence > last, "message {sequence} is stored behind {last}");
-            self.messages.insert(sequence, record);
-        }
-    }
-
-    fn remove(&mut self, ranges: &[(Sequence, Sequence)]) {
-        let mut end = None;
-        for (first, last) in ranges {
-            assert!(first <= last && end.is_none_or(|end| first > end), "{first}..={last}");
-            self.messages.retain(|at, _| !(first.get()..=last.get()).contains(at));
-            end = Some(last);
-        }
+    fn is_lost(&self, sequence: Sequence) -> bool {
+        self.lost.is_some_and(|(first, last)| (first..=last).contains(&sequence.get()))
     }
 
     /// What a read from `first` on is told, if the message there is lost.
     fn loses(&self, first: Sequence, last: Sequence) -> Option<LostMessages> {
-        let (found, _) = self.messages.range(first.get()..=last.get()).next()?;
-        let (first, last) = self.lost.filter(|(first, last)| (first..=last).contains(&found))?;
+        let (found, _) = self.messages.range(first..=last).next()?;
+        let (first, last) = self.lost.filter(|_| self.is_lost(*found))?;
         Some(LostMessages {
             first: Sequence::new(first),
             last: Sequence::new(last),
@@ -107,18 +78,12 @@ impl Store {
         most: usize,
         bytes: u64,
     ) -> (Vec<StoredMessage>, Option<Sequence>) {
-        let (mut found, mut size) = (Vec::new(), 0);
-        for (sequence, record) in self.messages.range(first.get()..=last.get()) {
-            let lost = self.lost.is_some_and(|(first, last)| (first..=last).contains(sequence));
-            let full = found.len() == most || size + record.len() as u64 > bytes;
-            if !found.is_empty() && (full || lost) {
-                return (found, Some(Sequence::new(*sequence)));
-            }
-            size += record.len() as u64;
-            found
-                .push(StoredMessage { sequence: Sequence::new(*sequence), record: record.clone() });
+        let (mut found, mut next) = self.data.read(first, last, most, ByteCount::new(bytes));
+        if let Some(lost) = (1..found.len()).find(|at| self.is_lost(found[*at].sequence)) {
+            next = Some(found[lost].sequence);
+            found.truncate(lost);
         }
-        (found, None)
+        (found, next)
     }
 }
 
@@ -375,7 +340,7 @@ impl Replica {
 
     /// The numbers of the messages that the store has.
     pub(crate) fn kept(&self) -> Vec<u64> {
-        self.store.messages.keys().copied().collect()
+        self.store.messages.keys().map(|sequence| sequence.get()).collect()
     }
 
     /// Time passes, and the stream is told of every deadline in it.
@@ -608,12 +573,12 @@ pub(crate) fn assert_same(left: &Replica, right: &Replica) {
     assert_eq!(left.stream.state(), right.stream.state());
     assert_eq!(left.stream.digest(), right.stream.digest());
     let all = |replica: &Replica| {
-        let message = |(sequence, record): (&u64, &Bytes)| {
+        let message = |(sequence, record): (&Sequence, &Bytes)| {
             let message = jetwake::wire::StreamMessage::decode(record, &Limits::default());
             let message = message.expect("a stored message");
             let view = message.view();
             let [subject, header, payload] = [view.subject, view.header, view.payload];
-            (*sequence, [subject, header, payload].map(<[u8]>::to_vec), view.timestamp)
+            (sequence.get(), [subject, header, payload].map(<[u8]>::to_vec), view.timestamp)
         };
         replica.store.messages.iter().map(message).collect::<Vec<_>>()
     };

@@ -21,7 +21,7 @@ pub(crate) fn at(one: &Replica, seconds: u64) -> String {
 }
 
 pub(crate) fn message(replica: &Replica, sequence: u64) -> (String, String, String) {
-    let record = replica.store.messages.get(&sequence).expect("stored");
+    let record = replica.store.messages.get(&Sequence::new(sequence)).expect("stored");
     let message = StreamMessage::decode(record, &replica.limits).expect("a message");
     let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).expect("text");
     (text(message.subject()), text(message.header()), text(message.payload()))

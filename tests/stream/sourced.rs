@@ -1,5 +1,6 @@
 //! Messages of other streams, as a source brings them: stored as they were there.
 
+use jetwake::ids::Sequence;
 use jetwake::wire::{StreamConfig, StreamMessage};
 
 use crate::rig::{Log, Replica, ack, assert_same, config, error, two};
@@ -7,7 +8,7 @@ use crate::rig::{Log, Replica, ack, assert_same, config, error, two};
 const ORIGIN: &str = "Nats-Stream-Source: T 7 > > t.a";
 
 fn stored(replica: &Replica, sequence: u64) -> StreamMessage {
-    let record = replica.store.messages.get(&sequence).expect("stored");
+    let record = replica.store.messages.get(&Sequence::new(sequence)).expect("stored");
     StreamMessage::decode(record, &replica.limits).expect("a message")
 }
 

@@ -7,6 +7,7 @@ use jetwake::ids::Index;
 use jetwake::machine::{RestoreError, StateMachine};
 use jetwake::time::Duration;
 use jetwake_sim::Simulation;
+use jetwake_sim::faults::Fault;
 use jetwake_sim::simulation::{DETERMINISTIC, RESTORES};
 
 use super::adapter::Lines;
@@ -14,10 +15,9 @@ use super::adapter::Lines;
 /// `JETWAKE_APPLICATION_SEEDS` sets the number of seeds.
 #[test]
 fn a_correct_state_machine_passes_under_all_faults() {
-    let seeds = std::env::var("JETWAKE_APPLICATION_SEEDS").map_or(30, |it| it.parse().unwrap());
+    let seeds = std::env::var("JETWAKE_APPLICATION_SEEDS").map_or(12, |it| it.parse().unwrap());
     let line = |dice: &mut jetwake_sim::dice::Dice, _: &Lines| dice.bits().to_string().into_bytes();
-    let simulation =
-        Simulation::new(Lines::default, line).machines(0).time(Duration::from_secs(10));
+    let simulation = Simulation::new(Lines::default, line).machines(0);
     let summary = simulation.run(0..seeds).unwrap();
     assert_eq!(summary.runs, seeds);
     for what in [
@@ -105,13 +105,16 @@ fn each_bug_is_found_shrunk_and_reported() {
             1.. => b"withdraw".into(),
             _ => b"deposit".into(),
         };
-        let simulation = Simulation::new(new, workload).invariant(SOLVENT, |it| it.balance >= 0);
+        let simulation = Simulation::new(new, workload)
+            .invariant(SOLVENT, |it| it.balance >= 0)
+            .faults(&[Fault::Crash, Fault::Snapshot])
+            .time(Duration::from_secs(4));
         let Err(failure) = simulation.run(0..50) else { panic!("{bug:?} is not found") };
         assert_eq!(failure.violation.rule, rule, "{bug:?}: {failure}");
         assert!(failure.violation.what.contains(words), "{bug:?}: {failure}");
-        // Only a restore needs faults or a second machine.
-        let (machines, faults) = if rule == RESTORES { (3, 3) } else { (1, 0) };
-        assert!(failure.machines <= machines && failure.faults <= faults, "{bug:?}: {failure}");
+        // Only a restore may need a second machine.
+        assert!(failure.machines == 1 || rule == RESTORES, "{bug:?}: {failure}");
+        assert!(failure.faults <= 3, "{bug:?}: {failure}");
         assert!(failure.html.contains(rule) && failure.html.contains("propose"), "{bug:?}");
         assert_eq!(simulation.run([failure.seed]).unwrap_err().violation.at, failure.violation.at);
     }

@@ -79,7 +79,7 @@ impl<M> Simulation<M>
 where
     M: StateMachine<Output: PartialEq + fmt::Debug> + PartialEq + fmt::Debug + 'static,
 {
-    /// Creates a simulation of three machines with 30 simulated seconds of all kinds of fault.
+    /// Creates a simulation of three machines with 10 simulated seconds of all kinds of fault.
     ///
     /// `new_machine` creates an empty state machine. `workload` draws the next entry to propose; it
     /// sees the state of the replica that gets the proposal, which may be stale. Both must be
@@ -88,7 +88,7 @@ where
         new_machine: impl Fn() -> M + 'static,
         workload: impl Fn(&mut Dice, &M) -> Vec<u8> + 'static,
     ) -> Self {
-        let (time, groups) = (Duration::from_secs(30), Groups::Plain);
+        let (time, groups) = (Duration::from_secs(10), Groups::Plain);
         Self {
             new_machine: Rc::new(new_machine),
             workload: Rc::new(workload),

@@ -152,6 +152,11 @@ pub(crate) fn attempt_with(
     bounds::draw(&mut setup, &mut of_bounds);
     let kinds = draw_meta(&mut setup, options);
     draw_comparisons(&mut setup, &mut Dice::new(seed.rotate_left(32)));
+    if application.is_some() {
+        // An application's bugs show in restarts and snapshots, so its runs have many of both.
+        setup.timers = quick_timers();
+        setup.limits.log_before_snapshot = ByteCount::new(250 << apart.below(6));
+    }
     spare_long_runs(&mut setup, options.time);
     (setup.detail, setup.digest) = (detail, options.digest);
     let mut plan = FaultPlan::drawn(&kinds, &setup, &mut dice);

@@ -222,7 +222,7 @@ fn jetstream_atomic_batch_publish_continuous_batches_still_move_applied_up() {
         raw.part(&mut log, "ID_1", 3, true);
         raw.part(&mut log, "ID_2", 1, false);
         log.commit_to(&mut [&mut one, &mut two]);
-        let compressed = Op::of(&two.store.messages[&2]).expect("stored");
+        let compressed = Op::of(&two.store.messages[&Sequence::new(2)]).expect("stored");
         assert_eq!(compressed == Op::CompressedMessage, large);
         for replica in [&one, &two] {
             let mark = replica.store.mark.expect("written");

@@ -1,6 +1,7 @@
 //! Markers where the last message of a subject has ended: `jetstream_test.go`, `jetstream_cluster_2_test.go` and
 //! `jetstream_cluster_4_test.go` of upstream.
 
+use jetwake::ids::Sequence;
 use jetwake::limits::Limits;
 use jetwake::stream::check_config;
 use jetwake::time::Duration;
@@ -31,7 +32,7 @@ fn pass(log: &mut Log, one: &mut Replica, two: &mut Replica, milliseconds: u64) 
 }
 
 fn header(one: &Replica, sequence: u64) -> String {
-    let record = one.store.messages.get(&sequence).expect("it is there");
+    let record = one.store.messages.get(&Sequence::new(sequence)).expect("it is there");
     let message = StreamMessage::decode(record, &Limits::default()).expect("a message");
     String::from_utf8(message.header().to_vec()).expect("text")
 }

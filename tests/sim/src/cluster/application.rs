@@ -67,7 +67,7 @@ impl Cluster {
     /// Starts an application on a new cluster whose only group is a plain one.
     pub(crate) fn add_application(&mut self, replicas: Box<dyn Replicas>, mut dice: Dice) {
         let processes = vec![(0, Time::ZERO); self.setup.machines];
-        let interval = Duration::from_millis(20 << dice.below(5)).max(self.setup.client_interval);
+        let interval = Duration::from_millis(50 << dice.below(4)).max(self.setup.client_interval);
         self.application = Some(Box::new(Application { replicas, processes, dice, interval }));
         self.agenda.put(self.now, Due::ApplicationActs);
     }
