@@ -141,8 +141,20 @@ pub fn refusal(kind: ResponseType, error: ApiError) -> Bytes {
         }
         ConsumerCreate | ConsumerInfo => ConsumerInfoResponse::error(kind, error).to_bytes(),
         ResponseType::ConsumerPause => ConsumerPauseResponse::error(error).to_bytes(),
+        ResponseType::StreamNames => with_empty_page(kind, error, r#""streams":null"#),
+        ResponseType::StreamList => with_empty_page(kind, error, r#""streams":[]"#),
+        ResponseType::ConsumerNames | ResponseType::ConsumerList => {
+            with_empty_page(kind, error, r#""consumers":[]"#)
+        }
         _ => ApiResponse::error(kind, error).to_bytes(),
     }
+}
+
+/// Encodes the error response to a list request, which has the fields of a page.
+fn with_empty_page(kind: ResponseType, error: ApiError, list: &str) -> Bytes {
+    let json = ApiResponse::error(kind, error).to_bytes();
+    let page = format!(r#","total":0,"offset":0,"limit":0,{list}}}"#);
+    [json.strip_suffix(b"}").unwrap_or(&json), page.as_bytes()].concat().into()
 }
 
 impl ApiRequest {
@@ -300,7 +312,9 @@ fn read_with_extra<T: DeserializeOwned>(
     extra: &str,
     limits: &Limits,
 ) -> Result<(T, Bytes), ApiError> {
-    let (mut document, mut first_error) = (payload.clone(), None);
+    let blank = payload.trim_ascii().is_empty();
+    let mut document = if blank { Bytes::from_static(b"{}") } else { payload.clone() };
+    let mut first_error = None;
     loop {
         let error = match read_json_allowing("api_request", &document, extra, limits) {
             Ok((read, None)) => return Ok((read, document)),

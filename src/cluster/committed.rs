@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 
 use super::assignments::StreamKey;
 use super::meta::Meta;
+use crate::ids::PeerId;
 use crate::options::ConfiguredStream;
 use crate::subject::collide;
 use crate::wire::{ApiError, MetaOp, RaftGroup, StreamConfig};
@@ -37,17 +38,27 @@ pub(super) struct ForClients {
     /// The streams whose names and subjects are taken, although they have no assignment.
     configured: Vec<ConfiguredStream>,
     committed: Vec<Committed>,
+    /// The servers that NATS clients cannot reach.
+    pub(super) disconnected: Vec<PeerId>,
 }
 
 impl Meta {
     /// Starts to collect [`Committed`] changes, and reserves the names and subjects of streams.
     pub(crate) fn serve_clients(&mut self, configured: Vec<ConfiguredStream>) {
-        self.clients = Some(ForClients { configured, committed: Vec::new() });
+        self.clients =
+            Some(ForClients { configured, committed: Vec::new(), disconnected: Vec::new() });
     }
 
     /// The streams that have no assignment.
     pub(crate) fn configured_streams(&self) -> &[ConfiguredStream] {
         self.clients.as_ref().map_or(&[], |clients| &clients.configured)
+    }
+
+    /// Sets the servers that NATS clients cannot reach. Placement selects them last.
+    pub(crate) fn set_disconnected(&mut self, peers: Vec<PeerId>) {
+        if let Some(clients) = &mut self.clients {
+            clients.disconnected = peers;
+        }
     }
 
     pub(crate) fn has_committed(&self) -> bool {

@@ -166,7 +166,12 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
     let subject = config.deliver_subject.as_bytes();
     let literal = !subject.split(|byte| *byte == b'.').any(|token| matches!(token, b"*" | b">"));
     ensure(literal, &ApiError::CONSUMER_DELIVER_TO_WILDCARDS)?;
-    ensure(is_valid_publish(subject), &ApiError::CONSUMER_INVALID_DELIVER_SUBJECT)?;
+    let valid = is_valid_publish(subject) && !is_reserved(&config.deliver_subject);
+    ensure(valid, &ApiError::CONSUMER_INVALID_DELIVER_SUBJECT)?;
+    // The name becomes one field of a line of the NATS protocol.
+    let one_field = !config.deliver_group.contains(|c: char| c.is_ascii_whitespace());
+    let why = "consumer deliver group can not contain whitespace";
+    ensure(one_field, &ApiError::CONSUMER_CREATE.with(&[("err", &why)]))?;
     let cycle = stream.subjects.iter().any(|taken| is_subset(subject, taken.as_bytes()));
     ensure(!cycle, &ApiError::CONSUMER_DELIVER_CYCLE)?;
     ensure(config.max_waiting == 0, &ApiError::CONSUMER_PUSH_MAX_WAITING)?;
@@ -174,6 +179,18 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
     ensure(acks, &ApiError::CONSUMER_MAX_PENDING_ACK_POLICY_REQUIRED)?;
     let beat = config.idle_heartbeat;
     ensure(beat <= 0 || beat >= SECOND / 10, &ApiError::CONSUMER_SMALL_HEARTBEAT)
+}
+
+/// Whether a message to this subject would act as a request or a reply within the system.
+/// Upstream: `isReservedDestination`.
+fn is_reserved(subject: &str) -> bool {
+    let mut tokens = subject.split('.');
+    matches!(
+        [tokens.next(), tokens.next(), tokens.next()],
+        [Some("_R_" | "_GR_"), Some(_), _]
+            | [Some("$JS"), Some("API" | "ACK" | "FC" | "SNAPSHOT" | "EVENT"), _]
+            | [Some("$JS"), _, Some("API")]
+    )
 }
 
 fn check_pull(
@@ -219,7 +236,7 @@ pub fn filters(config: &ConsumerConfig) -> impl Iterator<Item = &str> {
 fn check_filters(config: &ConsumerConfig) -> Result<(), ApiError> {
     let both = !config.filter_subject.is_empty() && !config.filter_subjects.is_empty();
     ensure(!both, &ApiError::CONSUMER_DUPLICATE_FILTER_SUBJECTS)?;
-    let bad = invalid("malformed subject");
+    let bad = invalid("invalid subject");
     let one = &config.filter_subject;
     ensure(one.is_empty() || is_valid_filter(one.as_bytes()), &bad)?;
     let named = config.filter_subjects.iter().all(|filter| !filter.is_empty());
@@ -349,6 +366,8 @@ pub fn check_update(
 ) -> Result<(), ApiError> {
     for (same, what) in [
         (before.deliver_policy == next.deliver_policy, "deliver policy"),
+        (before.mem_storage == next.mem_storage, "storage type"),
+        (before.direct == next.direct, "direct"),
         (before.opt_start_seq == next.opt_start_seq, "start sequence"),
         (before.opt_start_time == next.opt_start_time, "start time"),
         (before.ack_policy == next.ack_policy, "ack policy"),

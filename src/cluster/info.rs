@@ -93,6 +93,18 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
     }
 }
 
+/// Counts a follower as current while it is acknowledging and only its latest writes are missing. A
+/// follower acknowledges after its fsync, so under load a quorum is often just ahead of it.
+pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, in_flight: usize) {
+    /// The time since the last contact after which a follower is not just writing, in nanoseconds.
+    const WRITE_TIME: i64 = 250_000_000;
+    for replica in &mut info.replicas {
+        let writing = (1..=in_flight as u64).contains(&replica.lag) && replica.active < WRITE_TIME;
+        let complete = replica.peer.is_some_and(|peer| catchups.lag(peer) == 0);
+        replica.current |= writing && complete && !replica.offline;
+    }
+}
+
 /// Adds the assigned servers that the group has not admitted yet, as replicas that are not current.
 pub(crate) fn add_joining(
     info: &mut ClusterInfo,

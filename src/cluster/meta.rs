@@ -526,6 +526,12 @@ impl Meta {
         };
         let mut servers: Servers = members.iter().map(server).collect();
         servers.awaited = awaited;
+        // A server that clients cannot reach ranks last, but is not lost.
+        let disconnected = self.clients.iter().flat_map(|clients| &clients.disconnected);
+        for peer in disconnected.filter(|peer| online.contains(peer)) {
+            servers.set_offline(*peer, true);
+            servers.awaited.insert(*peer);
+        }
         servers
     }
 

@@ -4,7 +4,6 @@
 //! checks, error codes and texts. Features that jetwake does not support yet are rejected after
 //! those checks, by field name.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
 
@@ -58,6 +57,17 @@ pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> 
 /// [`ApiError::STREAM_INVALID_CONFIG`], which names the field.
 pub fn check_supported(config: &StreamConfig) -> Result<(), ApiError> {
     check_config(config).map_err(|error| invalid(&format!("{error}")))
+}
+
+/// Rejects the features that a stream with schedules cannot have. This is not part of [`check`],
+/// because settings files with these combinations are valid.
+pub(super) fn check_schedules(config: &StreamConfig) -> Result<(), ApiError> {
+    if !config.allow_msg_schedules {
+        return Ok(());
+    }
+    ensure(!config.allow_msg_counter, "counter stream cannot use message schedules")?;
+    let discards_old = config.discard != DiscardPolicy::New || config.sealed;
+    ensure(discards_old, "message scheduling cannot use discard new")
 }
 
 fn ensure(holds: bool, why: &str) -> Result<(), ApiError> {
@@ -224,10 +234,8 @@ fn check_subjects(config: &mut StreamConfig) -> Result<(), ApiError> {
     if config.subjects.is_empty() && config.mirror.is_none() && config.sources.is_empty() {
         config.subjects.push(config.name.clone());
     }
-    let mut seen: BTreeSet<&str> = BTreeSet::new();
     for subject in &config.subjects {
         ensure(is_valid_filter(subject.as_bytes()), "invalid subject")?;
-        ensure(seen.insert(subject), "duplicate subjects detected")?;
         if subject == ">" {
             ensure(config.no_ack, "capturing all subjects requires no-ack to be true")?;
             let alone = config.num_replicas == 1;

@@ -95,6 +95,7 @@ pub fn create(
         return Err(invalid("stream has no mirror but does have mirror direct"));
     }
     stream_check::check(&mut config, request.pedantic)?;
+    stream_check::check_schedules(&config)?;
     stream_check::check_supported(&config)?;
     let existing = grounds.foresight.stream(&request.key);
     if let Some(existing) = existing {
@@ -193,6 +194,7 @@ pub fn update(
     let mut config = request.config;
     note_stream_level(&mut config);
     stream_check::check(&mut config, request.pedantic)?;
+    stream_check::check_schedules(&config)?;
     stream_check::check_update(&existing.config, &mut config)?;
     check_overlap(&request.key, &config, grounds)?;
     check_consumers(&request.key, &existing.config, &config, grounds)?;
@@ -235,7 +237,7 @@ fn check_consumers(
     }
     names.sort_unstable();
     let why = format!("change to limits violates consumers: {}", names.join(", "));
-    Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]))
+    Err(ApiError::STREAM_UPDATE.with(&[("err", &why)]))
 }
 
 /// Returns the group with the servers that the updated stream needs. No peer is dropped here:

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::group::{Group, StateMachine};
 use super::member_settings::MemberSettings;
-use crate::cluster::info::{View, cluster_info};
+use crate::cluster::info::{View, allow_for_writes, cluster_info};
 use crate::cluster::info_request::Topic;
 use crate::cluster::levels::{add_version, note_stream_level};
 use crate::consumer::Consumer;
@@ -128,6 +128,10 @@ impl Group {
         if self.settings.is_some() {
             info.config.num_replicas = self.raft.members().size() as i64;
         }
+        if let Some(cluster) = &mut info.cluster {
+            let in_flight = context.limits.append_entries_in_flight;
+            allow_for_writes(cluster, stream.catchup_peers(), in_flight);
+        }
         note_stream_level(&mut info.config);
         add_version(&mut info.config.metadata);
         Some(StreamInfo { created: self.info.topic.created, ..info })
@@ -146,6 +150,10 @@ impl Group {
             if config.durable_name.is_empty() && config.inactive_threshold == 0 {
                 config.inactive_threshold = EPHEMERAL_THRESHOLD;
             }
+        }
+        if let Some(cluster) = &mut info.cluster {
+            let in_flight = context.limits.append_entries_in_flight;
+            allow_for_writes(cluster, &CatchupPeers::default(), in_flight);
         }
         let Topic { stream, consumer: name, created, .. } = self.info.topic.clone();
         Some(ConsumerInfo { stream, name: name.unwrap_or_default(), created, ..info })

@@ -60,7 +60,8 @@ fn configured(meta: bool, leaf: bool) -> Servers {
                 ..StreamConfig::new(stream, subjects)
             });
             let name = GroupName::new(stream).expect("a valid name");
-            let group = members.contains(&config.name).then(|| GroupConfig { name, members, kind });
+            let group =
+                members.contains(&config.name).then_some(GroupConfig { name, members, kind });
             config.groups.extend(group);
         }
         options.clients = Some(clients);
@@ -102,6 +103,35 @@ fn a_change_has_taken_effect_when_its_response_arrives() {
     servers.wait(SECOND * 40);
     servers.restart_as_they_are();
     assert_eq!(servers.complaints, [""; 0]);
+}
+
+#[test]
+fn a_creation_that_a_deletion_overtakes_gets_a_response() {
+    let mut servers = Servers::serving(1);
+    servers.client_queue("$JS.API.STREAM.CREATE.S", "_REQUEST.create", "", r#"{"name":"S"}"#);
+    servers.client_queue("$JS.API.STREAM.DELETE.S", "_REQUEST.delete", "", "");
+    servers.wait(SECOND / 2);
+    assert_eq!(servers.received("_REQUEST.create").len(), 1);
+    assert_eq!(json(&servers.received("_REQUEST.delete")[0])["success"], true);
+    servers.wait(SECOND * 2);
+    assert_eq!(servers.received("_REQUEST.*"), []);
+}
+
+#[test]
+fn a_batch_of_the_largest_size_is_committed_by_an_end_marker() {
+    let mut servers =
+        Servers::serving_with(1, |config, _| config.limits.batch_messages = 3).once_led();
+    create(&mut servers, &json!({"name": "S", "allow_atomic": true}));
+    for (size, stored) in [(3, json!(3)), (4, Value::Null)] {
+        let header = |number, more| {
+            format!("NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: {number}\r\n{more}\r\n")
+        };
+        for number in 1..=size {
+            servers.client_send("S", "", &header(number, ""), "");
+        }
+        let ack = servers.request("S", &header(size + 1, "Nats-Batch-Commit: eob\r\n"), "");
+        assert_eq!(json(&ack.expect("a subscriber"))["count"], stored);
+    }
 }
 
 #[test]
@@ -173,6 +203,39 @@ fn a_leader_without_a_connection_hands_over_only_to_a_node_that_has_one() {
         ok(servers.js("CONSUMER.INFO.S.C", ""));
         servers.disconnect(at);
         assert_eq!(servers.node(at).clients_connected(), Some(false));
+    }
+}
+
+#[test]
+fn new_streams_avoid_a_node_without_a_connection() {
+    let mut servers = Servers::serving(3);
+    servers.disconnect(0);
+    servers.wait(SECOND * 2);
+    for number in 0..12 {
+        let stream = format!("S{number}");
+        create(&mut servers, &config(&stream, [1, 3][number % 2]));
+        assert_eq!(servers.js_publish(&format!("{stream}.a"), "")["seq"], 1);
+    }
+    servers.connect(0);
+    servers.wait(SECOND * 2);
+    assert_eq!(create(&mut servers, &config("T", 1))["cluster"]["leader"], "n1");
+}
+
+#[test]
+fn a_follower_is_current_until_it_lags_by_more_than_its_latest_writes() {
+    let mut servers = Servers::serving(3);
+    create(&mut servers, &config("S", 3));
+    let slow = (0..3).find(|at| Some(*at) != servers.stream_leader("S")).expect("a follower");
+    servers.js_publish("S.a", "");
+    servers.cut_off(slow, true);
+    servers.disconnect(slow);
+    servers.js_publish("S.a", "");
+    for current in [true, false] {
+        let replicas = servers.js("STREAM.INFO.S", "")["cluster"]["replicas"].clone();
+        let mut replicas = replicas.as_array().expect("a list").iter();
+        let replica = replicas.find(|replica| replica["name"] == name(slow)).expect("the follower");
+        assert_eq!((&replica["current"], &replica["lag"]), (&json!(current), &json!(1)));
+        servers.wait(SECOND / 2);
     }
 }
 

@@ -95,7 +95,7 @@ fn what_cannot_be_is_refused_in_upstreams_words() {
             |config| config.subjects = vec!["$SYS.x".into()],
             "subjects that overlap with system api require no-ack to be true",
         ),
-        (|config| config.subjects.push("s".into()), "duplicate subjects detected"),
+        (|config| config.subjects.push("s".into()), r#"subject "s" overlaps with "s""#),
         (
             |config| {
                 config.placement =

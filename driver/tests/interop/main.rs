@@ -12,6 +12,7 @@ mod connection;
 mod consuming;
 mod delivery_parity;
 mod demo;
+mod differential;
 mod faults;
 mod features;
 mod follow;

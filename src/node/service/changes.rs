@@ -170,7 +170,7 @@ impl Node {
             ResponseType::ConsumerCreate => self.respond_with_consumer_info(id, &reply, kind),
             _ => self.stream_info_for_clients(id).map(|info| {
                 let mut response = StreamInfoResponse::info(kind, info);
-                response.did_create = kind == ResponseType::StreamCreate;
+                response.did_create = change.operation == Operation::Create;
                 self.respond(&reply, kind, response.to_bytes());
             }),
         };
@@ -179,10 +179,12 @@ impl Node {
         }
     }
 
-    /// Reports the changes to a group that was closed. `led` is whether this node led it.
-    pub(super) fn report_removal(&mut self, name: &str, led: bool) {
+    /// Reports the changes to a group that was closed. `responsible` is whether this node led
+    /// it, or was its only member.
+    pub(super) fn report_removal(&mut self, name: &str, responsible: bool) {
         let changes = self.service.unreported.changes.remove(name).unwrap_or_default();
-        for Change { committed, .. } in changes.into_iter().filter(|one| led || one.claimed) {
+        for Change { committed, .. } in changes.into_iter().filter(|one| responsible || one.claimed)
+        {
             self.claim(&committed);
             let kind = response_type(&committed);
             let Committed { stream, consumer, operation, reply, .. } = committed;

@@ -16,6 +16,7 @@ use crate::command::Report;
 use crate::event::{ClientMessage, Request};
 use crate::ids::{GroupId, PeerId};
 use crate::node::Node;
+use crate::node::group::StateMachine;
 use crate::time::Duration;
 use crate::wire::{ApiError, ApiResponse, Placement, ResponseType, null_as_default};
 
@@ -52,7 +53,7 @@ impl Node {
         // A single replica has nobody to step down for.
         if !others.is_empty() {
             let to = placement.map(|placement| self.successor(&others, &placement)).transpose()?;
-            self.with(id, |group, context| drop(group.raft.step_down(context, to)));
+            self.with(id, |group, context| _ = group.raft.step_down(context, to));
         }
         self.respond(&message.reply, kind, ApiResponse::success(kind).to_bytes());
         Ok(())
@@ -103,7 +104,7 @@ impl Node {
         // A server outside the meta group receives no assignments, so nothing can move off it.
         let only_there = |(_, one): &(_, &Assigned)| one.assignment.group.peers == [peer];
         let stranded = self.assignments().and_then(|all| all.streams().find(only_there));
-        if group.servers(self.now, &self.config.timers).is_online(&peer)
+        if !group.servers(self.now, &self.config.timers).is_lost(&peer)
             && let Some((key, _)) = stranded
         {
             return Err(bad_request(format_args!(
@@ -121,15 +122,31 @@ impl Node {
         self.service.hand_over_at = disconnected.then_some(self.now + HAND_OVER_INTERVAL);
     }
 
-    /// Asks which nodes have a connection. If none has, the leaders stay, and serve the driver's own
-    /// clients.
+    /// Announces that this node has no connection, to which the nodes that have one reply. If none
+    /// has, the leaders stay, and serve the driver's own clients.
     pub(super) fn hand_over_if_due(&mut self) {
         if self.service.hand_over_at.is_some_and(|due| due <= self.now) {
             self.schedule_hand_over();
-            if self.groups_for_clients().next().is_some() {
-                self.send_notice(Notice::Disconnected);
-            }
+            self.send_notice(Notice::Disconnected);
         }
+    }
+
+    /// Records that a peer is without a connection, so that placement can avoid it. Such a peer
+    /// repeats its announcement, and the record expires when it stops.
+    pub(super) fn note_disconnected(&mut self, peer: PeerId) {
+        self.service.disconnected.insert(peer, self.now + HAND_OVER_INTERVAL * 3);
+        self.update_disconnected();
+    }
+
+    pub(super) fn update_disconnected(&mut self) {
+        self.service.disconnected.retain(|_, until| *until > self.now);
+        let peers = self.service.disconnected.keys().copied().collect();
+        let Some(meta) = self.meta else { return };
+        self.with(meta, |group, _| {
+            if let StateMachine::Meta(meta) = &mut group.machine {
+                meta.set_disconnected(peers);
+            }
+        });
     }
 
     /// The replicated groups that this node leads and that NATS clients depend on.

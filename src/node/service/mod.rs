@@ -37,7 +37,7 @@ use super::group::StateMachine;
 use super::{Node, Wake};
 use crate::config::GroupKind;
 use crate::event::{ClientEvent, ClientMessage};
-use crate::ids::GroupId;
+use crate::ids::{GroupId, PeerId};
 use crate::internal::client_link::{ClientCounters, Route};
 use crate::options::{ClientOptions, ConfiguredStream};
 use crate::time::Time;
@@ -63,6 +63,8 @@ pub(super) struct Service {
     changed: BTreeSet<GroupId>,
     /// While there is no connection, the time of the next attempt to transfer leaderships.
     hand_over_at: Option<Time>,
+    /// The peers without a connection, each with the time at which that knowledge expires.
+    disconnected: BTreeMap<PeerId, Time>,
     /// A buffer for the routes of one message.
     routes: Vec<Route>,
 }
@@ -77,7 +79,8 @@ impl Service {
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         let (standby, changes) = (self.standby.deadline(), self.unreported.deadline());
         let timers = [standby, changes, self.accounting.deadline(), self.hand_over_at];
-        timers.into_iter().flatten().min().map(|time| (time, Wake::Info))
+        let timers = timers.into_iter().flatten().chain(self.disconnected.values().copied());
+        timers.min().map(|time| (time, Wake::Info))
     }
 }
 
@@ -219,6 +222,9 @@ impl Node {
             self.expire_changes();
             self.announce_usage_if_due();
             self.hand_over_if_due();
+            if !self.service.disconnected.is_empty() {
+                self.update_disconnected();
+            }
         }
     }
 }

@@ -23,7 +23,7 @@ pub(super) enum Notice {
     Responding(Bytes),
     /// The sender's share of the account's usage.
     Usage(Usage),
-    /// The sender leads groups, but has no connection to the NATS server.
+    /// The sender has no connection to the NATS server.
     Disconnected,
     /// The reply to that: the sender has a connection.
     Connected,
@@ -73,9 +73,14 @@ impl Node {
                 self.service.unreported.cancel(&reply);
             }
             Notice::Usage(usage) => self.record_usage(sender, usage),
-            Notice::Disconnected if connected => self.send_notice(Notice::Connected),
+            Notice::Disconnected => {
+                self.note_disconnected(sender);
+                if connected {
+                    self.send_notice(Notice::Connected);
+                }
+            }
             Notice::Connected if !connected => self.hand_over(sender),
-            Notice::Disconnected | Notice::Connected => {}
+            Notice::Connected => {}
             Notice::Publish(message) => {
                 self.store_locally(&ClientMessage { reply: Bytes::new(), ..message });
             }

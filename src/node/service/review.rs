@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::node::group::{Group, StateMachine};
 use crate::raft::Health;
 use crate::time::Time;
-use crate::wire::StorageType;
+use crate::wire::{PeerInfo, StorageType};
 
 /// The queue group in which a stream's replicas share its direct gets. Upstream: `dgetGroup`.
 const DIRECT_GET_QUEUE: &[u8] = b"_sys_";
@@ -25,6 +25,8 @@ pub(super) struct Reviewed {
     name: String,
     leading: Option<Term>,
     leader: Option<PeerId>,
+    /// Whether this node is the only member, so that no other can respond for the group.
+    alone: bool,
     /// For a consumer, the term in which this node began to take its pulls and acks.
     serving: Option<Term>,
     /// The time since which a group that had a leader has none, until that is reported.
@@ -70,7 +72,7 @@ impl Node {
         let mut last = self.service.reviewed.remove(&id).unwrap_or_default();
         let Some(group) = self.group_at(id) else {
             self.change_usage(last.usage, [0; 2]);
-            self.report_removal(&last.name, last.leading.is_some());
+            self.report_removal(&last.name, last.leading.is_some() || last.alone);
             return true;
         };
         if last.name.is_empty() {
@@ -89,7 +91,7 @@ impl Node {
         if changed {
             last.leaderless_since = leader.is_none().then_some(self.now);
         }
-        (last.leading, last.leader) = (leading, leader);
+        (last.leading, last.leader, last.alone) = (leading, leader, !replicated);
         // An election normally takes a fraction of its timeout.
         let overdue = |since: &mut Time| self.now.since(*since) >= self.config.timers.election_min;
         let lost_quorum = last.leaderless_since.take_if(overdue).is_some();
@@ -150,7 +152,11 @@ impl Node {
         let topic = &group.info.topic;
         let asset = Asset { stream: topic.stream.clone(), consumer: topic.consumer.clone() };
         let cluster = self.inspect(id, |group, context, names| group.cluster_info(context, names));
-        let replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
+        let mut replicas = cluster.map(|cluster| cluster.replicas).unwrap_or_default();
+        if elected {
+            let (name, peer) = (self.config.name.clone(), Some(self.me));
+            replicas.push(PeerInfo { name, current: true, peer, ..PeerInfo::default() });
+        }
         let mut fields = serde_json::json!({ "replicas": replicas });
         if elected {
             fields["leader"] = self.config.name.clone().into();

@@ -1,0 +1,326 @@
+//! Sends the same requests to a cluster of real JetStream servers and to jetwake, and compares the
+//! responses field by field. `docs/interop.md` lists the intended differences.
+//!
+//! Each file in `differential/` is a script with one request a line:
+//!
+//! ```text
+//! SUBJECT [{HEADER: VALUE}]... [PAYLOAD] [~ FIELD...]
+//! ```
+//!
+//! A subject that begins with a capital letter is below `$JS.API.`. The fields after `~` are JSON
+//! pointers to values that differ by intention; the line fails if one of them is the same. The line
+//! `advisories N` compares the next N advisories of the stream `WATCHED`, and `leader SUBJECT`
+//! repeats an info request until the response names a leader.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use async_nats::{Client, HeaderMap, Message, RequestErrorKind, Subscriber};
+use futures_util::StreamExt;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::bed::{self, PATIENCE, api, nats_tool};
+use super::leaf::{Layout, Rig, eventually};
+
+/// Fields whose values are times or ids. Only their presence is compared, and whether a time is zero.
+const VOLATILE: [&str; 12] = [
+    "created",
+    "ts",
+    "first_ts",
+    "last_ts",
+    "time",
+    "timestamp",
+    "last_active",
+    "pause_remaining",
+    "id",
+    "_nats.ver",
+    "_nats.level",
+    "Nats-Time-Stamp",
+];
+
+/// Three JetStream servers, and three jetwake nodes behind a plain server.
+pub(crate) struct Pair {
+    /// The real side, and then ours.
+    pub(crate) rigs: [Rig; 2],
+    pub(crate) clients: [Client; 2],
+}
+
+impl Pair {
+    /// Starts both sides, and waits until they can place three replicas. `None` if Go is missing.
+    pub(crate) async fn start() -> Option<Self> {
+        let config = "jetstream { store_dir: STORE }".into();
+        let real = Rig::spawn(Layout { servers: 3, config, ..Layout::of(0) })?;
+        let ours = Rig::spawn(Layout::of(3))?;
+        let clients = [real.client(0).await, ours.client(0).await];
+        for client in &clients {
+            let probe = json!({"name": "PROBE", "num_replicas": 3});
+            let create = async || api(client, "STREAM.CREATE.PROBE", &probe).await;
+            eventually("a stream is created", create).await;
+            api(client, "STREAM.DELETE.PROBE", &json!({})).await.expect("it is deleted");
+        }
+        Some(Self { rigs: [real, ours], clients })
+    }
+
+    /// Runs a script, and returns a description of each unexpected difference.
+    async fn run(&self, name: &str, script: &str) -> Vec<String> {
+        let mut advisories = Vec::new();
+        for client in &self.clients {
+            let subjects = "$JS.EVENT.ADVISORY.*.*.WATCHED";
+            let of_streams = client.subscribe(subjects).await.expect("a subscription");
+            let of_consumers = client.subscribe(format!("{subjects}.*")).await.expect("another");
+            advisories.push([of_streams, of_consumers]);
+        }
+        let mut failures = Vec::new();
+        for (number, line) in (1..).zip(script.lines()) {
+            let (request, intended) = line.split_once(" ~ ").unwrap_or((line, ""));
+            let (real, ours) = match request.split_once(' ') {
+                _ if line.is_empty() || line.starts_with('#') => continue,
+                Some(("advisories", count)) => {
+                    let count = count.parse().expect("a number of advisories");
+                    let real = take_advisories(&mut advisories[0], count).await;
+                    (real, take_advisories(&mut advisories[1], count).await)
+                }
+                Some(("leader", subject)) => {
+                    for client in &self.clients {
+                        eventually("a leader", async || {
+                            let info = api(client, subject, &json!({})).await?;
+                            info["cluster"]["leader"].as_str().map(drop).ok_or(info.clone())
+                        })
+                        .await;
+                    }
+                    continue;
+                }
+                _ => tokio::join!(ask(&self.clients[0], request), ask(&self.clients[1], request)),
+            };
+            let mut found = BTreeMap::new();
+            compare(String::new(), &real, &ours, &mut found);
+            for field in intended.split_whitespace() {
+                let within = |path: &String| format!("{path}/").starts_with(&format!("{field}/"));
+                if found.extract_if(.., |path, _| within(path)).count() == 0 {
+                    failures.push(format!("{name}:{number}: {field} does not differ"));
+                }
+            }
+            let describe =
+                |(path, values)| format!("{name}:{number}: {request}\n    {path}: {values}");
+            failures.extend(found.into_iter().map(describe));
+        }
+        failures
+    }
+}
+
+/// Sends one line's request, and returns the normalized response.
+async fn ask(client: &Client, line: &str) -> Value {
+    let (subject, mut rest) = line.split_once(' ').unwrap_or((line, ""));
+    let prefix = if subject.starts_with(char::is_uppercase) { "$JS.API." } else { "" };
+    let mut headers = HeaderMap::new();
+    while rest.starts_with("{Nats-")
+        && let Some((field, after)) = rest[1..].split_once('}')
+    {
+        let (name, value) = field.split_once(": ").expect("a header has a value");
+        headers.insert(name, value);
+        rest = after.trim_start();
+    }
+    let request = async_nats::Request::new().timeout(Some(PATIENCE)).headers(headers);
+    let request = request.payload(rest.to_owned().into());
+    match client.send_request(format!("{prefix}{subject}"), request).await {
+        Ok(response) => normalized(content(&response)),
+        Err(error) if error.kind() == RequestErrorKind::NoResponders => json!("no responders"),
+        Err(error) => panic!("{line}: {error}"),
+    }
+}
+
+/// A message's JSON body, or else its status, headers and text.
+fn content(message: &Message) -> Value {
+    let json = serde_json::from_slice(&message.payload).ok().filter(Value::is_object);
+    json.unwrap_or_else(|| {
+        let fields = message.headers.iter().flat_map(HeaderMap::iter);
+        let headers: BTreeMap<_, _> =
+            fields.map(|(name, values)| (name.to_string(), values[0].to_string())).collect();
+        let status = message.status.map(|status| status.as_u16());
+        let body = String::from_utf8_lossy(&message.payload);
+        json!({"status": status, "text": message.description, "headers": headers, "body": body})
+    })
+}
+
+/// Waits for so many advisories, and returns them by subject.
+async fn take_advisories([streams, consumers]: &mut [Subscriber; 2], count: usize) -> Value {
+    let (mut all, mut found) = (futures_util::stream::select(streams, consumers), json!({}));
+    for taken in 0.. {
+        let patience = if taken < count { PATIENCE / 6 } else { Duration::from_millis(100) };
+        let Ok(Some(advisory)) = timeout(patience, all.next()).await else { break };
+        found[advisory.subject.as_str()] = normalized(content(&advisory));
+    }
+    found
+}
+
+/// Replaces times, ids and the names of servers.
+fn normalized(mut value: Value) -> Value {
+    match &mut value {
+        Value::Array(items) => {
+            for item in items {
+                // In a list, only a standalone JetStream adds its version to the metadata.
+                if let Some(Value::Object(metadata)) = item.pointer_mut("/config/metadata") {
+                    metadata.retain(|key, _| !VOLATILE.contains(&key.as_str()));
+                }
+                *item = normalized(item.take());
+            }
+        }
+        Value::Object(fields) => {
+            // The text of a JSON error comes from the parser.
+            if fields.get("err_code") == Some(&json!(10025)) {
+                fields.remove("description");
+            }
+            // Servers report their usage with a delay, and count their own requests.
+            if let Some(api) = fields.get_mut("api") {
+                *api = json!({"level": api["level"], "total": api["total"].is_u64()});
+                fields.extend(["memory", "storage"].map(|key| (key.into(), json!(true))));
+            }
+            for (key, field) in fields {
+                let count = |list: &Value| list.as_array().map_or(0, Vec::len);
+                *field = match key.as_str() {
+                    _ if field == "0001-01-01T00:00:00Z" => continue,
+                    "leader" => json!(true),
+                    "replicas" => json!(count(field)),
+                    "cluster" if field.is_object() => {
+                        let named = |name: &str| field[name].is_string();
+                        json!([named("name"), named("leader"), count(&field["replicas"])])
+                    }
+                    key if VOLATILE.contains(&key) => json!(true),
+                    _ => normalized(field.take()),
+                };
+            }
+        }
+        _ => {}
+    }
+    value
+}
+
+/// Collects the JSON pointers at which two values differ.
+fn compare(path: String, real: &Value, ours: &Value, found: &mut BTreeMap<String, String>) {
+    match (real, ours) {
+        (Value::Object(left), Value::Object(right)) => {
+            for key in left.keys().chain(right.keys()) {
+                let absent = json!("<absent>");
+                let [real, ours] = [left, right].map(|side| side.get(key).unwrap_or(&absent));
+                compare(format!("{path}/{key}"), real, ours, found);
+            }
+        }
+        (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+            for (index, (real, ours)) in left.iter().zip(right).enumerate() {
+                compare(format!("{path}/{index}"), real, ours, found);
+            }
+        }
+        _ if real == ours => {}
+        _ => drop(found.insert(path, format!("JetStream {real}, jetwake {ours}"))),
+    }
+}
+
+fn assert_same(real: &Value, ours: &Value) {
+    let mut found = BTreeMap::new();
+    compare(String::new(), &normalized(real.clone()), &normalized(ours.clone()), &mut found);
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+/// `JETWAKE_SCRIPT=NAME` runs one script. Each must delete the streams that it creates.
+#[tokio::test]
+async fn responses_match_those_of_jetstream() {
+    let Some(pair) = Pair::start().await else { return };
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interop/differential");
+    let entries = std::fs::read_dir(folder).expect("the folder of scripts");
+    let mut paths: Vec<_> = entries.map(|entry| entry.expect("a file").path()).collect();
+    paths.sort();
+    let only = std::env::var("JETWAKE_SCRIPT").unwrap_or_default();
+    let mut failures = Vec::new();
+    for path in paths {
+        let name = path.file_name().expect("a file").to_string_lossy();
+        if name.starts_with(&only) {
+            let script = std::fs::read_to_string(&path).expect("a text file");
+            failures.extend(pair.run(&name, &script).await);
+        }
+    }
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
+}
+
+#[tokio::test]
+async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
+    let Some(pair) = Pair::start().await else { return };
+    let [real, ours] = pair.rigs.each_ref().map(|rig| rig.url(0));
+    let manager = bed::build("manager", "go.mod", ".", "manager");
+    assert_same(&run_for_json(&manager, &[&real]), &run_for_json(&manager, &[&ours]));
+
+    let [from_real, from_ours] = pair.clients.clone().map(manage_with_async_nats);
+    assert_eq!(from_real.await, from_ours.await);
+
+    let tool = nats_tool().expect("Go was found before");
+    for command in [
+        "stream add T --subjects t.> --replicas 3 --defaults --json",
+        "pub t.a one --jetstream",
+        "pub t.b two --jetstream",
+        "stream subjects T --json",
+        "stream get T 2 --json",
+        "stream edit T --max-msgs 1 --force --json",
+        "consumer add T C --pull --defaults",
+        "consumer ls T --json",
+        "consumer info T C --json",
+        "consumer pause T C 1h --force",
+        "consumer resume T C --force",
+        "stream info T --json",
+        "stream ls --json",
+        "stream report",
+        "account info",
+        "consumer cluster step-down T C",
+        "consumer rm T C --force",
+        "stream purge T --force",
+        "stream cluster step-down T",
+        "stream rm T --force",
+    ] {
+        let [real, ours] = [&real, &ours].map(|url| {
+            let arguments = ["--server", url].into_iter().chain(command.split(' '));
+            run_for_json(&tool, &arguments.collect::<Vec<_>>())
+        });
+        println!("nats {command}");
+        assert_same(&real, &ours);
+    }
+}
+
+/// Runs a program that must succeed, and returns its output; null unless that is JSON.
+fn run_for_json(program: &Path, arguments: &[&str]) -> Value {
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let mut command = std::process::Command::new(program);
+    command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
+    let output = command.args(arguments).output().expect("the program runs");
+    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+/// Manages a stream and a consumer through async-nats's types, and returns what it saw.
+async fn manage_with_async_nats(client: Client) -> Vec<String> {
+    use async_nats::jetstream::{self, consumer::pull, stream};
+    use futures_util::TryStreamExt;
+    let js = jetstream::new(client);
+    let (name, subjects) = ("R".into(), vec!["r.>".into()]);
+    let mut config = stream::Config { name, subjects, num_replicas: 3, ..Default::default() };
+    let mut stream = js.get_or_create_stream(&config).await.expect("a stream");
+    let ack = js.publish("r.a", "one".into()).await.expect("sent").await.expect("stored");
+    config.max_messages = 10;
+    let updated = js.update_stream(&config).await.expect("an update").config.max_messages;
+    let durable = pull::Config { durable_name: Some("C".into()), ..Default::default() };
+    let consumer = stream.get_or_create_consumer("C", durable).await.expect("a consumer");
+    let ephemeral = stream.create_consumer(pull::Config::default()).await.expect("a consumer");
+    let ephemeral = ephemeral.cached_info();
+    stream.delete_consumer(&ephemeral.name).await.expect("it is deleted");
+    let names: Vec<_> = stream.consumer_names().try_collect().await.expect("a list");
+    let subjects = stream.info_with_subjects(">").await.expect("info");
+    let subjects: Vec<_> = subjects.try_collect().await.expect("subjects");
+    let account = js.query_account().await.expect("account info");
+    let seen = [
+        format!("{ack:?} {updated} {names:?} {subjects:?}"),
+        format!("{} {:?}", consumer.cached_info().num_pending, ephemeral.config.inactive_threshold),
+        format!("{} {}", account.streams, stream.info().await.expect("info").state.bytes),
+        format!("{:?}", js.delete_stream("R").await.map(|status| status.success)),
+        format!("{:?}", js.get_stream("R").await.err()),
+    ];
+    seen.into()
+}

@@ -1,0 +1,6 @@
+//! See `checks::clients::client_messages` in the library beside this.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::clients::client_messages(input));
