@@ -428,7 +428,7 @@ pub fn sync_subject(prefix: &str, random: &mut Random) -> Subject {
 /// A new subject for a stream's catchup requests.
 #[doc(hidden)]
 pub fn sync_subject_for_stream(random: &mut Random) -> Subject {
-    join(SYNC, &random.inbox_token())
+    sync_subject(SYNC.trim_end_matches('.'), random)
 }
 
 /// The subject for consistency checks of the stream whose catchup subject is `sync`.
