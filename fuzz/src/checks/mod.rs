@@ -3,6 +3,7 @@
 //! They know nothing of a fuzzer, so that the project's tests can replay the corpora through them.
 
 pub mod catchups;
+pub mod clients;
 pub mod delivery;
 mod draws;
 pub mod formats;
@@ -26,6 +27,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("catchup_follower", catchups::catchup_follower),
     ("catchup_leader", catchups::catchup_leader),
     ("catchup_state", formats::catchup_state),
+    ("client_messages", clients::client_messages),
     ("cluster_info", formats::cluster_info),
     ("comparison", formats::comparison),
     ("consumer_assignment", formats::consumer_assignment),

@@ -60,7 +60,7 @@ impl Redeliveries {
         });
     }
 
-    fn remove(&mut self, sequence: Sequence) {
+    pub(super) fn remove(&mut self, sequence: Sequence) {
         if let Some(ticket) = self.tickets.remove(&sequence) {
             self.queue.remove(&ticket);
         }

@@ -328,7 +328,10 @@ impl Dispatcher {
         let first_due = self.acks.due.iter().next();
         match first_due {
             Some(due) if due > index.last() => return Err(Stop::Behind),
-            Some(due) if index.get(due).is_none() => return Ok(self.acks.release(turn, due)),
+            Some(due) if index.get(due).is_none() => {
+                self.acks.release(turn, due);
+                return Ok(());
+            }
             Some(_) => {}
             None if unacknowledged >= turn.consumer.max_ack_pending(limits) => {
                 return Err(Stop::Unacknowledged);
@@ -339,10 +342,16 @@ impl Dispatcher {
         let undelivered = reader.undelivered(index);
         let (message, again) = reader.peek(index, &self.acks.due).ok_or(Stop::Reading)?;
         let sequence = message.sequence;
+        if again && !turn.consumer.projected().pending.contains_key(&sequence) {
+            // An application's action has acknowledged it.
+            self.acks.due.remove(sequence);
+            return Ok(());
+        }
         let count = if again { deliveries(turn.consumer, sequence).saturating_add(1) } else { 1 };
         if turn.consumer.exceeds(count) {
             // An update has lowered `max_deliver` since the message became due.
-            return Ok(self.acks.time_out(turn, sequence));
+            self.acks.time_out(turn, sequence);
+            return Ok(());
         }
         let not_before = self.pacing.not_before(message);
         if not_before > now {

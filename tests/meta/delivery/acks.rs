@@ -1,5 +1,8 @@
 //! Acknowledgements, redeliveries and dead letters.
 
+use jetwake::event::ConsumerAction;
+use jetwake::ids::Sequence;
+
 use super::{Client, run};
 
 #[test]
@@ -145,4 +148,13 @@ fn a_malformed_ack_is_counted_and_changes_nothing() {
         info => {"num_ack_pending":1,"num_pending":1}"#,
     );
     assert_eq!(client.servers.node(client.leader()).client_counters().ignored_acks, 5);
+}
+
+#[test]
+fn a_message_that_the_application_acknowledges_is_not_redelivered() {
+    let mut client = Client::new();
+    client.script("consumer {} \n publish a a \n pull a => a:1 #1 +1 \n ack 1 -NAK");
+    let first = Sequence::new(1);
+    client.servers.step("S", "C", ConsumerAction::Acknowledge { sequence: first, delivery: first });
+    client.script("pull a => a:2 #2 +0");
 }

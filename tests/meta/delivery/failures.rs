@@ -99,3 +99,14 @@ fn a_single_replica_ends_its_pulls_when_the_node_stops() {
     client.servers.client_event(client.leader(), ClientEvent::Stopping);
     client.script("nothing => a:409 Server Shutdown Pending-Messages: 3 Pending-Bytes: 0");
 }
+
+#[test]
+fn a_single_replica_is_not_inactive_while_its_connection_is_lost() {
+    let mut client = Client::new();
+    client.script("consumer {\"inactive_threshold\":1000000000,\"num_replicas\":1}");
+    let leader = client.leader();
+    client.servers.disconnect(leader);
+    client.servers.wait(Duration::from_secs(10));
+    client.servers.connect(leader);
+    client.script("wait 900 \n info \n wait 300 \n info => {\"error\":{\"err_code\":10014}}");
+}
