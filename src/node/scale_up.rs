@@ -34,8 +34,6 @@ impl Group {
                 false => self.raft.stop_adding(),
             };
         }
-        if !stream.asked_lately(context, peer) {
-            stream.ask_for_all(context, &[self.raft.lacked_by(peer)]);
-        }
+        stream.ask_for_all(context, &[self.raft.lacked_by(peer)]);
     }
 }

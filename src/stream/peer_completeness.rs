@@ -19,7 +19,7 @@ use crate::ids::{GroupName, Index, PeerId, Sequence};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::subject::{self, Subject};
-use crate::time::Time;
+use crate::time::{Duration, Time};
 use crate::wire::{CatchupState, SyncRequest};
 
 /// The peers' responses during this leadership.
@@ -39,6 +39,9 @@ struct Query {
     /// The inbox for the response.
     inbox: Subject,
     at: Time,
+    /// The time after which the query is repeated. It doubles, because a new query cancels this one,
+    /// and a peer that needs longer to respond would never be heard.
+    timeout: Duration,
     through: Index,
 }
 
@@ -95,16 +98,17 @@ impl Stream {
         }
     }
 
-    /// Whether a query to a member is outstanding and less than a heartbeat old.
-    pub fn asked_lately(&self, context: &Context<'_>, peer: PeerId) -> bool {
-        let query = self.completeness.queries.get(&peer);
-        query.is_some_and(|query| context.now.since(query.at) < context.timers.heartbeat)
-    }
-
     /// Queries whether each member has every message through its given record: the one before the
-    /// log's first, or that of the snapshot sent to the member.
+    /// log's first, or that of the snapshot sent to the member. Skips a member that still has time
+    /// to respond to an earlier query.
     pub fn ask_for_all(&mut self, context: &mut Context<'_>, members: &[(PeerId, Index)]) {
+        let (shortest, longest) = (context.timers.heartbeat, context.timers.lost_quorum / 2);
         for (peer, through) in members {
+            let timeout = match self.completeness.queries.get(peer) {
+                Some(before) if context.now.since(before.at) < before.timeout => continue,
+                Some(before) => (before.timeout * 2).min(longest).max(shortest),
+                None => shortest,
+            };
             // A request must name a message. Any will do, even a deleted one.
             let request = SyncRequest {
                 peer: Some(self.me),
@@ -124,7 +128,7 @@ impl Stream {
                 reply: Some(inbox.clone()),
                 payload: request.to_bytes(),
             });
-            let query = Query { inbox, at: context.now, through: *through };
+            let query = Query { inbox, at: context.now, timeout, through: *through };
             if let Some(before) = self.completeness.queries.insert(*peer, query) {
                 context.out.unsubscribe(&before.inbox);
             }

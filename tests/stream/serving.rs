@@ -333,6 +333,27 @@ fn who_leads_again_asks_again_who_has_every_message() {
     assert!(!has_all(&one));
 }
 
+/// A new query cancels the previous one, so a fixed interval would never let a slow peer respond.
+#[test]
+fn a_peer_that_needs_longer_than_a_heartbeat_proves_that_it_has_every_message() {
+    let (mut one, mut log) = leader();
+    let mut two = Replica::new("n2", Store::default());
+    log.publish(&mut one, "s.a", "x");
+    log.commit_to(&mut [&mut one, &mut two]);
+    let (peer, heartbeat) = (two.me, jetwake::Timers::default().heartbeat);
+    let mut in_transit = std::collections::VecDeque::new();
+    for _ in 0..10 {
+        one.with_stream(|stream, cx| stream.ask_for_all(cx, &[(peer, Index::new(1))]));
+        in_transit.push_back(std::mem::take(&mut one.sent));
+        if in_transit.len() > 2 {
+            in_transit.pop_front().into_iter().flatten().for_each(|sent| two.receive(&sent));
+            carry(&mut one, &mut two);
+        }
+        one.now = one.now + heartbeat;
+    }
+    assert!(one.stream.has_all(peer, Index::ZERO));
+}
+
 /// Red when who only adds is believed to have what it still waits for.
 #[test]
 fn who_only_adds_has_no_more_than_it_was_asked_for() {
