@@ -289,6 +289,7 @@ impl<S: Storage> Runtime<S> {
             self.handle_inbound(now, batch);
         }
         while let Some(events) = self.transport.client_events(self.node.client_backlog()) {
+            self.note_client_events(now, &events);
             events.into_iter().for_each(|event| self.handle(now, Event::Client(event)));
         }
         let stream = |name: &str| self.names.group(name.as_bytes());
@@ -392,7 +393,10 @@ impl<S: Storage> Runtime<S> {
                         monitoring.answered(now, publish, &answer);
                     }
                 }
-                Command::Client(command) => self.transport.perform_for_clients(command),
+                Command::Client(command) => {
+                    self.note_client_command(now, &command);
+                    self.transport.perform_for_clients(command);
+                }
                 Command::Subscribe(subject) => {
                     self.transport.listen(&subject);
                     self.interest.add(subject);

@@ -146,6 +146,8 @@ impl Scrape {
         out.gauge("replicas_leading", "Replicas on this node that lead their group.", led)?;
         let unhealthy = totals.map(|(label, totals)| (label, totals.unhealthy));
         out.gauge("replicas_unhealthy", "Unhealthy replicas on this node.", unhealthy)?;
+        let catchups = [([], self.sample.catchup_bytes)];
+        out.gauge("catchup_bytes", "Unacknowledged bytes of served stream catchups.", catchups)?;
         let assigned = [
             (label(Kind::Stream), self.sample.assigned_streams),
             (label(Kind::Consumer), self.sample.assigned_consumers),

@@ -64,6 +64,7 @@ pub(crate) struct Sample {
     pub(crate) counters: Arc<Counters>,
     pub(crate) drops: Arc<Drops>,
     pub(crate) open_requests: usize,
+    pub(crate) catchup_bytes: u64,
     pub(crate) certificate_expires: Option<Time>,
     /// Whether the connection for NATS clients is up; `None` if the node has none.
     pub(crate) nats_connected: Option<bool>,

@@ -5,8 +5,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Role};
-use jetwake::event::{Event, Request};
+use jetwake::command::{Answer, ClientCommand, Role};
+use jetwake::event::{ClientEvent, Event, Request};
 use jetwake::ids::{GroupId, PeerId};
 use jetwake::raft::Health;
 use jetwake::time::Time;
@@ -22,11 +22,16 @@ const MAX_ASSIGNED_SAMPLES: usize = 256;
 /// The time after its creation for which a stream or consumer counts as healthy.
 const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
+/// The time after which a publish that is being timed is assumed to get no ack.
+const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
     monitor: Monitor,
     /// Commit latencies by group.
     commits: BTreeMap<GroupId, Latencies>,
+    /// The reply subject and arrival time of the one NATS client's publish that is being timed.
+    timed: Option<(Bytes, Time)>,
     drops: Arc<Drops>,
 }
 
@@ -81,7 +86,32 @@ impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let drops = Arc::clone(self.transport.drops());
-        self.monitoring = Some(Monitoring { monitor, commits: BTreeMap::new(), drops });
+        self.monitoring = Some(Monitoring { monitor, commits: BTreeMap::new(), timed: None, drops });
+    }
+
+    /// Starts timing a NATS client's publish, unless one is being timed. Matching every ack to its
+    /// publish would take a lookup for each message.
+    pub(super) fn note_client_events(&mut self, now: Time, events: &[ClientEvent]) {
+        let Some(Monitoring { timed, .. }) = &mut self.monitoring else { return };
+        if timed.as_ref().is_none_or(|(_, since)| now.since(*since) > ACK_TIMEOUT) {
+            *timed = events.iter().find_map(|event| {
+                let ClientEvent::Message(message) = event else { return None };
+                let is_publish = !message.reply.is_empty() && !message.subject.starts_with(b"$JS.");
+                is_publish.then(|| (Bytes::copy_from_slice(&message.reply), now))
+            });
+        }
+    }
+
+    /// Records the latency of the timed publish if this command acknowledges it.
+    pub(super) fn note_client_command(&mut self, now: Time, command: &ClientCommand) {
+        if let (Some(monitoring), ClientCommand::Publish(ack)) = (&mut self.monitoring, command)
+            && let Some((_, since)) = monitoring.timed.take_if(|(reply, _)| *reply == ack.subject)
+            && ack.payload.starts_with(br#"{"stream""#)
+            && let Ok(ack) = serde_json::from_slice::<serde_json::Value>(&ack.payload)
+            && let Some(group) = ack["stream"].as_str().and_then(|it| self.names.group(it.as_bytes()))
+        {
+            monitoring.commits.entry(group).or_default().observe(now.since(since));
+        }
     }
 
     pub(super) fn answer_probe(&mut self, probe: Probe) {
@@ -93,6 +123,7 @@ impl<S: Storage> Runtime<S> {
             drops: Arc::clone(&monitoring.drops),
             open_requests: self.requests.len(),
             certificate_expires: self.transport.certificate_expires(),
+            catchup_bytes: self.node.catchup_bytes(),
             nats_connected: self.node.clients_connected(),
             nats: self.node.client_counters().clone(),
             nats_backlog: self.node.client_backlog(),
