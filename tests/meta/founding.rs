@@ -57,6 +57,8 @@ fn two_of_three_begin_and_the_third_counts_when_it_returns() {
         let mut servers = Servers::led(3);
         let (dead, others) = follower(&servers);
         servers.stop(dead);
+        // Until the meta leader misses it, the dead server may be the preferred one.
+        servers.wait(Duration::from_secs(11));
         create(&mut servers);
         let asked = servers.now;
         send(&mut servers, 5);
@@ -209,4 +211,50 @@ fn a_snapshot_tells_of_new_groups_what_the_disk_did_not_name() {
     meta.replace(Index::new(9), &snapshot, &Limits::default()).expect("it can be read");
     let found = ["a", "b", "c", "d", "e"].map(|group| founders(&meta, group));
     assert_eq!(found, [None, None, Some(2), Some(1), None]);
+}
+
+/// A client waits for the first election, so no timer may delay it, in whichever order the servers
+/// learn of the stream.
+#[test]
+fn a_new_group_has_a_leader_once_a_majority_has_opened_it() {
+    let mut servers = Servers::serving(3);
+    for number in 0..12 {
+        let name = format!("S{number}");
+        let (late, _) = follower(&servers);
+        let down = (0..3).find(|at| *at != late && Some(*at) != servers.leader()).expect("a third");
+        // The late server receives the assignment, but learns only later that it is committed.
+        servers.cut_off(down, true);
+        servers.delay_meta(late);
+        let config = format!(r#"{{"name":"{name}","num_replicas":3}}"#);
+        let leader = servers.leader().expect("a meta leader");
+        servers.ask(leader, META, crate::rig::api(&format!("STREAM.CREATE.{name}"), &config));
+        servers.let_one_of_meta_arrive();
+        servers.wait(Duration::ZERO);
+        assert!(servers.group(leader, &name).is_some() && servers.group(late, &name).is_none());
+        servers.let_meta_arrive();
+        servers.wait(Duration::ZERO);
+        let preferred = servers.assigned(leader, &name).expect("it is assigned").group.preferred;
+        let preferred = (0..3).find(|at| Some(servers.peer(*at)) == preferred);
+        assert_eq!(servers.stream_leader(&name), preferred.filter(|at| *at != down), "{name}");
+        servers.cut_off(down, false);
+        servers.wait(Duration::from_secs(2));
+    }
+}
+
+/// nats-server counts a new member as soon as it has the log.
+#[test]
+fn a_growing_stream_admits_no_member_that_lacks_messages() {
+    let mut servers = Servers::serving(5);
+    create(&mut servers);
+    send(&mut servers, 5);
+    servers.ask_stream("S", Request::Snapshot);
+    servers.loses_catchups = true;
+    let config = r#"{"name":"S","subjects":["S.>"],"num_replicas":5}"#;
+    let leader = servers.leader().expect("a meta leader");
+    servers.ask(leader, META, crate::rig::api("STREAM.UPDATE.S", config));
+    servers.wait(Duration::from_secs(90));
+    assert_eq!(servers.members_of_stream("S"), Some(3));
+    servers.loses_catchups = false;
+    servers.wait_for("five members", |servers| servers.members_of_stream("S") == Some(5));
+    assert!((0..5).all(|at| servers.stored(at, "S") == Some(5)));
 }

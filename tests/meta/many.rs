@@ -4,12 +4,14 @@
 use allocation_counter::measure;
 use bytes::Bytes;
 use jetwake::cluster::meta::Meta;
-use jetwake::config::MetaConfig;
-use jetwake::ids::{Index, PeerId};
+use jetwake::config::{Config, GroupConfig, GroupKind, MetaConfig};
+use jetwake::ids::{GroupName, Index, PeerId, RequestId};
 use jetwake::limits::Limits;
+use jetwake::memory::MemoryDisk;
 use jetwake::random::Random;
-use jetwake::time::Time;
+use jetwake::time::{Duration, Time};
 use jetwake::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StorageType, StreamAssignment};
+use jetwake::{Command, Event, Node, Request};
 
 use crate::rig::{META, Servers, api};
 
@@ -143,4 +145,68 @@ fn clients_have_room_while_many_consumers_follow_their_stream() {
     assert_eq!(servers.answer(more).expect("it is refused")["error"]["err_code"], 10023);
     servers.let_meta_arrive();
     assert!(wishes.iter().all(|wish| servers.answer(*wish).expect("done")["success"] == true));
+}
+
+/// Runs a lone node until it has answered a request to the meta group and has nothing left to do.
+fn call(node: &mut Node, disk: &mut MemoryDisk, now: Time, request: Request) {
+    node.handle(now, Event::Request { id: RequestId::new(1), group: META, request });
+    let mut answers = Vec::new();
+    loop {
+        while let Some(command) = node.poll() {
+            if let Some(Command::Answer { answer, .. }) = disk.perform(command) {
+                answers.push(format!("{answer:?}"));
+            }
+        }
+        match disk.poll() {
+            Some(event) => node.handle(now, event),
+            None if node.deadline().is_some_and(|(due, _)| due <= now) => {
+                node.handle(now, Event::DeadlineReached);
+            }
+            None => break,
+        }
+    }
+    assert!(matches!(&answers[..], [answer] if !answer.contains("error")), "{answers:?}");
+}
+
+/// Clients create and delete ordered consumers all the time, and each one is a group.
+#[test]
+fn deleted_streams_and_consumers_leave_no_memory_behind() {
+    let kind = GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() });
+    let (name, members) = (GroupName::new("_meta_").unwrap(), vec!["n1".into()]);
+    let (domain, limits, timers) = Default::default();
+    let groups = vec![GroupConfig { name, members, kind }];
+    let config = Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };
+    let (mut disk, mut now) = (MemoryDisk::new(), Time::from_nanos(1 << 60));
+    disk.start(&config);
+    let mut node = Node::new(config).unwrap();
+    let mut options = jetwake::Options::default();
+    (options.server, options.clients) = (Some(Default::default()), Some(Default::default()));
+    node.handle(now, Event::Options(Box::new(options)));
+    node.handle(now, disk.poll().expect("the meta group opens"));
+    node.handle(
+        now,
+        Event::Client(jetwake::event::ClientEvent::Connected { max_payload: 1 << 20 }),
+    );
+    call(&mut node, &mut disk, now, Request::Observe { observer: false });
+    let mut churn = |numbers: std::ops::Range<u32>| {
+        for number in numbers {
+            let (stream, durable) = (format!("S{number}"), r#""config":{"durable_name":"c"}"#);
+            for (subject, body) in [
+                (format!("STREAM.CREATE.{stream}"), format!(r#"{{"name":"{stream}"}}"#)),
+                (
+                    format!("CONSUMER.CREATE.{stream}.c"),
+                    format!(r#"{{"stream_name":"{stream}",{durable}}}"#),
+                ),
+                (format!("STREAM.DELETE.{stream}"), String::new()),
+            ] {
+                call(&mut node, &mut disk, now, api(&subject, &body));
+            }
+            now = now + Duration::from_secs(1);
+        }
+        call(&mut node, &mut disk, now, Request::Snapshot);
+    };
+    churn(1000..1150);
+    let kept = measure(|| churn(1150..1300)).bytes_current;
+    assert!(kept < 1000, "300 groups left {kept} bytes");
+    assert_eq!(node.groups().collect::<Vec<_>>(), [META]);
 }

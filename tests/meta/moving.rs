@@ -370,6 +370,9 @@ fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
     let mut servers = started(3, 3);
     send(&mut servers, 5);
     wait_for_places(&mut servers, 3, 5);
+    // The last server stays, so a follower is one that goes.
+    let stays = servers.assigned_servers(0, "S")[2];
+    hand_over(&mut servers, stays);
     let late = follower(&servers);
     servers.behind.insert(late);
     for replicas in [1, 3] {
@@ -491,6 +494,8 @@ fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
         let other = |at: &usize| *at != meta;
         let goes = order[..2].iter().copied().find(other).expect("one of two");
         let leads = order[2..].iter().copied().find(other).expect("one of three");
+        let informed = order[2..].iter().copied().find(|at| *at != leads).expect("one of two");
+        hand_over(&mut servers, informed);
         servers.behind.extend([goes, leads]);
         want(&mut servers, 3);
         servers.wait_for("three members", |servers| servers.members_of_stream("S") == Some(3));

@@ -6,6 +6,7 @@ mod damage;
 mod embedded;
 mod joins;
 mod kills;
+mod meta;
 mod monitoring;
 #[path = "../ports/mod.rs"]
 mod ports;

@@ -6,6 +6,7 @@ mod access;
 mod bed;
 mod beds;
 mod catchups;
+mod churn;
 mod cli;
 mod clients;
 mod connection;

@@ -86,7 +86,8 @@ impl<S: Storage> Runtime<S> {
     /// Answers the monitor's probes from now on, and keeps it until the loop ends.
     pub(crate) fn monitor(&mut self, monitor: Monitor) {
         let drops = Arc::clone(self.transport.drops());
-        self.monitoring = Some(Monitoring { monitor, commits: BTreeMap::new(), timed: None, drops });
+        self.monitoring =
+            Some(Monitoring { monitor, commits: BTreeMap::new(), timed: None, drops });
     }
 
     /// Starts timing a NATS client's publish, unless one is being timed. Matching every ack to its
@@ -108,7 +109,8 @@ impl<S: Storage> Runtime<S> {
             && let Some((_, since)) = monitoring.timed.take_if(|(reply, _)| *reply == ack.subject)
             && ack.payload.starts_with(br#"{"stream""#)
             && let Ok(ack) = serde_json::from_slice::<serde_json::Value>(&ack.payload)
-            && let Some(group) = ack["stream"].as_str().and_then(|it| self.names.group(it.as_bytes()))
+            && let Some(group) =
+                ack["stream"].as_str().and_then(|it| self.names.group(it.as_bytes()))
         {
             monitoring.commits.entry(group).or_default().observe(now.since(since));
         }

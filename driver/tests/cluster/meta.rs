@@ -1,0 +1,191 @@
+//! Nodes with `--jetstream`: created streams beside configured ones, and servers that come and go.
+
+use bytes::Bytes;
+use jetwake::event::Request;
+use jetwake_driver::client::{Access, Client, ClientError, META_GROUP};
+use jetwake_driver::transport::tls::{Security, TlsFiles};
+use serde_json::{Value, json};
+
+use crate::rig::{Cluster, JOINER, NAMES, eventually, jetwake};
+
+fn api(subject: &str, body: &Value) -> Request {
+    let (subject, payload) = (format!("$JS.API.{subject}").into(), body.to_string().into());
+    Request::Api { client: Bytes::new(), subject, payload }
+}
+
+fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
+}
+
+impl Cluster {
+    /// Starts a node with a meta group, monitoring, and its own name as its tag.
+    fn run_jetstream(&mut self, node: usize, flags: &[&str]) {
+        let (tag, http) = (format!("n{}", node + 1), self.http_address(node));
+        let timers = ["heartbeat=300ms", "election_min=1s", "election_max=2s", "lost_quorum=2s"];
+        let timers = timers.map(|timer| ["--timer", timer]).concat();
+        let own = ["--jetstream", "--tag", &tag, "--http", &http];
+        self.run_logged(node, &[&own[..], &timers, flags].concat());
+    }
+
+    /// Connects to one node with the certificate of this client.
+    async fn connect_as(&self, who: &str, node: usize) -> Result<Client, ClientError> {
+        let file = |name: &str| self.path("certs").join(name);
+        let (certificate, key) = (file(&format!("{who}.pem")), file(&format!("{who}.key")));
+        let security = Security::load(&TlsFiles { ca: file("ca.pem"), certificate, key }).unwrap();
+        let access = Access { name: who.into(), cluster: "jetwake".into(), security };
+        let node = format!("n{}={}", node + 1, self.addresses[node]).parse().unwrap();
+        Client::connect(&node, &access).await
+    }
+
+    fn api_as(
+        &self,
+        who: &str,
+        node: usize,
+        subject: &str,
+        body: &Value,
+    ) -> Result<Value, ClientError> {
+        block_on(async {
+            self.connect_as(who, node).await?.request_json(META_GROUP, &api(subject, body)).await
+        })
+    }
+
+    /// Repeats an API request on all nodes until one of them grants it.
+    fn api(&self, subject: &str, body: &Value) -> Value {
+        let mut nodes = (0..self.nodes.len()).cycle();
+        let print = |error: &ClientError| eprintln!("{subject}: {error}");
+        eventually(subject, || {
+            self.api_as("me", nodes.next()?, subject, body).inspect_err(print).ok()
+        })
+    }
+
+    /// Creates a stream with one replica on the server that has this tag, or with three replicas.
+    fn create(&self, name: &str, tag: Option<&str>) {
+        let mut config = json!({ "name": name, "subjects": [name], "num_replicas": 3 });
+        if let Some(tag) = tag {
+            (config["num_replicas"], config["placement"]) = (1.into(), json!({ "tags": [tag] }));
+        }
+        self.api(&format!("STREAM.CREATE.{name}"), &config);
+    }
+
+    /// Waits for `info --check`, and returns the stream, node and health of each line.
+    fn checked(&self, flags: &[&str], node: Option<usize>) -> Vec<String> {
+        let arguments = [&["info", "--check"], flags].concat();
+        let table = eventually("health", || self.output(&arguments, node).ok());
+        let rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
+        // The remarks below a replica's line have no number of members.
+        let rows = rows.filter(|row| row.len() > 9 && row[3].len() == 1);
+        rows.map(|row| [&row[..2], &row[9..]].concat().join(" ")).collect()
+    }
+}
+
+#[test]
+fn the_commands_and_metrics_see_created_streams_beside_configured_ones() {
+    let mut cluster = Cluster::stopped();
+    let mut certify = jetwake();
+    certify.args(["certify", "--publisher", "app", "--dir"]).arg(cluster.path("certs"));
+    assert!(certify.output().unwrap().status.success());
+    (0..3).for_each(|node| cluster.run_jetstream(node, &[]));
+    cluster.create("ALL", None);
+    cluster.create("ONE", Some("n2"));
+    let consumer = json!({ "stream_name": "ONE", "config": { "durable_name": "c" } });
+    cluster.api("CONSUMER.CREATE.ONE.c", &consumer);
+    let denied = cluster.api_as("app", 0, "STREAM.DELETE.ALL", &json!({})).unwrap_err();
+    assert!(denied.to_string().contains("permission denied"), "{denied}");
+
+    let rows = eventually("the consumer", || {
+        let rows = cluster.checked(&["--consumers"], Some(0));
+        rows.iter().any(|row| row.starts_with("ONE.c")).then_some(rows)
+    });
+    let elsewhere = "n1 no replica on this server; assigned to n2";
+    let (one, consumer) = (format!("ONE {elsewhere}"), format!("ONE.c {elsewhere}"));
+    assert_eq!(rows, [".meta n1 healthy", "ALL n1 healthy", &one, &consumer, "ORDERS n1 healthy"]);
+    cluster.checked(&[], None);
+    for (stream, subject) in [("ALL", "ALL"), ("ONE", "ONE"), ("ORDERS", "orders.new")] {
+        cluster.output(&["pub", stream, subject, "first"], Some(0)).expect(stream);
+        let read = eventually(stream, || cluster.output(&["get", stream], Some(2)).ok());
+        assert_eq!(read, format!("1 {subject} first\n"));
+    }
+    let refused = cluster.output(&["peer", "remove", "ALL", "n3"], None).unwrap_err();
+    assert!(refused.contains("ALL: the meta group assigns its servers"), "{refused}");
+    let metrics = cluster.scrape(1);
+    for (series, expected) in [
+        ("stream_messages{stream='ONE'}", 1.0),
+        ("members{stream='.meta'}", 3.0),
+        ("replicas{kind='stream'}", 3.0),
+        ("replicas_leading{kind='consumer'}", 1.0),
+        ("meta_assignments{kind='stream'}", 2.0),
+    ] {
+        assert_eq!(metrics.get(series), expected, "{series}");
+    }
+
+    // The other nodes now wait an hour before they campaign, so only a transfer elects one of them.
+    cluster.api("STREAM.DELETE.ONE", &json!({}));
+    let patient = ["--timer", "election_min=1h", "--timer", "election_max=2h"];
+    for node in [1, 2, 0] {
+        cluster.checked(&[], None);
+        cluster.stop(node);
+        cluster.run_jetstream(node, &patient);
+    }
+    assert_eq!(cluster.checked(&[], None).len(), 9);
+    assert!(!cluster.scrape(1).0.contains("ONE"));
+    assert!(!cluster.log(1).contains("not configured"), "{}", cluster.log(1));
+}
+
+#[test]
+fn a_server_joins_and_leaves_the_meta_group() {
+    let mut cluster = Cluster::stopped();
+    (0..3).for_each(|node| cluster.run_jetstream(node, &[]));
+    cluster.create("ALL", None);
+    eventually("a publish", || cluster.output(&["pub", "ALL", "ALL", "first"], None).ok());
+    cluster.kill(2);
+    cluster.name(JOINER);
+    for node in [0, 1, 3] {
+        cluster.write_settings(node, &format!("servers = {NAMES:?}"));
+    }
+    (0..2).for_each(|node| cluster.sighup(node));
+    cluster.run_jetstream(3, &["--joins"]);
+    eventually("the addition", || cluster.output(&["peer", "add", "--meta", JOINER], Some(0)).ok());
+    cluster.create("NEW", Some(JOINER));
+    eventually("a publish", || cluster.output(&["pub", "NEW", "NEW", "second"], Some(0)).ok());
+    eventually("the removal", || cluster.output(&["peer", "remove", "--meta", "n3"], Some(3)).ok());
+    let expected = [".meta n4 healthy", "ALL n4 healthy", "NEW n4 healthy"];
+    eventually("the replica of n3 on n4", || {
+        (cluster.checked(&[], Some(3)) == expected).then_some(())
+    });
+    assert_eq!(cluster.output(&["get", "ALL"], Some(3)).unwrap(), "1 ALL first\n");
+}
+
+#[test]
+fn metrics_name_a_limited_number_of_created_streams() {
+    let mut cluster = Cluster::stopped();
+    let settings = std::fs::read_to_string(cluster.path("n1.toml")).unwrap();
+    let settings = format!("{settings}[jetstream]\nservers = 'n1'\nmax_memory_store = '1MiB'");
+    std::fs::write(cluster.path("n1.toml"), settings).unwrap();
+    cluster.run_jetstream(0, &[]);
+    let stream = |number: u64, max_bytes: i64| {
+        let config =
+            json!({ "name": format!("S{number}"), "storage": "memory", "max_bytes": max_bytes });
+        (format!("STREAM.CREATE.S{number}"), config)
+    };
+    let (subject, config) = stream(0, 500_000);
+    cluster.api(&subject, &config);
+    // The reservation is reported within two heartbeats, and then leaves no room for a second one.
+    let (subject, config) = stream(300, 600_000);
+    eventually("a refusal", || match cluster.api_as("me", 0, &subject, &config) {
+        Ok(_) => cluster.api("STREAM.DELETE.S300", &json!({})).get("error").map(drop),
+        Err(error) => error.to_string().contains("insufficient").then_some(()),
+    });
+    block_on(async {
+        let (mut client, mut answers) = (cluster.connect_as("me", 0).await.unwrap(), Vec::new());
+        for number in 1..300 {
+            let (subject, config) = stream(number, -1);
+            client.submit(number, META_GROUP, &api(&subject, &config)).unwrap();
+        }
+        while answers.len() < 299 {
+            client.answers(&mut answers).await.unwrap();
+        }
+    });
+    let metrics = cluster.scrape(0);
+    assert_eq!(metrics.get("replicas{kind='stream'}"), 301.0);
+    assert_eq!(metrics.0.matches("\njetwake_healthy{stream=\"S").count(), 256);
+}

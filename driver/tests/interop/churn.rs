@@ -1,0 +1,204 @@
+//! Creates, scales and deletes streams under publishing, while nodes and NATS servers are killed.
+//!
+//! `JETWAKE_ROUNDS` sets the number of rounds, and `JETWAKE_SEED` the choice of faults.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use async_nats::Client;
+use jetwake::ids::GroupName;
+use jetwake::random::Random;
+use jetwake_driver::disk::Disk;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::bed::api;
+use super::leaf::{Layout, Rig, eventually, name};
+
+const NODES: usize = 5;
+const REPLICAS: [usize; 3] = [1, 3, 5];
+
+/// A stream, and a publisher that keeps its own record of the acknowledgements.
+struct Stream {
+    name: String,
+    replicas: usize,
+    /// The payload of each acknowledged sequence, in the order of the acks.
+    acked: Arc<Mutex<Vec<(u64, String)>>>,
+    publisher: JoinHandle<()>,
+}
+
+impl Stream {
+    /// Starts publishing to a stream that does not exist yet. Names are reused.
+    fn new(client: &Client, round: usize, replicas: usize) -> Self {
+        let (name, acked) = (format!("S{}", round % 3), Arc::<Mutex<Vec<_>>>::default());
+        let (client, subject, record) = (client.clone(), format!("{name}.a"), Arc::clone(&acked));
+        let publisher = tokio::spawn(async move {
+            for number in 0.. {
+                let payload = format!("{round}-{number}-{}", "x".repeat(200));
+                let request = client.request(subject.clone(), payload.clone().into());
+                if let Ok(Ok(ack)) = timeout(Duration::from_millis(500), request).await
+                    && let Ok(ack) = serde_json::from_slice::<Value>(&ack.payload)
+                    && let (Some(sequence), Value::Null) = (ack["seq"].as_u64(), &ack["error"])
+                {
+                    record.lock().unwrap().push((sequence, payload));
+                }
+                sleep(Duration::from_millis(5)).await;
+            }
+        });
+        Self { name, replicas, acked, publisher }
+    }
+
+    /// Creates or updates the stream.
+    async fn configure(&self, client: &Client, verb: &str) {
+        let Self { name, replicas, .. } = self;
+        let config =
+            json!({ "name": name, "subjects": [format!("{name}.>")], "num_replicas": replicas });
+        let subject = format!("STREAM.{verb}.{name}");
+        eventually(&subject, async || api(client, &subject, &config).await).await;
+    }
+
+    async fn delete(self, client: &Client) {
+        self.publisher.abort();
+        let subject = format!("STREAM.DELETE.{}", self.name);
+        eventually(&subject, async || match api(client, &subject, &json!({})).await {
+            // The answer to an earlier attempt may have been lost.
+            Err(error) if error["err_code"] != 10059 => Err(error),
+            _ => Ok(()),
+        })
+        .await;
+    }
+
+    /// Waits until the stream takes messages and exactly its replicas exist. Then checks that each
+    /// of them holds every acknowledged message. Returns the number of those.
+    async fn verify(&self, rig: &Rig) -> usize {
+        let count = || self.acked.lock().unwrap().len();
+        let before = count();
+        eventually("more acks", async || (count() > before + 10).then_some(()).ok_or(&self.name))
+            .await;
+        let acked = self.acked.lock().unwrap().clone();
+        let nodes: Vec<_> = (0..NODES).map(|node| rig.address(node)).collect();
+        let holders = eventually("the wanted replicas", async || {
+            let infos =
+                jetwake(&["info", &self.name, "--json", "--check"], &nodes.join(",")).await?;
+            let own = |line| serde_json::from_str::<Value>(line).unwrap()["jetwake"].take();
+            let infos: Vec<_> = infos.lines().map(own).collect();
+            let settled = infos.iter().all(|own| own["cluster_size"] == self.replicas);
+            (settled && infos.len() == self.replicas)
+                .then_some(infos.clone())
+                .ok_or(json!(infos).to_string())
+        })
+        .await;
+        for node in (0..NODES).filter(|node| holders.iter().any(|own| own["node"] == name(*node))) {
+            eventually("every acknowledged message", async || {
+                let text = jetwake(&["get", &self.name, "1", "--count", "0"], &nodes[node]).await?;
+                let stored: BTreeSet<&str> = text.lines().collect();
+                let line = |(sequence, payload): &(u64, _)| {
+                    format!("{sequence} {}.a {payload}", self.name)
+                };
+                let missing = acked.iter().map(line).find(|line| !stored.contains(line.as_str()));
+                missing.map_or(Ok(()), |line| Err(format!("{} lacks {line}", name(node))))
+            })
+            .await;
+        }
+        acked.len()
+    }
+}
+
+/// Runs a client command, and returns its output or its error.
+async fn jetwake(arguments: &[&str], nodes: &str) -> Result<String, String> {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_jetwake"));
+    command.args(arguments).args(["--insecure-plaintext", "--node", nodes]);
+    let output = tokio::process::Command::from(command).output().await.expect("the program runs");
+    let text = |bytes| String::from_utf8(bytes).expect("text");
+    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
+}
+
+fn metrics(rig: &Rig, node: usize) -> String {
+    let (mut socket, mut text) =
+        (TcpStream::connect(rig.http_address(node)).unwrap(), String::new());
+    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    socket.read_to_string(&mut text).unwrap();
+    text
+}
+
+/// Checks that a stopped node has no data of any stream that it ever opened.
+fn assert_no_orphans(rig: &Rig, node: usize) {
+    let log = rig.log(node);
+    let words = log.split_whitespace().filter_map(|word| word.strip_prefix("id="));
+    let groups: BTreeSet<_> = words.map(|group| GroupName::new(group).expect(group)).collect();
+    let mut paths = vec![rig.dir(node)];
+    while let Some(path) = paths.pop() {
+        let text = path.display().to_string();
+        assert!(!groups.iter().any(|group| text.contains(group.as_str())), "{text} is left");
+        paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
+    }
+    let groups = Vec::from_iter(groups);
+    let (_disk, opened) = Disk::open(&rig.dir(node), &groups, drop).expect("an intact directory");
+    let left: BTreeMap<_, _> =
+        (groups.iter().zip(opened)).filter(|(_, disk)| !disk.is_blank()).collect();
+    assert!(!groups.is_empty() && left.is_empty(), "{} of {groups:?}: {left:?}", name(node));
+}
+
+#[tokio::test]
+async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
+    let variable =
+        |name, default| std::env::var(name).map_or(default, |it| it.parse().expect(name));
+    let mut random = Random::new(variable("JETWAKE_SEED", 1) as u64);
+    // Small logs, so that new members and restarted nodes need snapshots and catchups.
+    let layout = Layout { servers: 2, ..Layout::of(NODES) };
+    let layout = layout.flags(&["--limit", "log_before_snapshot=4KiB"]);
+    let Some(mut rig) = Rig::start_with(layout).await else { return };
+    let client = rig.client(0).await;
+    let mut streams = VecDeque::from([Stream::new(&client, 0, 5), Stream::new(&client, 1, 1)]);
+    for stream in &streams {
+        stream.configure(&client, "CREATE").await;
+        stream.verify(&rig).await;
+    }
+    let metrics = (0..NODES).map(|node| metrics(&rig, node)).collect::<String>();
+    let mut commits = metrics.lines().filter(|line| line.contains("commit_latency_seconds_count"));
+    assert!(commits.any(|line| line.contains("S1") && !line.ends_with(" 0")), "{metrics}");
+    let mut verified = 0;
+    for round in 2..2 + variable("JETWAKE_ROUNDS", 2_usize) {
+        let oldest = streams.pop_front().expect("two streams");
+        let others: Vec<_> = REPLICAS.into_iter().filter(|it| *it != streams[0].replicas).collect();
+        streams[0].replicas = others[random.below(others.len())];
+        streams.push_back(Stream::new(&client, round, REPLICAS[random.below(REPLICAS.len())]));
+        let victims: BTreeSet<_> = (0..2).map(|_| random.below(NODES)).collect();
+        let (server, delay) = (round % 2, Duration::from_millis(random.below(60) as u64));
+        let outage = Duration::from_millis(random.below(1500) as u64);
+        eprintln!("round {round}: killing nodes {victims:?} after {delay:?}, for {outage:?}");
+        let faults = async {
+            sleep(delay).await;
+            victims.iter().for_each(|node| rig.kill(*node));
+            sleep(delay).await;
+            rig.kill_server(server);
+            sleep(outage).await;
+            victims.iter().for_each(|node| rig.run(*node));
+            rig.run_server(server);
+        };
+        let (scale, create) =
+            (streams[0].configure(&client, "UPDATE"), streams[1].configure(&client, "CREATE"));
+        tokio::join!(faults, oldest.delete(&client), scale, create);
+        for stream in &streams {
+            verified += stream.verify(&rig).await;
+        }
+    }
+    for stream in streams {
+        stream.delete(&client).await;
+    }
+    for node in 0..NODES {
+        eventually("only the meta group is left", async || {
+            let table = jetwake(&["info", "--check"], &rig.address(node)).await?;
+            (table.lines().count() == 2).then_some(()).ok_or(table)
+        })
+        .await;
+    }
+    (0..NODES).for_each(|node| rig.stop(node));
+    (0..NODES).for_each(|node| assert_no_orphans(&rig, node));
+    eprintln!("{verified} acknowledged messages were found on all their replicas");
+}
