@@ -8,6 +8,7 @@ use jetwake::ids::{ByteCount, Sequence};
 use jetwake_driver::client::{self, Access};
 use jetwake_driver::transport::tls::Security;
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
@@ -54,10 +55,14 @@ fn stopped(leaf: bool, servers: usize) -> Option<Rig> {
 /// Starts a rig whose leader keeps its place under load, and stores a first message.
 async fn steady(leaf: bool) -> Option<(Rig, Raw)> {
     let mut rig = stopped(leaf, 1)?;
-    let timers = ["election_min=1s", "election_max=4s", "lost_quorum=60s"];
-    rig.layout.flags.extend(timers.into_iter().flat_map(|timer| ["--timer".into(), timer.into()]));
     rig.run_server(0);
-    (0..3).for_each(|node| rig.run(node));
+    for node in 0..3 {
+        // Only the first node ever starts an election.
+        let patient = ["election_min=10m", "election_max=11m"].into_iter().filter(|_| node > 0);
+        let mut command = rig.command(node);
+        command.args(patient.chain(["lost_quorum=20m"]).flat_map(|timer| ["--timer", timer]));
+        rig.run_command(node, command);
+    }
     store(&rig.client(0).await).await;
     let client = Raw::connect(&rig.server_address(0));
     Some((rig, client))
@@ -183,6 +188,12 @@ async fn a_leader_without_its_server_hands_over(leaf: bool) {
     rig.logs(leader, "disconnected from the NATS server").await;
     store(&client).await;
     assert_ne!(rig.leader(&client, "S").await, leader);
+    let mut http = TcpStream::connect(rig.http_address(leader)).await.expect("the node listens");
+    let request = b"GET /healthz HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n";
+    http.write_all(request).await.expect("the node reads");
+    let mut health = String::new();
+    http.read_to_string(&mut health).await.expect("a response");
+    assert!(health.starts_with("HTTP/1.1 503") && health.contains("NATS server"), "{health}");
 }
 
 async fn nodes_wait_for_their_server_and_follow_its_cluster(leaf: bool) {

@@ -99,9 +99,10 @@ pub(super) enum Failure {
 
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
-        match error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>()) {
-            true => Self::Rejected(format!("TLS: {error}{}", access::hint(&error))),
-            false => Self::Unavailable(error.to_string()),
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            // A server whose TLS handshake times out says so in plain text.
+            None | Some(rustls::Error::InvalidMessage(_)) => Self::Unavailable(error.to_string()),
+            Some(_) => Self::Rejected(format!("TLS: {error}{}", access::hint(&error))),
         }
     }
 }
