@@ -76,10 +76,8 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
     // Records in flight do not count, or no follower would be current under load.
     let log_lag = view.status.commit.since(peer.last);
     // During a stream catchup, the log lag understates how much the peer is missing.
-    let lag = match view.catchups.lag(peer.peer) {
-        0 => log_lag,
-        missing => missing,
-    };
+    let missing = if view.catchups.any() { view.catchups.lag(peer.peer) } else { 0 };
+    let lag = if missing > 0 { missing } else { log_lag };
     let offline = since_contact.is_none_or(|since_contact| since_contact >= view.lost_quorum);
     PeerInfo {
         name: name(view, peer.peer),

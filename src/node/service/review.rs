@@ -92,8 +92,8 @@ impl Node {
             last.leaderless_since = leader.is_none().then_some(self.now);
         }
         (last.leading, last.leader, last.alone) = (leading, leader, !replicated);
-        // An election normally takes a fraction of its timeout.
-        let overdue = |since: &mut Time| self.now.since(*since) >= self.config.timers.election_min;
+        // An election that needs a second round is no loss of the quorum.
+        let overdue = |since: &mut Time| self.now.since(*since) >= self.config.timers.lost_quorum;
         let lost_quorum = last.leaderless_since.take_if(overdue).is_some();
         let name = self.service.unreported.has(&last.name).then(|| last.name.clone());
         self.service.reviewed.insert(id, last);
