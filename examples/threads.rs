@@ -34,6 +34,7 @@ impl StateMachine for Kv {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "nearly every input is an event")]
 enum Input {
     Event(Event),
     /// `key=value` writes, and `key` reads.

@@ -44,7 +44,6 @@ mod stream;
 mod timers;
 mod validate_config;
 
-use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;

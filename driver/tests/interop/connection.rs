@@ -5,17 +5,32 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::ClientCommand;
-use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake_driver::transport::nats::{NatsAccess, Service};
+use jetwake::command::{Answer, ClientCommand, Role};
+use jetwake::event::{ClientEvent, ClientMessage, Request};
+use jetwake_driver::transport::nats::{NatsAccess, ServedStream, Service};
 use jetwake_driver::transport::tls::Security;
-use jetwake_driver::transport::{Bounds, PeerTransport, Transport, TransportSettings};
+use jetwake_driver::transport::{Bounds, Inbound, PeerTransport, Transport, TransportSettings};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::timeout;
 
 use super::bed::{self, PATIENCE};
 use super::leaf::{DEFAULT_DOMAIN, Layout, Rig, eventually};
 use super::raw::{Raw, header};
+
+async fn transport() -> (Transport, tokio::sync::mpsc::Receiver<Inbound>) {
+    let (ping, handshake) = (Duration::from_secs(1), PATIENCE);
+    let settings = TransportSettings {
+        name: "n1".into(),
+        cluster: "test".into(),
+        listen: "127.0.0.1:0".into(),
+        peers: BTreeMap::new(),
+        way: PeerTransport::Direct,
+        security: Security::Plaintext,
+        bounds: Bounds { client_bytes: 1 << 20, ping, handshake, ..Bounds::default() },
+        seed: 1,
+    };
+    Transport::start(settings).await.expect("a free port")
+}
 
 /// A transport that serves NATS clients.
 struct Link {
@@ -36,23 +51,12 @@ impl Link {
     async fn at(leaf: bool, url: &str, more: &str) -> Result<Self, String> {
         let access = format!("servers = [{url:?}]\n{more}");
         let access: NatsAccess = toml::from_str(&access).expect("valid settings");
-        let (ping, handshake) = (Duration::from_secs(1), PATIENCE);
-        let settings = TransportSettings {
-            name: "n1".into(),
-            cluster: "test".into(),
-            listen: "127.0.0.1:0".into(),
-            peers: BTreeMap::new(),
-            way: PeerTransport::Direct,
-            security: Security::Plaintext,
-            bounds: Bounds { client_bytes: 1 << 20, ping, handshake, ..Bounds::default() },
-            seed: 1,
-        };
-        let (mut transport, _) = Transport::start(settings).await.expect("a free port");
+        let (mut transport, _) = transport().await;
         let started = match leaf {
             true => transport.serve_nats_leaf(&access).await,
             false => {
                 let service = Service { access, streams: Vec::new(), api: true };
-                transport.serve_nats_clients(service).await
+                transport.connect_nats_clients(service).await
             }
         };
         started.map_err(|error| error.to_string())?;
@@ -378,4 +382,26 @@ async fn tls_verifies_both_sides_also_if_the_handshake_comes_first() {
             refused(Link::start(&rig, &trust).await, "CertificateRequired").await;
         }
     }
+}
+
+#[tokio::test]
+async fn an_event_loop_of_the_first_release_gets_requests_and_answers_them() {
+    let Some(rig) = Rig::spawn(Layout::of(0)) else { return };
+    let access = toml::from_str(&format!("servers = [{:?}]", rig.server_address(0))).unwrap();
+    let stream = ServedStream { name: "S".into(), subjects: vec!["s".into()], kept: true };
+    let (mut transport, mut inbound) = transport().await;
+    let service = Service { access, streams: vec![stream], api: true };
+    transport.serve_nats_clients(service).await.unwrap();
+    transport.note_role("S", Role::Leader, true);
+    tokio::spawn(async move {
+        while let Some(Inbound::Requests { client, requests }) = inbound.recv().await {
+            for one in requests {
+                let Request::Publish { payload, .. } = one.request else { continue };
+                client.answer(one.id, one.weight, &Answer::Json(payload));
+            }
+        }
+    });
+    let (client, ack) = (rig.client(0).await, r#"{"stream":"S","seq":1}"#);
+    let answer = eventually("an answer", async || client.request("s", ack.into()).await).await;
+    assert_eq!(answer.payload, ack);
 }

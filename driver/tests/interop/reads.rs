@@ -1,9 +1,10 @@
 //! Sends the same gets, key-value writes and acks to nats-server's JetStream and to jetwake, and
 //! compares the responses byte for byte, apart from timestamps.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 use super::bed::PATIENCE;
 use super::leaf::{Layout, Rig};

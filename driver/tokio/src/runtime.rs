@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Command, Report};
+use jetwake::command::{Answer, Command, Report, Role};
 use jetwake::event::{Event, Opened, Request};
 use jetwake::ids::{GroupId, RequestId};
 use jetwake::node::Node;
@@ -74,6 +74,16 @@ fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
         if let Event::Options(options) = event {
             options.clients.get_or_insert_with(|| clients.clone());
         }
+    }
+}
+
+/// Extracts the node's role from a report, and whether it knows a leader.
+const fn role_in(report: &Report) -> Option<(Role, bool)> {
+    match report {
+        Report::Role { role, leader, .. } => Some((*role, leader.is_some())),
+        // A halted member acts like a follower with a leader: it leaves clients to the other nodes.
+        Report::StoodAside(_) => Some((Role::Follower, true)),
+        _ => None,
     }
 }
 
@@ -406,6 +416,11 @@ impl<S: Storage> Runtime<S> {
                     self.interest.remove(&subject);
                 }
                 Command::Report { group, report } => {
+                    if let (Some(group), Some((role, has_leader))) = (group, role_in(&report))
+                        && let Some(stream) = self.names.stream(group)
+                    {
+                        self.transport.note_role(stream, role, has_leader);
+                    }
                     if let Report::Refused { .. } = report {
                         self.transport.counters().messages_refused.add(1);
                         match self.throttle.admit(now) {
@@ -449,6 +464,13 @@ mod tests {
     use super::*;
     use crate::transport::tls::Security;
     use crate::transport::{Bounds, PeerTransport, TransportSettings};
+
+    /// Red when a leader whose disk failed goes on answering clients, beside the one that took its place.
+    #[test]
+    fn who_stands_aside_leaves_clients_to_the_others() {
+        let aside = Report::StoodAside("a write failed".into());
+        assert_eq!(role_in(&aside), Some((Role::Follower, true)));
+    }
 
     struct Ended;
 

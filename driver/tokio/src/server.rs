@@ -170,7 +170,7 @@ impl Server {
         let mut transport = transport;
         #[cfg(feature = "nats")]
         if let Some(service) = &settings.nats_clients {
-            transport.serve_nats_clients(service.clone()).await?;
+            transport.connect_nats_clients(service.clone()).await?;
         }
         #[cfg(feature = "nats")]
         if let Some(leaf) = &server.nats_leaf {

@@ -87,7 +87,7 @@ impl DiskUnderTest for Wrong {
         match &command {
             Command::Write { group, change, .. } => self.note(*group, change),
             Command::Load { id, group, first, .. } => {
-                drop(self.loads.insert(*id, (*group, *first)))
+                self.loads.insert(*id, (*group, *first));
             }
             _ => {}
         }
@@ -99,9 +99,10 @@ impl DiskUnderTest for Wrong {
                 let (group, through) = (*group, *through);
                 return self.events.push_back(Event::StoreSynced { group, through });
             }
-            (Defect::WritesMarkSeparately, Command::Store { id, group, change, mark })
-                if matches!(change, StoreChange::Messages { .. }) =>
-            {
+            (
+                Defect::WritesMarkSeparately,
+                Command::Store { id, group, change: StoreChange::Messages { .. }, mark },
+            ) => {
                 let (id, group, mark) = (id.previous(), *group, *mark);
                 self.disk.perform(Command::Store { id, group, change: StoreChange::Mark, mark });
             }

@@ -81,8 +81,8 @@ impl fmt::Display for Counters {
 pub struct Drops {
     /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
     pub messages_unsendable: Count,
-    /// Messages from NATS clients that the transport dropped. It drops none: the core counts those
-    /// that it refuses.
+    /// Messages from NATS clients that `serve_nats_clients` dropped because a queue was full. The
+    /// core counts those that it refuses.
     pub client_messages: Count,
     /// Answers and deliveries that could not be sent to their client.
     pub answers: Count,

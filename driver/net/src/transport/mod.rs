@@ -239,6 +239,8 @@ pub struct Transport {
     nats: Option<nats::NatsLink>,
     #[cfg(feature = "nats")]
     clients: Option<nats::ClientsLink>,
+    #[cfg(feature = "nats")]
+    forwarding: Option<nats::ForwardingLink>,
     address: SocketAddr,
     #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "held to abort them on drop"))]
     tasks: JoinSet<()>,
@@ -292,6 +294,8 @@ impl Transport {
             nats,
             #[cfg(feature = "nats")]
             clients: None,
+            #[cfg(feature = "nats")]
+            forwarding: None,
             address,
             tasks,
         };

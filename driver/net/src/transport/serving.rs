@@ -20,7 +20,7 @@ impl Transport {
     /// [`TransportError::Nats`] if the settings are invalid, the server rejects the connection, or
     /// its own JetStream would answer the same requests.
     #[cfg(feature = "nats")]
-    pub async fn serve_nats_clients(
+    pub async fn connect_nats_clients(
         &mut self,
         service: nats::Service,
     ) -> Result<(), TransportError> {
@@ -29,7 +29,7 @@ impl Transport {
         Ok(())
     }
 
-    /// Like [`serve_nats_clients`](Self::serve_nats_clients), but connects as a leaf node, which
+    /// Like [`connect_nats_clients`](Self::connect_nats_clients), but connects as a leaf node, which
     /// can also deliver to consumers. The default port is 7422.
     ///
     /// # Errors
@@ -101,6 +101,32 @@ impl Transport {
         None
     }
 
-    /// Has no effect: the core subscribes for the streams that it leads.
-    pub const fn note_role(&self, _stream: &str, _role: Role, _has_leader: bool) {}
+    /// Serves the clients of a NATS server without the core's help: their requests arrive as
+    /// [`Inbound::Requests`](super::Inbound), and the event loop calls
+    /// [`note_role`](Self::note_role).
+    ///
+    /// Prefer [`connect_nats_clients`](Self::connect_nats_clients). This method supports less of
+    /// the API, normalizes headers, and drops messages in a burst.
+    ///
+    /// # Errors
+    /// [`TransportError::Nats`] if the connection fails, or if the server's own JetStream would
+    /// answer the same requests.
+    #[cfg(feature = "nats")]
+    pub async fn serve_nats_clients(
+        &mut self,
+        service: nats::Service,
+    ) -> Result<(), TransportError> {
+        let link = nats::ForwardingLink::start(service, &self.shared, &mut self.tasks).await?;
+        self.forwarding = Some(link);
+        Ok(())
+    }
+
+    /// Records this node's role in a stream and whether it knows a leader. After
+    /// `serve_nats_clients`, these decide which node answers NATS clients.
+    pub fn note_role(&self, stream: &str, role: Role, has_leader: bool) {
+        #[cfg(feature = "nats")]
+        if let Some(forwarding) = &self.forwarding {
+            forwarding.note_role(stream, role, has_leader);
+        }
+    }
 }

@@ -2,7 +2,7 @@
 //! the results.
 
 use std::any::Any;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -27,6 +27,8 @@ type Done<T> = oneshot::Sender<Result<T, HandleError>>;
 /// Returns a server's name.
 type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
 
+type MachineCall = Box<dyn FnOnce(&mut dyn Any, RequestId) -> Option<Request> + Send>;
+
 /// A call of a handle.
 pub(crate) struct Call {
     pub(super) group: Arc<str>,
@@ -38,7 +40,7 @@ pub(super) enum Action {
     Watch(Done<watch::Receiver<Leader>>),
     Members(Done<Vec<String>>),
     /// Runs on the group's [`Host`], and may return a request to submit with the ID.
-    Machine(Box<dyn FnOnce(&mut dyn Any, RequestId) -> Option<Request> + Send>),
+    Machine(MachineCall),
 }
 
 /// The state machines of a node, and the calls in progress.
@@ -47,7 +49,7 @@ pub(crate) struct Hub {
     receiver: mpsc::Receiver<Call>,
     taken: Vec<Call>,
     requests: u64,
-    pending: HashMap<RequestId, Done<Success>>,
+    pending: BTreeMap<RequestId, Done<Success>>,
     machine_groups: BTreeMap<Arc<str>, GroupId>,
     machines: BTreeMap<GroupId, Box<dyn AnyHost>>,
     watched: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
@@ -61,7 +63,7 @@ impl Default for Hub {
             receiver,
             taken: Vec::new(),
             requests: 0,
-            pending: HashMap::new(),
+            pending: BTreeMap::new(),
             machine_groups: BTreeMap::new(),
             machines: BTreeMap::new(),
             watched: BTreeMap::new(),
@@ -77,7 +79,7 @@ impl Hub {
         let group = self.handle(name);
         let name = Arc::clone(&group.name);
         self.machine_groups.insert(Arc::clone(&name), adapter.group());
-        let host = Host { name, adapter, pending: HashMap::new(), failure_logged: false };
+        let host = Host { name, adapter, pending: BTreeMap::new(), failure_logged: false };
         self.machines.insert(host.adapter.group(), Box::new(host));
         MachineHandle { group, machine: PhantomData }
     }
@@ -224,7 +226,7 @@ type Completion<M> = Box<dyn FnOnce(Result<Reply<'_, M>, HandleError>) + Send>;
 pub(super) struct Host<M: StateMachine> {
     name: Arc<str>,
     adapter: Adapter<M>,
-    pending: HashMap<RequestId, Completion<M>>,
+    pending: BTreeMap<RequestId, Completion<M>>,
     failure_logged: bool,
 }
 

@@ -13,6 +13,7 @@ mod codec;
 mod connection;
 mod dial;
 mod filters;
+mod forwarding;
 mod info;
 mod sender;
 mod tls;
@@ -35,6 +36,7 @@ use tokio::task::{AbortHandle, JoinSet};
 pub use access::{NatsAccess, NatsError};
 pub(super) use clients::ClientsLink;
 pub use clients::{ServedStream, Service};
+pub(super) use forwarding::ForwardingLink;
 
 use super::body::PeerMessage;
 use super::counters::{Counters, Drops};
