@@ -599,7 +599,7 @@ mod spoilt {
         let row = |used| {
             format!("| 1696 | `createGroupForConsumer` | `a::b` | - | partly | {used} | all |")
         };
-        assert_fault(1696, &row("node"), "row 1696: program \"node\", expected \"no\"");
+        assert_fault(1696, &row("no"), "row 1696: program \"no\", expected \"node\"");
         assert_fault(1696, &row("node"), "a line is missing: In the program: 1 node, 0 decode, 56");
     }
 

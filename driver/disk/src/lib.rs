@@ -315,7 +315,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, _) = Disk::open(dir.path(), &[], |_| {}).unwrap();
         assert!(!disk.has_ended());
-        disk.store = Worker::start("disk-store", channel(), drop).unwrap();
+        disk.log = Worker::start("disk-log", channel(), drop).unwrap();
         for _ in 0..1000 {
             if disk.has_ended() {
                 return;

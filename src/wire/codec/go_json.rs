@@ -158,7 +158,8 @@ fn field_error(
     error: &serde_json::Error,
 ) -> WireError {
     let plain = error_of(format, framing, document, error);
-    match abbreviate(&path_at(document, offset_of(error, document))) {
+    let consumed = offset_of(error, document) + error.column().min(1);
+    match abbreviate(&path_at(document, consumed)) {
         path if path.is_empty() => plain,
         path => {
             WireError { fault: Fault::Json(alloc::format!("{path}: {}", describe(error))), ..plain }

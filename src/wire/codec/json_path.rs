@@ -14,12 +14,12 @@ enum Level<'a> {
     Array(usize),
 }
 
-/// Returns the path, such as `sources[1].name`, of the value that contains the byte at `offset`.
-/// A bracket belongs to the object or array that it opens or closes.
-pub(super) fn path_at(document: &[u8], offset: usize) -> String {
+/// Returns the path, such as `sources[1].name`, of the value at which a parser is once it has
+/// consumed so many bytes.
+pub(super) fn path_at(document: &[u8], consumed: usize) -> String {
     let mut levels = Vec::new();
     let (mut string_start, mut escaped, mut last_string) = (None, false, &document[..0]);
-    for (at, byte) in document.iter().enumerate().take(offset.saturating_add(1)) {
+    for (at, byte) in document.iter().enumerate().take(consumed) {
         match (string_start, byte, levels.last_mut()) {
             (Some(_), _, _) if escaped => escaped = false,
             (Some(_), b'\\', _) => escaped = true,
@@ -28,7 +28,6 @@ pub(super) fn path_at(document: &[u8], offset: usize) -> String {
             (None, b'"', _) => string_start = Some(at + 1),
             (None, b':', Some(Level::Object(key))) => *key = Some(last_string),
             (None, b'}' | b']', _) => drop(levels.pop()),
-            _ if at == offset => {}
             (None, b'{', _) => levels.push(Level::Object(None)),
             (None, b'[', _) => levels.push(Level::Array(0)),
             (None, b',', Some(Level::Object(key))) => *key = None,
@@ -56,9 +55,9 @@ mod tests {
     #[test]
     fn the_path_names_the_value_at_the_offset() {
         let document = r#"{"a":"x\",:{","b":[1,{"c":7}],"d":{"e":2},"f":[3]}"#;
-        let rows = [("x", "a"), ("1", "b[0]"), ("7", "b[1].c"), ("}]", "b[1]"), ("{\"e", "d")];
-        for (mark, path) in rows.into_iter().chain([("2", "d.e"), ("3", "f[0]"), ("{\"a", "")]) {
-            assert_eq!(path_at(document.as_bytes(), document.find(mark).unwrap()), path, "{mark}");
+        let rows = [("x", "a"), ("1", "b[0]"), ("7", "b[1].c"), ("]", "b[1]"), ("{\"e", "d")];
+        for (next, path) in rows.into_iter().chain([("2", "d.e"), ("3", "f[0]"), ("{\"a", "")]) {
+            assert_eq!(path_at(document.as_bytes(), document.find(next).unwrap()), path, "{next}");
         }
     }
 }

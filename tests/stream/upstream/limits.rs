@@ -129,6 +129,8 @@ fn store_discard_new() {
         for storage in STORAGES {
             let config = StreamConfig { storage, ..config.clone() };
             let (mut one, mut two, mut log) = two(&config);
+            let others = [jetwake::ids::PeerId::from_name("n2")].into();
+            one.with_stream(|stream, cx| stream.set_members(cx, &others));
             log.publish(&mut one, "s.foo", "");
             log.commit_to(&mut [&mut one, &mut two]);
             let second = log.publish(&mut one, "s.foo", "");
