@@ -98,6 +98,12 @@ impl Stream {
         }
     }
 
+    /// Whether a query to a member is outstanding and less than a heartbeat old.
+    pub fn asked_lately(&self, context: &Context<'_>, peer: PeerId) -> bool {
+        let query = self.completeness.queries.get(&peer);
+        query.is_some_and(|query| context.now.since(query.at) < context.timers.heartbeat)
+    }
+
     /// Queries whether each member has every message through its given record: the one before the
     /// log's first, or that of the snapshot sent to the member. Skips a member that still has time
     /// to respond to an earlier query.
