@@ -5,8 +5,6 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use jetwake::ids::GroupName;
-
 use super::DiskError;
 use super::files::{create_private, private_file};
 
@@ -16,12 +14,18 @@ const FORMAT: &str = "format";
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// The contents of `format`. The number increases with every change that older releases cannot
 /// read.
-const VERSION: &str = "jetwake disk 2\n";
+const VERSION: &str = "jetwake disk 3\n";
+/// The format that a start converts.
+const LEGACY_VERSION: &str = "jetwake disk 2\n";
+/// The subdirectory with all data.
+pub(super) const SEGMENTS: &str = "segments";
 
 /// A data directory, locked exclusively for as long as this value lives.
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
+    /// Whether it had format 2 when it was opened.
+    pub(super) legacy: bool,
     /// The lock is released when the file is closed, even by SIGKILL.
     _lock: File,
 }
@@ -31,21 +35,24 @@ impl DataDir {
     pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
         make_dir(path).map_err(|error| DiskError::io(path, error))?;
         let lock = lock(path)?;
-        check_format(path)?;
+        let legacy = check_format(path)?;
         sync_dir(path).map_err(|error| DiskError::io(path, error))?;
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        Ok(Self { path: path.to_owned(), legacy, _lock: lock })
     }
 
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// Returns a subdirectory, after creating it if necessary and fsyncing it. A killed process may
-    /// have renamed a file there without an fsync, and later writes depend on that rename.
-    pub(super) fn subdir(&self, name: &str) -> Result<PathBuf, DiskError> {
-        let path = self.path.join(name);
-        let synced = make_dir(&path).and_then(|()| sync_dir(&path));
-        synced.map_err(|error| DiskError::io(&path, error))?;
+    /// Durably marks the directory as having the current format.
+    pub(super) fn set_format(&self) -> Result<(), DiskError> {
+        write_format(&self.path)
+    }
+
+    /// Returns the directory of the segments, after creating it if necessary.
+    pub(super) fn segments(&self) -> Result<PathBuf, DiskError> {
+        let path = self.path.join(SEGMENTS);
+        make_dir(&path).map_err(|error| DiskError::io(&path, error))?;
         Ok(path)
     }
 }
@@ -70,10 +77,12 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
     Ok(lock)
 }
 
-fn check_format(dir: &Path) -> Result<(), DiskError> {
+/// Returns whether the directory has format 2.
+fn check_format(dir: &Path) -> Result<bool, DiskError> {
     let path = dir.join(FORMAT);
     match fs::read(&path) {
-        Ok(found) if found == VERSION.as_bytes() => Ok(()),
+        Ok(found) if found == VERSION.as_bytes() => Ok(false),
+        Ok(found) if found == LEGACY_VERSION.as_bytes() => Ok(true),
         Ok(found) => Err(DiskError::Format {
             file: path,
             found: String::from_utf8_lossy(&found[..found.len().min(64)]).into_owned(),
@@ -92,20 +101,25 @@ fn check_format(dir: &Path) -> Result<(), DiskError> {
                     });
                 }
             }
-            replace(&path, VERSION.as_bytes()).map_err(|error| DiskError::io(&path, error))
+            write_format(dir).map(|()| false)
         }
         Err(error) => Err(DiskError::io(&path, error)),
     }
 }
 
+fn write_format(dir: &Path) -> Result<(), DiskError> {
+    let path = dir.join(FORMAT);
+    replace(&path, VERSION.as_bytes()).map_err(|error| DiskError::io(&path, error))
+}
+
 /// The name that a file has until it is renamed to `path`.
-pub(super) fn temporary(path: &Path) -> PathBuf {
+fn temporary(path: &Path) -> PathBuf {
     path.with_extension("tmp")
 }
 
 /// Replaces a file atomically and durably: writes a temporary file, fsyncs it, renames it, and
 /// fsyncs the directory.
-pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
+fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let temporary = temporary(path);
     let mut file = create_private(&temporary)?;
     file.write_all(bytes)?;
@@ -115,7 +129,7 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 }
 
 /// Creates a directory and any missing parents, and makes their entries durable.
-pub(super) fn make_dir(path: &Path) -> io::Result<()> {
+fn make_dir(path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     make_dir(parent)?;
@@ -130,15 +144,4 @@ pub(super) fn make_dir(path: &Path) -> io::Result<()> {
 /// Fsyncs a directory, which makes its entries durable.
 pub(super) fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
-}
-
-/// The name of a group's file or directory: the group's name if that is safe in a path, and
-/// otherwise `#` and its number.
-pub(super) fn file_name(group: &GroupName, number: u32) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    if group.as_str().len() <= 200 && group.as_str().bytes().all(plain) {
-        group.as_str().to_owned()
-    } else {
-        format!("#{number}")
-    }
 }

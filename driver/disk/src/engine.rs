@@ -1,403 +1,440 @@
-//! A wrapper around fjall for a node's two databases, configured to limit memory use.
+//! The storage engine: performs the disk commands of all groups on one sequence of segment files.
 //!
-//! The log database is fsynced after every batch of writes, and the store only on request. They are
-//! separate so that an fsync of one does not flush the other's data. See
-//! `docs/performance.md#storage-engines` for measurements.
+//! Every change goes into that one sequence, in command order. One fsync therefore serves all
+//! groups, and a crash keeps a prefix of the commands. The engine has no thread and no clock: its
+//! caller passes it commands, and calls [`commit`](Engine::commit), [`work`](Engine::work) and
+//! [`tick`](Engine::tick).
 
-use std::cell::{Cell, RefCell};
-use std::fs;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::path::{Path, PathBuf};
+mod changes;
+mod reads;
+mod reclaim;
+mod space;
+mod start;
+
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
-use fjall::compaction::Leveled;
-use fjall::config::CompressionPolicy;
-use fjall::{AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions};
-use fjall::{KvSeparationOptions, OwnedWriteBatch, PersistMode};
-use jetwake::event::Failure;
+use jetwake::command::Command;
+use jetwake::event::{Event, Failure};
+use jetwake::ids::{GroupId, GroupName, StoreId, WriteId};
+use jetwake::memory::MemoryDisk;
+use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
-use super::failure::{damage, from_engine};
-use super::journal;
-use crate::MAX_OPEN_TABLES;
+use self::reclaim::Reclaim;
+use self::space::Room;
+use crate::failure::{WriteError, damage};
+use crate::reader::{Job, Reader, Wanted};
+use crate::segment::Position;
+use crate::state::{Change, State, encode};
+use crate::volume::{Space, Volume};
+use crate::writer::Writer;
+use crate::{LOG, Report, index};
 
-/// Size of a memtable in bytes. At most four are in memory when flushing falls behind.
-const MEMTABLE: u64 = 16 << 20;
-/// Size of a memtable of the small keyspace, in bytes.
-const SMALL_MEMTABLE: u64 = 4 << 20;
-/// Size of the block cache, in bytes.
-const CACHE: u64 = 8 << 20;
-/// Total journal size in bytes at which fjall flushes the memtables that pin the oldest journal.
-const JOURNALS: u64 = 64 << 20;
-/// Values of at least this many bytes go to blob files, so that compaction does not rewrite them.
-const BLOB_THRESHOLD: u32 = 1024;
+/// Staged bytes at which store changes are written, although nobody waits for them.
+const FLUSH_BYTES: u64 = 1 << 20;
+/// The segments that a start may have to replay, unless the index is large.
+const SEGMENTS_PER_INDEX: u64 = 4;
+/// The minimum ratio of the bytes written to segments to those written to the index.
+const BYTES_PER_INDEX_BYTE: u64 = 8;
 
-/// Number of fjall worker threads. A worker that rotates a keyspace's memtable blocks while the
-/// workers' shared queue is full, and under load commits keep it full. With one more worker than
-/// keyspaces, one is always left to drain the queue.
-const THREADS: usize = 3;
+/// Receives the latency of fsyncs, once the node is monitored.
+pub(crate) type FsyncHook = Arc<OnceLock<Box<dyn Fn(Duration) + Send + Sync>>>;
 
-/// Maximum sealed memtables and level-0 runs at the start of a commit. fjall stalls inside a commit
-/// at 4 and 30, and each commit can add two.
-const MAX_BACKLOG: (usize, usize) = (1, 26);
-/// Interval at which a commit checks the backlog while it waits.
-const BACKLOG_POLL: Duration = Duration::from_millis(5);
-/// Number of such checks after which the committing thread runs a compaction itself.
-const POLLS_PER_COMPACTION: u32 = 400;
-
-/// Maximum keys deleted in one batch.
-pub(super) const MAX_DELETES_PER_BATCH: usize = 4096;
-
-/// Size of fjall's `version` file, in bytes.
-const VERSION_BYTES: u64 = 4;
-
-/// The key of the sync counter, in the small keyspace.
-pub(super) const SYNC_COUNTER: &[u8] = b"s";
-
-/// The sync counter that every batch includes; see [`journal`].
-#[derive(Clone, Copy)]
-pub(super) struct SyncCounter {
-    /// The number of fsyncs before the batch.
-    pub(super) number: u64,
-    /// A random ID, chosen when the database is created. Older releases wrote none.
-    pub(super) id: Option<[u8; 8]>,
+/// The sizes that the engine works with, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sizes {
+    /// The length at which a segment ends. Space is freed in these units.
+    pub(crate) segment: u64,
+    /// The maximum length of a block that the engine packs itself, unless one message is longer.
+    pub(crate) block: u64,
+    /// The length of the file that is deleted to make room when the disk is full.
+    pub(crate) reserve: u64,
+    /// The free space below which the node is told that the disk is full.
+    pub(crate) headroom: u64,
 }
 
-/// Receives the latency of each of a database's fsyncs, once the node is monitored.
-pub(super) type FsyncHook = Arc<OnceLock<Box<dyn Fn(std::time::Duration) + Send + Sync>>>;
+impl Sizes {
+    /// Chooses smaller sizes for a small file system.
+    pub(crate) fn of(space: Option<Space>) -> Self {
+        let total = space.map_or(u64::MAX, |space| space.total);
+        Self {
+            segment: (total / 32).clamp(1 << 20, 16 << 20),
+            block: 256 << 10,
+            reserve: (total / 16).min(4 << 20),
+            headroom: (total / 8).min(256 << 20),
+        }
+    }
+}
 
-/// A database with one keyspace for large values and one for small values.
-pub(super) struct Engine {
-    dir: PathBuf,
-    database: Database,
-    /// Log records or message blocks.
-    pub(super) large: Keyspace,
-    /// Metadata, such as log bounds, block tables and store marks.
-    pub(super) small: Keyspace,
-    syncs: Cell<u64>,
-    id: [u8; 8],
-    unsynced: Cell<bool>,
-    pub(super) fsyncs: FsyncHook,
+/// The receivers of an engine's output.
+pub(crate) struct Outputs {
+    pub(crate) report: Report,
+    /// Must pass the jobs to a [`Reader`] in order.
+    pub(crate) jobs: Box<dyn FnMut(Job) + Send>,
+    /// For the fsyncs that log writes wait for.
+    pub(crate) log_fsyncs: FsyncHook,
+    /// For the fsyncs that stores request.
+    pub(crate) store_fsyncs: FsyncHook,
+}
+
+impl Outputs {
+    /// Outputs for an engine that is given no commands.
+    pub(crate) fn discarded() -> Self {
+        let (log_fsyncs, store_fsyncs) = Default::default();
+        Self { report: Arc::new(drop), jobs: Box::new(drop), log_fsyncs, store_fsyncs }
+    }
+}
+
+/// An open group with file storage.
+struct Open {
+    number: u64,
+    /// The first failure of a log write. Later ones fail too, because they must not become durable
+    /// without it.
+    log_failed: Option<Failure>,
+    /// The same for the store.
+    store_failed: Option<Failure>,
+    /// The log's last index at the last survey, and whether the node was asked to compact it since.
+    surveyed: (u64, bool),
+}
+
+/// The commands that are performed but not reported.
+#[derive(Default)]
+struct Waiting {
+    /// The last log write.
+    written: Option<WriteId>,
+    /// The first log write of each group with file storage.
+    unsynced: BTreeMap<GroupId, WriteId>,
+    /// Whether there is a log write of a memory group.
+    in_memory: bool,
+    /// The last store write.
+    stored: Option<StoreId>,
+    syncs: Vec<(GroupId, StoreId)>,
+}
+
+pub(crate) struct Engine {
+    volume: Arc<dyn Volume>,
+    sizes: Sizes,
+    out: Outputs,
+    state: State,
+    /// The number of each group in `state`.
+    numbers: BTreeMap<String, u64>,
+    open: BTreeMap<GroupId, Open>,
+    memory: MemoryDisk,
+    writer: Writer,
+    /// For the engine's own reads.
+    reader: Reader,
+    waiting: Waiting,
+    /// The failure after which the engine writes nothing more.
+    failed: Option<Failure>,
+    indexed: Indexed,
+    room: Room,
+    reclaim: Reclaim,
+    /// The encoding of the last change, kept for its allocation.
+    encoded: Vec<u8>,
+}
+
+/// The index file.
+struct Indexed {
+    position: Position,
+    length: u64,
+    /// [`Writer::total`] when it was last written.
+    total: u64,
+    /// Whether the state has changed since.
+    stale: bool,
 }
 
 impl Engine {
-    /// Opens the database in `dir`, or creates it.
-    ///
-    /// Its contents are durable when this returns, including writes that a killed process left in
-    /// the page cache.
-    pub(super) fn open(dir: &Path) -> Result<Self, Failure> {
-        // fjall writes this file last when it creates a database.
-        let version = fs::metadata(dir.join("version"));
-        match version.is_ok_and(|found| found.len() >= VERSION_BYTES) {
-            true => journal::check(dir)?,
-            false => journal::clear_unfinished(dir)?,
-        }
-        let (database, large, small) =
-            catch_panic(dir, || Self::databases(dir).map_err(|error| from_engine(dir, &error)))?;
-        let dir = dir.to_owned();
-        let (syncs, unsynced) = (Cell::new(0), Cell::new(true));
-        let (id, fsyncs) = ([0; 8], FsyncHook::default());
-        let mut this = Self { dir, database, large, small, syncs, id, unsynced, fsyncs };
-        let before = this
-            .get(&this.small, SYNC_COUNTER)?
-            .and_then(|value| read_sync_counter(SYNC_COUNTER, value));
-        this.syncs.set(before.map_or(0, |before| before.number + 1));
-        let id = before.and_then(|before| before.id);
-        this.id = id.unwrap_or_else(|| {
-            // Fall back to the clock if the system has no source of randomness.
-            let nanos = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos();
-            getrandom::u64().unwrap_or(nanos as u64).to_le_bytes()
-        });
-        this.end()?;
-        Ok(this)
+    pub(crate) const fn state(&self) -> &State {
+        &self.state
     }
 
-    fn databases(dir: &Path) -> fjall::Result<(Database, Keyspace, Keyspace)> {
-        let database = Database::builder(dir)
-            .cache_size(CACHE)
-            .max_cached_files(Some(MAX_OPEN_TABLES))
-            .worker_threads(THREADS)
-            .max_journaling_size(JOURNALS)
-            .journal_compression(CompressionType::None)
-            .open()?;
-        let large = database.keyspace("large", || {
-            let separate = KvSeparationOptions::default()
-                .compression(CompressionType::None)
-                .separation_threshold(BLOB_THRESHOLD);
-            options(MEMTABLE).with_kv_separation(Some(separate))
-        })?;
-        let small = database.keyspace("small", || options(SMALL_MEMTABLE))?;
-        Ok((database, large, small))
+    /// Returns a reader for this engine's jobs.
+    pub(crate) fn new_reader(&self) -> Reader {
+        Reader::new(self.volume.clone(), self.state.seed)
     }
 
-    /// Fsyncs, then appends and fsyncs a final batch. That batch lets the next startup distinguish
-    /// corruption of any earlier batch from a torn write.
-    pub(super) fn end(&self) -> Result<(), Failure> {
-        self.sync()?;
-        self.commit(self.batch())?;
-        self.sync()
+    /// The bytes that the next commit would write.
+    pub(crate) fn staged(&self) -> u64 {
+        self.writer.staged()
     }
 
-    /// Starts an atomic write batch.
-    pub(super) fn batch(&self) -> OwnedWriteBatch {
-        self.database.batch()
-    }
-
-    /// Commits a batch. Reads see it at once, but it is not durable until the next fsync.
-    pub(super) fn commit(&self, mut batch: OwnedWriteBatch) -> Result<(), Failure> {
-        self.await_backlog()?;
-        batch.insert(
-            &self.small,
-            SYNC_COUNTER,
-            seal(SYNC_COUNTER, &self.syncs.get().to_be_bytes(), &self.id),
-        );
-        self.unsynced.set(true);
-        batch.commit().map_err(|error| self.failure(&error))
-    }
-
-    /// Waits until fjall's workers have caught up. Otherwise fjall would wait inside the commit,
-    /// and forever if the workers have failed, as they do on a full disk.
-    fn await_backlog(&self) -> Result<(), Failure> {
-        let (memtables, runs) = MAX_BACKLOG;
-        let is_backlogged = |keyspace: &Keyspace| {
-            keyspace.tree.sealed_memtable_count() > memtables || keyspace.tree.l0_run_count() > runs
-        };
-        for poll in 1_u32.. {
-            let Some(keyspace) =
-                [&self.large, &self.small].into_iter().find(|one| is_backlogged(one))
-            else {
-                break;
-            };
-            // This returns an error if a worker has failed.
-            let alive = self.database.persist(PersistMode::Buffer);
-            alive.map_err(|error| self.failure(&error))?;
-            std::thread::sleep(BACKLOG_POLL);
-            if poll.is_multiple_of(POLLS_PER_COMPACTION) {
-                // Workers compact only after a flush. Flushes that finished during a compaction may
-                // leave a backlog with nothing to trigger the next one.
-                let merged = keyspace.tree.compact(Arc::new(Leveled::default()), 0);
-                merged.map_err(|error| self.failure(&error.into()))?;
+    /// Performs a disk command. Writes are reported by the next [`commit`](Self::commit).
+    pub(crate) fn execute(&mut self, command: Command) {
+        match command {
+            Command::Write { group, .. }
+            | Command::Load { group, .. }
+            | Command::LoadSnapshot { group, .. }
+            | Command::Store { group, .. }
+            | Command::SyncStore { group, .. }
+            | Command::Read { group, .. }
+                if self.memory.is_open(group) => self.in_memory(command),
+            // After a restart such a group is blank, vote included, so the member recovers from its
+            // peers as after the loss of a disk.
+            Command::OpenGroup { storage: StorageType::Memory, .. } => self.in_memory(command),
+            Command::OpenGroup { group, name, .. } => {
+                let disk = self.open_group(group, &name, true);
+                (self.out.report)(Event::Opened { group, disk });
             }
+            Command::CloseGroup(group) => {
+                self.open.remove(&group);
+                self.in_memory(command);
+            }
+            Command::EraseGroup(ref name) => {
+                self.erase(name);
+                self.in_memory(command);
+            }
+            Command::Write { id, group, change } => {
+                let number = self.writable(group, |open| &open.log_failed);
+                match number.and_then(|number| self.write(number, change)) {
+                    Ok(()) => {
+                        self.waiting.written = Some(id);
+                        self.waiting.unsynced.entry(group).or_insert(id);
+                    }
+                    Err(failure) => self.write_failed(group, id, failure),
+                }
+            }
+            Command::Store { id, group, change, mark } => {
+                let number = self.writable(group, |open| &open.store_failed);
+                match number.and_then(|number| self.store(number, change, mark)) {
+                    Ok(()) => self.waiting.stored = Some(id),
+                    Err(failure) => self.store_failed(group, failure),
+                }
+            }
+            Command::SyncStore { group, through } => {
+                match self.writable(group, |open| &open.store_failed) {
+                    Ok(_) => self.waiting.syncs.push((group, through)),
+                    Err(failure) => self.store_failed(group, failure),
+                }
+            }
+            Command::Load { id, group, first, last, bytes } => {
+                let job = self.plan_load(id, group, (first.get(), last.get()), bytes.get());
+                self.submit(id, job);
+            }
+            Command::LoadSnapshot { id, group, file, offset, bytes } => {
+                let job = self.plan_snapshot(id, group, file, offset, bytes.get());
+                self.submit(id, job);
+            }
+            Command::Read { id, group, first, last, messages, bytes } => {
+                self.report_stored();
+                let wanted = Wanted { run: (first.get(), last.get()), messages, bytes: bytes.get() };
+                let job = self.plan_read(id, group, wanted);
+                self.submit(id, job);
+            }
+            // `Disk::perform` queues no other commands.
+            _ => {}
         }
+    }
+
+    fn in_memory(&mut self, command: Command) {
+        self.memory.perform(command);
+        // Reports of writes cover all groups, so they wait for the earlier writes to files.
+        match self.memory.poll() {
+            Some(Event::Written { through }) => {
+                (self.waiting.written, self.waiting.in_memory) = (Some(through), true);
+            }
+            Some(Event::Stored { through }) => self.waiting.stored = Some(through),
+            Some(event) => {
+                self.report_stored();
+                (self.out.report)(event);
+            }
+            None => {}
+        }
+    }
+
+    /// The change precedes every later write in the segments, and so is durable before them.
+    fn erase(&mut self, name: &GroupName) {
+        if let Some(number) = self.numbers.remove(name.as_str()) {
+            // This fails only for a group that does not exist.
+            let _ = self.apply(number, Change::Erase);
+        }
+    }
+
+    /// The number of an open group that exists.
+    fn number(&self, group: GroupId) -> Result<u64, Failure> {
+        let number = self.open.get(&group).map(|open| open.number);
+        let number = number.filter(|number| self.state.groups.contains_key(number));
+        let what = || format!("unknown group {group}: it is not open");
+        number.ok_or_else(|| Failure::Io(damage(self.volume.path(), None, what())))
+    }
+
+    fn writable(&self, group: GroupId, failed: fn(&Open) -> &Option<Failure>) -> Result<u64, Failure> {
+        let number = self.number(group)?;
+        let failed = failed(&self.open[&group]).as_ref().or(self.failed.as_ref());
+        failed.cloned().map_or(Ok(number), Err)
+    }
+
+    /// Applies a change to the state, and stages it.
+    pub(crate) fn apply(&mut self, number: u64, change: Change) -> Result<(), Failure> {
+        self.encoded.clear();
+        self.encoded = encode(&(number, &change), std::mem::take(&mut self.encoded));
+        self.state.apply(number, change).map_err(|why| self.refused(number, &why))?;
+        self.writer.push(&self.encoded);
+        self.indexed.stale = true;
+        self.reclaim.changed();
         Ok(())
     }
 
-    /// Makes all committed batches durable.
-    pub(super) fn sync(&self) -> Result<(), Failure> {
-        if self.unsynced.get() {
-            let timed = self.fsyncs.get().map(|observe| (observe, Instant::now()));
-            self.database.persist(PersistMode::SyncData).map_err(|error| self.failure(&error))?;
-            if let Some((observe, began)) = timed {
-                observe(began.elapsed());
-            }
-            self.unsynced.set(false);
-            self.syncs.set(self.syncs.get() + 1);
+    /// The failure of a command that breaks the contract.
+    fn refused(&self, number: u64, why: &str) -> Failure {
+        let name = self.state.groups.get(&number).map_or("", |group| &group.name);
+        Failure::Io(damage(self.volume.path(), None, format!("group {name}: {why}")))
+    }
+
+    fn write_failed(&mut self, group: GroupId, write: WriteId, failure: Failure) {
+        if let Some(open) = self.open.get_mut(&group) {
+            open.log_failed.get_or_insert_with(|| failure.clone());
         }
-        Ok(())
+        (self.out.report)(Event::WriteFailed { group, write, failure });
     }
 
-    /// The value at a key.
-    pub(super) fn get(&self, keyspace: &Keyspace, key: &[u8]) -> Result<Option<Bytes>, Failure> {
-        let found = keyspace.get(key).map_err(|error| self.failure(&error))?;
-        Ok(found.map(Bytes::from))
-    }
-
-    /// The keys and values of a range, in order.
-    pub(super) fn range<'a>(
-        &'a self,
-        keyspace: &Keyspace,
-        range: std::ops::RangeInclusive<&'a [u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Bytes), Failure>> + use<'a> {
-        keyspace.range(range).map(|found| match found.into_inner() {
-            Ok((key, value)) => Ok((Bytes::from(key), Bytes::from(value))),
-            Err(error) => Err(self.failure(&error)),
-        })
-    }
-
-    /// Like [`range`](Self::range), but yields `None` for a corrupt value in a blob file.
-    pub(super) fn range_with_gaps<'a>(
-        &'a self,
-        keyspace: &Keyspace,
-        range: std::ops::RangeInclusive<&'a [u8]>,
-    ) -> impl Iterator<Item = Result<(Bytes, Option<Bytes>), Failure>> + use<'a> {
-        keyspace.range(range).map(|found| {
-            let seen = RefCell::new(None);
-            let found = found.into_inner_if(|key| seen.replace(Some(key.clone())).is_none());
-            match found {
-                Ok((key, value)) => Ok((Bytes::from(key), value.map(Bytes::from))),
-                Err(error) => match (seen.take(), self.failure(&error)) {
-                    (Some(key), Failure::Damaged(_)) => Ok((Bytes::from(key), None)),
-                    (_, failure) => Err(failure),
-                },
-            }
-        })
-    }
-
-    /// The total size of the values in a range. Does not read blob files.
-    pub(super) fn size_of(
-        &self,
-        keyspace: &Keyspace,
-        range: std::ops::RangeInclusive<&[u8]>,
-    ) -> Result<u64, Failure> {
-        let size = |found: fjall::Guard| found.size().map_err(|error| self.failure(&error));
-        catch_panic(&self.dir, || keyspace.range(range).map(|it| size(it).map(u64::from)).sum())
-    }
-
-    /// Deletes the keys that start with `prefix`, in several batches.
-    pub(super) fn remove_prefix(&self, keyspace: &Keyspace, prefix: &[u8]) -> Result<(), Failure> {
-        catch_panic(&self.dir, || {
-            let mut keys = keyspace.prefix(prefix).peekable();
-            while keys.peek().is_some() {
-                let mut batch = self.batch();
-                for found in keys.by_ref().take(MAX_DELETES_PER_BATCH) {
-                    batch.remove(keyspace, found.key().map_err(|error| self.failure(&error))?);
-                }
-                self.commit(batch)?;
-            }
-            Ok(())
-        })
-    }
-
-    /// Reads every table of a keyspace to detect corruption. Does not read blob files.
-    pub(super) fn check_tables(&self, keyspace: &Keyspace) -> Result<(), Failure> {
-        keyspace
-            .iter()
-            .try_for_each(|found| found.key().map(drop).map_err(|error| self.failure(&error)))
-    }
-
-    fn failure(&self, error: &fjall::Error) -> Failure {
-        from_engine(&self.dir, error)
-    }
-
-    /// The database's directory.
-    pub(super) fn dir(&self) -> &Path {
-        &self.dir
-    }
-}
-
-/// Runs `work` on the database in `dir`, and reports a panic as corruption: a corrupt file can fail
-/// fjall's assertions.
-pub(super) fn catch_panic<T>(
-    dir: &Path,
-    work: impl FnOnce() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    // After this failure, the caller does not rely on state that `work` may have left inconsistent.
-    catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|_| {
-        let what = "the storage engine panicked on its files; see standard error for details";
-        Err(Failure::Damaged(damage(dir, None, what)))
-    })
-}
-
-fn options(memtable: u64) -> KeyspaceCreateOptions {
-    KeyspaceCreateOptions::default()
-        .data_block_compression_policy(CompressionPolicy::all(CompressionType::None))
-        .max_memtable_size(memtable)
-}
-
-/// Prefixes a value with a checksum. The checksum also covers the key, so that a value under the
-/// wrong key is detected.
-pub(super) fn seal(key: &[u8], head: &[u8], body: &[u8]) -> Bytes {
-    let sum = crc32c::crc32c_append(crc32c::crc32c(key), head);
-    let mut value = BytesMut::with_capacity(4 + head.len() + body.len());
-    value.put_u32_le(crc32c::crc32c_append(sum, body));
-    value.put_slice(head);
-    value.put_slice(body);
-    value.freeze()
-}
-
-/// Verifies and strips the checksum. Returns `None` if it does not match the key and value.
-pub(super) fn unseal(key: &[u8], value: &Bytes) -> Option<Bytes> {
-    let sum = u32::from_le_bytes(*value.first_chunk()?);
-    let body = value.slice(4..);
-    (crc32c::crc32c_append(crc32c::crc32c(key), &body) == sum).then_some(body)
-}
-
-/// Decodes the sync counter. Returns `None` for any other key, or if the value is corrupt.
-pub(super) fn read_sync_counter(key: &[u8], value: impl Into<Bytes>) -> Option<SyncCounter> {
-    if key != SYNC_COUNTER {
-        return None;
-    }
-    let body = unseal(key, &value.into())?;
-    let (number, id) = body.split_first_chunk()?;
-    Some(SyncCounter { number: u64::from_be_bytes(*number), id: id.first_chunk().copied() })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::mpsc::channel;
-
-    use super::*;
-
-    /// Red when a commit waits for threads that met an error: the engine looks at nothing but their work then.
-    #[test]
-    fn a_commit_does_not_wait_for_threads_that_are_gone() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path()).unwrap();
-        let large = engine.large.clone();
-        // As long as it is held no table is written.
-        let held = large.tree.get_flush_lock();
-        let (told, committed) = channel();
-        std::thread::spawn(move || {
-            for key in 0_u32.. {
-                let mut batch = engine.batch();
-                batch.insert(&engine.large, key.to_be_bytes(), b"small");
-                let committed = engine.commit(batch).is_ok();
-                if told.send(committed).is_err() || !committed {
-                    return;
-                }
-                engine.large.rotate_memtable().unwrap();
-            }
-        });
-        // It goes on until there is no room left in memory.
-        while committed.recv_timeout(Duration::from_secs(2)).is_ok() {}
-        fs::remove_dir_all(dir.path().join("keyspaces")).unwrap();
-        drop(held);
-        assert_eq!(committed.recv_timeout(Duration::from_secs(30)), Ok(false));
-    }
-
-    /// Red when it counts as damage: the first batch of a start tells of two syncs more than the last before it.
-    #[test]
-    fn a_torn_first_batch_of_a_start_is_cut_off() {
-        let dir = tempfile::tempdir().unwrap();
-        for _ in 0..2 {
-            drop(Engine::open(dir.path()).unwrap());
+    fn store_failed(&mut self, group: GroupId, failure: Failure) {
+        if let Some(open) = self.open.get_mut(&group) {
+            open.store_failed.get_or_insert_with(|| failure.clone());
         }
-        let journal = dir.path().join("0.jnl");
-        let mut bytes = fs::read(&journal).unwrap();
-        let end = bytes.iter().rposition(|byte| *byte != 0).unwrap();
-        bytes[end - 5..=end].fill(0);
-        fs::write(&journal, bytes).unwrap();
-        Engine::open(dir.path()).unwrap();
+        (self.out.report)(Event::StoreFailed { group, failure });
     }
 
-    /// Red when the engine's threads wait for each other: while they write out tables, every commit asks
-    /// them for more than they can take.
-    #[test]
-    fn the_engine_goes_on_writing_tables_under_load() {
-        let dir = tempfile::tempdir().unwrap();
-        let engine = Engine::open(dir.path()).unwrap();
-        let large = vec![0xAB; 256 << 10];
-        let commit = |key: u32, value: &[u8]| {
-            let mut batch = engine.batch();
-            batch.insert(&engine.large, key.to_be_bytes(), value);
-            engine.commit(batch).unwrap();
-        };
-        for round in 0..5 {
-            for key in 0..80 {
-                commit(round * 80 + key, &large);
-            }
-            for key in 0..4000 {
-                commit(1_000_000 + key, b"small");
-            }
+    /// While the disk takes no writes, this withholds the report, so that the node stops sending
+    /// changes that would pile up in memory.
+    fn report_stored(&mut self) {
+        if let Some(through) = self.waiting.stored.take_if(|_| !self.room.is_stalled()) {
+            (self.out.report)(Event::Stored { through });
         }
-        for _ in 0..100 {
-            if engine.database.write_buffer_size() <= MEMTABLE + SMALL_MEMTABLE {
+    }
+
+    /// Makes the performed writes durable with one fsync, and reports them. If the disk has no room
+    /// for them, they wait for a later commit.
+    pub(crate) fn commit(&mut self) {
+        self.report_stored();
+        let (logs, stores) = (!self.waiting.unsynced.is_empty(), !self.waiting.syncs.is_empty());
+        if logs || stores {
+            if !self.flush() {
                 return;
             }
-            std::thread::sleep(Duration::from_millis(100));
+            self.report_stored();
+            let began = Instant::now();
+            if !self.sync() {
+                return;
+            }
+            for (waited, hook) in [(logs, &self.out.log_fsyncs), (stores, &self.out.store_fsyncs)] {
+                if let Some(observe) = hook.get().filter(|_| waited) {
+                    observe(began.elapsed());
+                }
+            }
         }
-        panic!("{} bytes wait in memory", engine.database.write_buffer_size());
+        self.report_durable();
+        if self.writer.staged() >= FLUSH_BYTES {
+            self.flush();
+        }
+        let unindexed = self.writer.total() - self.indexed.total;
+        let interval = SEGMENTS_PER_INDEX * self.sizes.segment;
+        if unindexed >= interval.max(BYTES_PER_INDEX_BYTE * self.indexed.length) {
+            self.write_index();
+        }
+    }
+
+    /// Like [`commit`](Self::commit), for a caller that does not wait for room.
+    ///
+    /// # Errors
+    /// The disk is full or has failed.
+    pub(crate) fn drain(&mut self) -> Result<(), Failure> {
+        self.commit();
+        if let Some(failure) = self.room.end_stall() {
+            self.fail(failure);
+        }
+        self.failed.clone().map_or(Ok(()), Err)
+    }
+
+    fn report_durable(&mut self) {
+        let Waiting { written, syncs, stored, .. } = std::mem::take(&mut self.waiting);
+        self.waiting.stored = stored;
+        if let Some(through) = written {
+            (self.out.report)(Event::Written { through });
+        }
+        for (group, through) in syncs {
+            (self.out.report)(Event::StoreSynced { group, through });
+        }
+    }
+
+    /// Writes everything that is staged. Returns false if the disk is full or has failed.
+    fn flush(&mut self) -> bool {
+        if self.failed.is_some() {
+            return false;
+        }
+        let mut result = self.writer.flush();
+        if matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
+            result = self.writer.flush();
+        }
+        match result {
+            Ok(()) => self.wrote(),
+            Err(WriteError::Full(failure)) => self.stall(failure),
+            Err(WriteError::Fatal(failure)) => self.fail(failure),
+        }
+        self.failed.is_none() && !self.room.is_stalled()
+    }
+
+    /// Makes every change so far durable. Returns false if the disk is full or has failed.
+    fn sync(&mut self) -> bool {
+        self.flush() && self.writer.sync().map_err(|failure| self.fail(failure)).is_ok()
+    }
+
+    /// Stops all writing, and fails the commands that wait for it. Reads go on.
+    fn fail(&mut self, failure: Failure) {
+        tracing::error!(target: LOG, "the disk has failed, and is not written until the node restarts: {failure}");
+        self.room.end_stall();
+        for (group, write) in std::mem::take(&mut self.waiting.unsynced) {
+            self.write_failed(group, write, failure.clone());
+        }
+        for (group, _) in std::mem::take(&mut self.waiting.syncs) {
+            self.store_failed(group, failure.clone());
+        }
+        self.waiting.written.take_if(|_| !self.waiting.in_memory);
+        self.report_stored();
+        self.report_durable();
+        self.failed = Some(failure);
+    }
+
+    /// Replaces the index file. Without room for it, the previous one stays in use.
+    fn write_index(&mut self) {
+        if !self.sync() {
+            return;
+        }
+        let (position, total) = (self.writer.written(), self.writer.total());
+        self.indexed.total = total;
+        let mut result = index::write(&*self.volume, position, &self.state);
+        if matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
+            result = index::write(&*self.volume, position, &self.state);
+        }
+        match result {
+            Ok(length) => self.indexed = Indexed { position, length, total, stale: false },
+            Err(WriteError::Full(_)) => {}
+            Err(WriteError::Fatal(failure)) => self.fail(failure),
+        }
+    }
+
+    /// Does the periodic work. Call it a few times a second.
+    pub(crate) fn tick(&mut self) {
+        if self.failed.is_none() {
+            self.writer.confirm();
+        }
+        if self.flush() {
+            self.commit();
+            self.check_room();
+            self.look_for_garbage();
+        }
+    }
+
+    /// Completes all commands, and writes the index so that the next start replays nothing.
+    ///
+    /// # Errors
+    /// Not everything is durable. The commands concerned were reported as failed.
+    pub(crate) fn close(mut self) -> Result<(), Failure> {
+        self.commit();
+        if self.indexed.stale {
+            self.write_index();
+        }
+        self.drain()
     }
 }

@@ -6,10 +6,8 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use crate::LOG;
+use crate::data_dir::SEGMENTS;
 
-/// The subdirectories of a data directory. An operator may have replaced one with a symbolic link
-/// to another volume; a walk follows no other link.
-const SUBDIRECTORIES: [&str; 5] = ["log", "store", "snapshots", "votes", "standing"];
 /// The permission bits of the group and of other users.
 const NOT_OWNER: u32 = 0o077;
 
@@ -32,7 +30,7 @@ pub fn create_private(path: &Path) -> io::Result<File> {
 }
 
 /// Removes all permissions of the group and of other users from a data directory and its contents.
-/// Earlier versions left modes to the umask, and the storage engine still does.
+/// Earlier versions left modes to the umask.
 pub(super) fn restrict_all(dir: &Path) {
     let mut failure = None;
     let mut visit = |path: &Path, metadata: &Metadata| match restrict(path, metadata) {
@@ -66,7 +64,8 @@ fn warn_of_mode(path: &Path, error: &io::Error) {
 /// The disk space of a data directory, in bytes.
 #[derive(Debug)]
 pub struct Usage {
-    /// The size of each part of the directory, by name.
+    /// The size of each part of the directory, by name. Logs, messages and snapshots share their
+    /// files, which count as `store`. `log` and `snapshots` are left from format 2, if anything.
     pub parts: [(&'static str, u64); 4],
     /// Free space on the file system.
     pub available: Option<u64>,
@@ -76,6 +75,7 @@ pub struct Usage {
 pub fn usage(dir: &Path) -> Usage {
     let mut parts = [("log", 0), ("store", 0), ("snapshots", 0), ("other", 0)];
     walk_parts(dir, |part, _, metadata| {
+        let part = if part == SEGMENTS { "store" } else { part };
         let known = parts.iter().position(|(name, _)| *name == part);
         parts[known.unwrap_or(parts.len() - 1)].1 += allocated(metadata);
     });
@@ -90,7 +90,17 @@ pub(super) fn size(path: &Path) -> u64 {
     bytes
 }
 
-/// Counts blocks rather than the length, because the engine's journals are sparse.
+/// Formats a number of bytes for a message.
+pub(super) fn format_size(bytes: u64) -> String {
+    match (bytes.max(1).ilog2() / 10).min(4) {
+        0 => format!("{bytes} B"),
+        power => {
+            let unit = ["KiB", "MiB", "GiB", "TiB"][power as usize - 1];
+            format!("{:.2} {unit}", bytes as f64 / 1024_f64.powi(power as i32))
+        }
+    }
+}
+
 fn allocated(metadata: &Metadata) -> u64 {
     if metadata.is_file() { metadata.blocks() * 512 } else { 0 }
 }
@@ -102,7 +112,8 @@ fn walk_parts(dir: &Path, mut visit: impl FnMut(&str, &Path, &Metadata)) {
         let name = name.to_string_lossy();
         let metadata = match &*name {
             super::data_dir::LOST_AND_FOUND => continue,
-            name if SUBDIRECTORIES.contains(&name) => fs::metadata(&path),
+            // An operator may have replaced it with a link to another volume.
+            SEGMENTS => fs::metadata(&path),
             _ => entry.metadata(),
         };
         walk(&path, metadata, &mut |path, metadata| visit(&name, path, metadata));

@@ -1,9 +1,9 @@
 //! Storage for a [`jetwake`] node: performs the core's disk commands on dedicated threads.
 //!
-//! There are two threads, each with its own queue. One writes Raft logs, votes, snapshots and
-//! recovery state, and fsyncs before it reports a write. The other writes the message stores, and
-//! fsyncs only on request. After a failed write, a thread writes nothing more for that group.
-//! Corrupt data is reported to the core and preserved.
+//! Logs, messages, votes and snapshots of all groups share one sequence of segment files. One thread
+//! appends to it, and one fsync serves every write that waits. A stream's store refers to the
+//! messages in the log records, so their bytes are written once. A second thread reads. Corrupt data
+//! is reported to the core, which repairs it from other replicas.
 //!
 //! The data directory holds the following; `docs/storage-format.md` has the details.
 //!
@@ -11,61 +11,66 @@
 //! |---|---|
 //! | `lock` | locked by the node that uses the directory; holds its process ID |
 //! | `format` | the format version |
-//! | `log/` | the Raft logs of all groups |
-//! | `store/` | the messages of all streams |
-//! | `votes/` | one file per group: the term and vote, in two slots |
-//! | `snapshots/` | one directory per group, with its latest snapshot |
-//! | `standing/` | one file per group: whether this member has lost votes or acknowledged records |
-//! | `log.damaged-1/`, `store.damaged-1/`, … | corrupt databases that were replaced; never read |
+//! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
+//! | `segments/index` | the state of all groups as of one position in the segments |
+//! | `segments/reserve` | space that is given up when the disk is full |
 
-mod block;
+mod blocks;
+#[cfg(test)]
+mod crash_tests;
 mod data_dir;
 mod engine;
 mod failure;
 mod files;
-mod journal;
-mod lifecycle;
-mod log;
-mod log_thread;
-mod recovery_state;
-mod removed;
-mod slots;
-mod snapshot;
-mod start;
-mod store;
-mod store_thread;
+#[cfg(any(test, feature = "fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod index;
+mod legacy;
+mod reader;
+mod replay;
+mod segment;
+#[cfg(any(test, feature = "fuzzing"))]
+mod simulated;
+mod state;
 mod unclaimed;
-mod vote;
+mod volume;
+mod writer;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use jetwake::command::Command;
 use jetwake::event::{Event, Failure, Opened};
-use jetwake::ids::GroupName;
-use jetwake::memory::MemoryDisk;
+use jetwake::ids::{GroupId, GroupName};
+use tokio::time::Instant;
 
 use self::data_dir::DataDir;
-use self::engine::FsyncHook;
+use self::engine::{Engine, FsyncHook, Outputs, Sizes};
 use self::failure::damage;
 #[doc(hidden)]
 pub use self::files::{Usage, create_private, usage};
-use self::log::Logs;
-use self::log_thread::{GroupFiles, LogThread};
-use self::start::Found;
-use self::store::Stores;
-use self::store_thread::{StoreThread, Task};
+use self::reader::Job;
+use self::volume::{Directory, Volume};
 
 /// The `tracing` target of this crate, under the name that log filters already use.
 const LOG: &str = "jetwake_driver::disk";
 
-/// Tables that each of a node's two databases keeps open between reads.
+/// Segments that each of a node's two disk threads keeps open between reads.
 #[doc(hidden)]
 pub const MAX_OPEN_TABLES: usize = 256;
+
+/// The interval of the engine's periodic work.
+const TICK: Duration = Duration::from_millis(250);
+/// Staged bytes after which the engine commits, even if more commands are queued.
+const COMMIT_BYTES: u64 = 8 << 20;
+/// Maximum commands between two commits. Each completed read can trigger another, which would
+/// otherwise delay the fsync indefinitely.
+const COMMIT_COMMANDS: usize = 4096;
 
 /// The callback through which the disk threads report events.
 type Report = Arc<dyn Fn(Event) + Send + Sync>;
@@ -122,9 +127,9 @@ impl DiskError {
 ///
 /// Dropping it blocks until all queued commands are complete.
 pub struct Disk {
-    /// Dropped before `store`, to which it passes work.
-    log: Worker<Command>,
-    store: Worker<Task>,
+    /// Dropped before `reader`, to which it passes jobs.
+    writer: Worker<Command>,
+    reader: Worker<Job>,
     report: Report,
     log_fsyncs: FsyncHook,
     store_fsyncs: FsyncHook,
@@ -183,19 +188,20 @@ impl Disk {
     /// Opens or creates a node's data directory, and returns the stored state of each group. A
     /// group's index in `groups` is its [`GroupId`](jetwake::ids::GroupId).
     ///
-    /// This verifies every log record and every block table. An unusable database is renamed and
-    /// replaced by an empty one.
+    /// This reads the index, not the records and messages, which are verified whenever they are
+    /// read. A directory of the previous format is converted first, which copies all its data.
     ///
     /// The disk threads call `report` with each later event. It must not block. It may use an
-    /// unbounded queue, because each command produces at most one event.
+    /// unbounded queue, because each command produces at most one event. The disk also
+    /// reports [`Event::DiskFull`] and [`Event::CompactLog`] on its own.
     ///
-    /// The group and other users lose all permissions on the directory and its contents. Files that
-    /// the storage engine creates later follow the process's umask until the next start; the mode of
-    /// the directory keeps them private. Data of groups that are not in `groups` is kept. A
+    /// The group and other users lose all permissions on the directory and its contents. Data of
+    /// groups that are not in `groups` is kept. A
     /// warning names it, unless [`Command::OpenGroup`] created the group.
     ///
     /// # Errors
-    /// [`DiskError`] if the directory is in use, has another format, or cannot be created or read.
+    /// [`DiskError`] if the directory is in use, has another format, or cannot be created, read
+    /// or converted.
     /// Corruption is not an error: it is reported in [`Opened::damage`].
     pub fn open(
         dir: &Path,
@@ -203,44 +209,39 @@ impl Disk {
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
         let dir = DataDir::open(dir)?;
-        let found = start::scan(&dir, groups)?;
+        let volume: Arc<dyn Volume> = Arc::new(Directory(dir.segments()?));
+        if dir.legacy {
+            legacy::convert(&dir, &volume, groups)?;
+        }
+        legacy::remove_remains(dir.path());
         files::restrict_all(dir.path());
-        unclaimed::warn(dir.path(), &found, groups);
-        let Found { logs, stores, group_files, opened } = found;
-        let disk = Self::start(dir, Arc::new(report), logs, stores, group_files)?;
-        Ok((disk, opened))
-    }
 
-    fn start(
-        dir: DataDir,
-        report: Report,
-        logs: Result<Logs, Failure>,
-        stores: Result<Stores, Failure>,
-        groups: Vec<GroupFiles>,
-    ) -> Result<Self, DiskError> {
-        let log_fsyncs = logs.as_ref().map(Logs::fsync_hook).unwrap_or_default();
-        let store_fsyncs = stores.as_ref().map(Stores::fsync_hook).unwrap_or_default();
-        let failed = groups.iter().map(|_| None).collect();
-        let tasks = channel();
-        let log = LogThread::new(dir.path().into(), logs, groups, tasks.0.clone(), report.clone());
-        let store = StoreThread {
-            stores,
-            failed,
-            memory: MemoryDisk::new(),
+        let report: Report = Arc::new(report);
+        let (log_fsyncs, store_fsyncs) = (FsyncHook::default(), FsyncHook::default());
+        let jobs = channel();
+        let queue = jobs.0.clone();
+        let out = Outputs {
             report: report.clone(),
-            through: None,
+            // `has_ended` reports a thread that has panicked.
+            jobs: Box::new(move |job| drop(queue.send(job))),
+            log_fsyncs: log_fsyncs.clone(),
+            store_fsyncs: store_fsyncs.clone(),
         };
-        Ok(Self {
-            log: Worker::start("disk-log", channel(), move |queue| log.run(&queue))?,
-            store: Worker::start("disk-store", tasks, move |queue| store.run(&queue))?,
-            report,
-            log_fsyncs,
-            store_fsyncs,
-            _dir: dir,
-        })
+        let sizes = Sizes::of(volume.space());
+        let mut engine = Engine::start(volume, sizes, groups, out)?;
+        unclaimed::warn(dir.path(), engine.state(), groups);
+        let open = |(id, name)| engine.open_group(GroupId(id), name, false);
+        let opened = (0..).zip(groups).map(open).collect();
+
+        let (mut reader, completed) = (engine.new_reader(), report.clone());
+        let writer = Worker::start("disk-write", channel(), move |queue| run(engine, &queue))?;
+        let reader = Worker::start("disk-read", jobs, move |jobs| {
+            jobs.iter().filter_map(|job| reader.perform(job)).for_each(&*completed);
+        })?;
+        Ok((Self { writer, reader, report, log_fsyncs, store_fsyncs, _dir: dir }, opened))
     }
 
-    /// Reports the latency of each fsync of the two databases from now on.
+    /// Reports the latency of each fsync that a log or a store waits for, from now on.
     #[doc(hidden)]
     pub fn observe_fsyncs(
         &self,
@@ -257,18 +258,9 @@ impl Disk {
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let refused = match &command {
-            Command::Write { .. }
-            | Command::Load { .. }
-            | Command::LoadSnapshot { .. }
-            | Command::OpenGroup { .. }
-            | Command::CloseGroup(_)
-            | Command::EraseGroup(_) => self.log.submit(command),
-            Command::Store { .. } | Command::SyncStore { .. } | Command::Read { .. } => {
-                match self.store.submit(Task::Command(command)) {
-                    Some(Task::Command(command)) => Some(command),
-                    _ => None,
-                }
-            }
+            Command::Write { .. } | Command::Load { .. } | Command::LoadSnapshot { .. }
+            | Command::Store { .. } | Command::SyncStore { .. } | Command::Read { .. }
+            | Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => self.writer.submit(command),
             _ => return Some(command),
         };
         if let Some(command) = refused {
@@ -295,13 +287,41 @@ impl Disk {
 
     /// Whether a disk thread has panicked. The commands in its queue will never complete.
     pub fn has_ended(&self) -> bool {
-        self.log.has_ended() || self.store.has_ended()
+        self.writer.has_ended() || self.reader.has_ended()
     }
 
     /// Waits until all queued commands are complete and reported, and unlocks the directory.
     pub fn close(self) {
         drop(self);
     }
+}
+
+/// Performs the queued commands until the queue's sender is dropped.
+fn run(mut engine: Engine, queue: &Receiver<Command>) {
+    let mut next_tick = Instant::now() + TICK;
+    loop {
+        let idle = next_tick.saturating_duration_since(Instant::now());
+        match queue.recv_timeout(if engine.has_work() { Duration::ZERO } else { idle }) {
+            Ok(first) => {
+                for command in [first].into_iter().chain(queue.try_iter()).take(COMMIT_COMMANDS) {
+                    engine.execute(command);
+                    if engine.staged() >= COMMIT_BYTES {
+                        break;
+                    }
+                }
+            }
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => break,
+        }
+        engine.commit();
+        engine.work();
+        if Instant::now() >= next_tick {
+            engine.tick();
+            next_tick = Instant::now() + TICK;
+        }
+    }
+    // The engine has logged a failure, and reported the commands that it affects.
+    let _ = engine.close();
 }
 
 #[cfg(test)]
@@ -315,7 +335,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, _) = Disk::open(dir.path(), &[], |_| {}).unwrap();
         assert!(!disk.has_ended());
-        disk.log = Worker::start("disk-log", channel(), drop).unwrap();
+        disk.writer = Worker::start("disk-write", channel(), drop).unwrap();
         for _ in 0..1000 {
             if disk.has_ended() {
                 return;

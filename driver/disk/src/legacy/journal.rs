@@ -13,7 +13,7 @@
 //! The format is that of fjall 3 (`journal/entry.rs`): a start (1, count, sequence number), items
 //! (2, …) and clears (4, keyspace), and an end (3, XXH3 of the items and clears, magic). No
 //! checksum covers the sequence number, by which fjall orders batches, so it is required to
-//! increase. See also `docs/storage-format.md#torn-writes`.
+//! increase.
 
 use std::fs::{self, File};
 use std::hash::Hasher as _;
@@ -24,8 +24,8 @@ use bytes::Bytes;
 use jetwake::event::Failure;
 use twox_hash::XxHash3_64;
 
-use super::engine::{SYNC_COUNTER, SyncCounter, read_sync_counter};
-use super::failure::{damage, from_io};
+use super::database::unseal;
+use crate::failure::{damage, from_io};
 
 const MAGIC: &[u8; 4] = b"FJL\x03";
 const START: u8 = 1;
@@ -37,6 +37,28 @@ static ZEROS: [u8; 4096] = [0; 4096];
 const COUNTER_BYTES: [u8; 2] = [20, 12];
 /// Size of the read buffer, in bytes.
 const READ: usize = 256 << 10;
+
+/// The key of the sync counter.
+const SYNC_COUNTER: &[u8] = b"s";
+
+/// The sync counter that every batch includes.
+#[derive(Clone, Copy)]
+struct SyncCounter {
+    /// The number of fsyncs before the batch.
+    number: u64,
+    /// The database's random ID. The first writers of the format had none.
+    id: Option<[u8; 8]>,
+}
+
+/// Decodes the sync counter. Returns `None` for any other key, or if the value is corrupt.
+fn read_sync_counter(key: &[u8], value: impl Into<Bytes>) -> Option<SyncCounter> {
+    if key != SYNC_COUNTER {
+        return None;
+    }
+    let body = unseal(key, &value.into())?;
+    let (number, id) = body.split_first_chunk()?;
+    Some(SyncCounter { number: u64::from_be_bytes(*number), id: id.first_chunk().copied() })
+}
 
 /// Checks the journals of the database in `dir`, and truncates a torn tail.
 ///
@@ -77,12 +99,12 @@ pub(super) fn check(dir: &Path) -> Result<(), Failure> {
     cut(&journal, bad).map_err(|error| from_io(&journal, &error))
 }
 
-/// Removes the remains of a database whose creation was interrupted, because fjall does not create
-/// one over existing files. Such a database has only an empty journal, and no tables.
+/// Checks that a database without a `version` file is one whose creation was interrupted. Such a
+/// database has only an empty journal, and no tables.
 ///
 /// # Errors
 /// [`Failure::Damaged`] if the directory holds any data.
-pub(super) fn clear_unfinished(dir: &Path) -> Result<(), Failure> {
+pub(super) fn check_unused(dir: &Path) -> Result<(), Failure> {
     let io = |error| from_io(dir, &error);
     let journals = match journals(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -97,9 +119,6 @@ pub(super) fn clear_unfinished(dir: &Path) -> Result<(), Failure> {
     let version = dir.join("version");
     if used {
         return Err(Failure::Damaged(damage(&version, None, "missing or incomplete")));
-    }
-    for file in journals.into_iter().chain(version.exists().then_some(version)) {
-        fs::remove_file(file).map_err(io)?;
     }
     Ok(())
 }

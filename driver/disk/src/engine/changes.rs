@@ -1,0 +1,145 @@
+//! Turns the node's log and store changes into staged data and changes of the state.
+
+use bytes::Bytes;
+use jetwake::command::{LogChange, Place, StoreChange};
+use jetwake::event::{Failure, StoreMark, StoredMessage};
+use jetwake::ids::Sequence;
+
+use super::Engine;
+use crate::blocks::{Block, Run, encode_table};
+use crate::segment::Extent;
+use crate::state::{Cause, Change, Value};
+
+/// The maximum length of a record or of a block of messages, which an extent must describe.
+const MAX_BYTES: usize = 1 << 31;
+
+impl Engine {
+    pub(crate) fn write(&mut self, number: u64, change: LogChange) -> Result<(), Failure> {
+        let change = match change {
+            LogChange::Append { index, record } => {
+                self.check_length(number, &record)?;
+                Change::Append { index: index.get(), data: self.writer.put(record) }
+            }
+            LogChange::Truncate { last } => Change::Truncate { last: last.get() },
+            LogChange::Compact { through } => Change::Compact { through: through.get() },
+            LogChange::Reset { last } => Change::Reset { last: last.get() },
+            LogChange::TermAndVote(vote) => Change::Vote(vote),
+            LogChange::Standing(status) => Change::Recovery(status),
+            LogChange::Snapshot { index, file, .. } => {
+                Change::Snapshot { index: index.get(), chunks: self.put_chunks(&file) }
+            }
+            LogChange::SnapshotPart { offset, part } => {
+                Change::Part { offset, chunks: self.put_chunks(&part) }
+            }
+            LogChange::PlaceSnapshot { index, length, .. } => Change::Place { index: index.get(), length },
+            LogChange::DropSnapshotParts => Change::DropParts,
+            other => return Err(self.refused(number, &format!("unsupported log change: {other:?}"))),
+        };
+        self.apply(number, change)
+    }
+
+    fn check_length(&self, number: u64, bytes: &[u8]) -> Result<(), Failure> {
+        match bytes.len() <= MAX_BYTES {
+            true => Ok(()),
+            false => Err(self.refused(number, &format!("{} bytes exceed the limit of 2 GiB", bytes.len()))),
+        }
+    }
+
+    fn put_chunks(&mut self, bytes: &Bytes) -> Vec<Extent> {
+        let chunks = bytes.chunks(self.sizes.block as usize);
+        chunks.map(|chunk| self.writer.put(bytes.slice_ref(chunk))).collect()
+    }
+
+    pub(crate) fn store(&mut self, number: u64, change: StoreChange, mark: StoreMark) -> Result<(), Failure> {
+        let runs = |ranges: &[(Sequence, Sequence)]| -> Vec<Run> {
+            ranges.iter().map(|(first, last)| (first.get(), last.get())).collect()
+        };
+        let (mut removed, mut cause, mut added, mut value) = (Vec::new(), Cause::Deleted, Vec::new(), None);
+        let end = (self.state.groups[&number].blocks.last(), u64::MAX);
+        match change {
+            StoreChange::Messages { block, places } => {
+                added = self.put_messages(number, &block, &places, end, &mark)?;
+            }
+            StoreChange::Exchange(exchange) => {
+                removed = runs(&exchange.removed);
+                added = self.put_messages(number, &exchange.block, &exchange.places, end, &mark)?;
+            }
+            StoreChange::Remove(ranges) => removed = runs(&ranges),
+            StoreChange::Erase(sequence) => (removed, cause) = (runs(&[(sequence, sequence)]), Cause::Erased),
+            StoreChange::Clear => (removed, cause) = (vec![(0, u64::MAX)], Cause::Replaced),
+            StoreChange::Mend(repair) => {
+                (removed, cause) = (runs(&[(repair.first, repair.last)]), Cause::Replaced);
+                let bounds = (repair.first.previous().get(), repair.last.get());
+                added = self.put_messages(number, &repair.block, &repair.places, bounds, &mark)?;
+            }
+            StoreChange::Mark => {}
+            StoreChange::OnlyAdds(bytes) => value = Some(Value::OnlyAdds(bytes)),
+            StoreChange::Configure(bytes) => value = Some(Value::Configured(bytes)),
+            StoreChange::Schedules(bytes) => value = Some(Value::Schedules(bytes)),
+            other => return Err(self.refused(number, &format!("unsupported store change: {other:?}"))),
+        }
+        self.apply(number, Change::Store { removed, cause, added, value, mark })
+    }
+
+    /// Stages messages whose sequences must be greater than `after`, and at most `last`. If `data`
+    /// is the log record that is being applied, it is not written again.
+    fn put_messages(
+        &mut self,
+        number: u64,
+        data: &Bytes,
+        places: &[Place],
+        (mut after, last): (u64, u64),
+        mark: &StoreMark,
+    ) -> Result<Vec<Block>, Failure> {
+        self.check_length(number, data)?;
+        for &Place { sequence, offset, length } in places {
+            let fault = if u64::from(offset) + u64::from(length) > data.len() as u64 {
+                format!("{length} bytes at offset {offset} exceed the block of {} bytes", data.len())
+            } else if sequence.get() <= after {
+                format!("it is out of order after {after}")
+            } else if sequence.get() > last {
+                format!("it is after the end of the repaired range, {last}")
+            } else {
+                after = sequence.get();
+                continue;
+            };
+            return Err(self.refused(number, &format!("cannot store message {sequence}: {fault}")));
+        }
+        if places.is_empty() {
+            return Ok(Vec::new());
+        }
+        let group = &self.state.groups[&number];
+        let applied = [mark.applied, mark.applied.next()];
+        let mut records = applied.iter().filter_map(|index| Some(group.record(index.get())?.data));
+        if let Some(record) = records.find(|record| record.holds(data, self.state.seed)) {
+            return Ok(vec![Block::new(record, self.writer.put(encode_table(places)), places)]);
+        }
+        let message = |place: &Place| {
+            let record = data.slice(place.offset as usize..(place.offset + place.length) as usize);
+            StoredMessage { sequence: place.sequence, record }
+        };
+        Ok(self.pack(&places.iter().map(message).collect::<Vec<_>>()))
+    }
+
+    /// Stages copies of messages, whose sequences must ascend, in new blocks.
+    pub(crate) fn pack(&mut self, mut messages: &[StoredMessage]) -> Vec<Block> {
+        let mut blocks = Vec::new();
+        while !messages.is_empty() {
+            let (mut places, mut length) = (Vec::new(), 0);
+            for StoredMessage { sequence, record } in messages {
+                if !places.is_empty() && (length + record.len()) as u64 > self.sizes.block {
+                    break;
+                }
+                places.push(Place { sequence: *sequence, offset: length as u32, length: record.len() as u32 });
+                length += record.len();
+            }
+            let packed;
+            (packed, messages) = messages.split_at(places.len());
+            let mut data = Vec::with_capacity(length);
+            packed.iter().for_each(|message| data.extend_from_slice(&message.record));
+            let (data, table) = (self.writer.put(data.into()), self.writer.put(encode_table(&places)));
+            blocks.push(Block::new(data, table, &places));
+        }
+        blocks
+    }
+}

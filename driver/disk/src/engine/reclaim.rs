@@ -1,0 +1,342 @@
+//! Frees disk space: deletes unused segments, and moves live data out of sparse ones.
+//!
+//! Nothing counts references. A survey walks the whole state, and a segment is deleted only if that
+//! walk finds no extent in it, the state is durable, and a start would not replay the segment.
+//! Moving data is an ordinary change, after which the next survey finds the segment unused.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use jetwake::event::Event;
+
+use super::Engine;
+use crate::blocks::{Block, Run};
+use crate::reader::{Job, Wanted};
+use crate::segment::Extent;
+use crate::state::{Change, Group};
+
+/// The ticks between two surveys of a small state.
+const TICKS_PER_SURVEY: u64 = 2;
+/// The records and blocks that delay the next survey by one more tick.
+const ITEMS_PER_TICK: u64 = 100_000;
+/// The maximum number of segments that one survey selects for each kind of work.
+const MAX_SELECTED: usize = 32;
+/// More than the bytes of changes that moving a record or a chunk writes. A segment of moved data
+/// must not look sparse, or it would be moved again and again.
+const RECORD_COST: u64 = 80;
+/// The same for a block, and for each of its runs.
+const BLOCK_COST: (u64, u64) = (200, 40);
+/// A block is small if this many of its size fit into a full one. Each block takes memory, so
+/// neighbouring small ones are merged.
+const SMALL_PER_BLOCK: u64 = 32;
+/// Merging starts when a segment has this many such neighbours for each full block that fits in it.
+const NEIGHBOURS_PER_BLOCK: u64 = 4;
+
+#[derive(Default)]
+pub(super) struct Reclaim {
+    /// Whether a survey may find something new.
+    due: bool,
+    /// The ticks until the next survey may run.
+    pause: u64,
+    /// The live bytes of each sparse segment at the last survey.
+    sparse: BTreeMap<u32, u64>,
+    /// The segments that are being emptied.
+    emptying: BTreeSet<u32>,
+    /// The segments whose small blocks are being merged, or were.
+    merged: BTreeSet<u32>,
+    /// Segments with a bad sector. They stay until their data is removed or repaired.
+    unreadable: BTreeSet<u32>,
+    /// The items to move, each with its group's number. They may have changed since the survey.
+    queue: VecDeque<(u64, Item)>,
+    /// The bytes written at the end of the last step.
+    written: u64,
+}
+
+impl Reclaim {
+    pub(super) const fn changed(&mut self) {
+        self.due = true;
+    }
+}
+
+enum Item {
+    Record(u64),
+    Chunk { parts: bool, at: usize },
+    Block(Run),
+}
+
+/// What a survey found in one segment.
+#[derive(Clone, Copy, Default)]
+struct Use {
+    /// An estimate of the bytes that moving its live data would write.
+    bytes: u64,
+    /// The small blocks that follow another small block of their group.
+    neighbours: u64,
+}
+
+/// Visits the extents of a group's log and snapshots.
+fn visit_log(group: &Group, mut visit: impl FnMut(Item, Extent)) {
+    for (at, record) in (1..).zip(&group.log) {
+        visit(Item::Record(group.before.saturating_add(at)), record.data);
+    }
+    for parts in [false, true] {
+        for (at, (_, chunk)) in group.chunks(parts).iter().flat_map(|chunks| &chunks.0).enumerate() {
+            visit(Item::Chunk { parts, at }, *chunk);
+        }
+    }
+}
+
+impl Engine {
+    /// Runs a survey if one is due, and acts on it.
+    pub(super) fn look_for_garbage(&mut self) {
+        self.reclaim.pause = self.reclaim.pause.saturating_sub(1);
+        if !self.reclaim.due || self.reclaim.pause > 0 {
+            return;
+        }
+        self.reclaim.due = false;
+        let used = self.survey();
+        self.delete_unused(&used);
+        self.request_compactions();
+        if self.reclaim.queue.is_empty() {
+            self.select(&used);
+        } else {
+            self.reclaim.due = true;
+        }
+    }
+
+    /// Asks the node to compact the logs that hold erased messages, or that keep the space of
+    /// removed ones. The node would otherwise wait until the log has grown, which it may never do.
+    fn request_compactions(&mut self) {
+        let min_bytes = if self.room.full { self.sizes.block } else { self.sizes.segment / 4 };
+        for (id, open) in &mut self.open {
+            let Some(group) = self.state.groups.get(&open.number) else { continue };
+            let idle = open.surveyed.0 == group.last();
+            if !idle {
+                open.surveyed = (group.last(), false);
+            }
+            if open.surveyed.1 || group.mark.is_none() {
+                continue;
+            }
+            let (bytes, erased) = (group.log_bytes(), group.erased_at.is_some());
+            let wasteful = bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
+            if erased || wasteful && idle {
+                open.surveyed.1 = true;
+                (self.out.report)(Event::CompactLog(*id));
+            }
+            self.reclaim.due |= wasteful && !idle;
+        }
+    }
+
+    fn is_small(&self, block: &Block) -> bool {
+        block.live_bytes() < self.sizes.block / SMALL_PER_BLOCK
+    }
+
+    /// Finds every segment that the state refers to.
+    fn survey(&mut self) -> BTreeMap<u32, Use> {
+        let (mut used, mut items) = (BTreeMap::<u32, Use>::new(), 0);
+        for group in self.state.groups.values() {
+            visit_log(group, |_, extent| {
+                used.entry(extent.segment).or_default().bytes += u64::from(extent.length) + RECORD_COST;
+                items += 1;
+            });
+            let mut small_before = None;
+            for block in group.blocks.iter() {
+                let changes = BLOCK_COST.0 + BLOCK_COST.1 * block.live.len() as u64;
+                used.entry(block.table.segment).or_default().bytes += u64::from(block.table.length) + changes;
+                let small = self.is_small(block).then_some(block.data.segment);
+                let data = used.entry(block.data.segment).or_default();
+                data.bytes += block.live_bytes();
+                data.neighbours += u64::from(small.is_some() && small == small_before);
+                small_before = small;
+                items += 1;
+            }
+        }
+        self.reclaim.pause = TICKS_PER_SURVEY + items / ITEMS_PER_TICK;
+        used
+    }
+
+    fn delete_unused(&mut self, used: &BTreeMap<u32, Use>) {
+        let ended = self.writer.segments.range(..self.writer.written().segment);
+        let is_unused = |segment: &u32| !used.contains_key(segment) && !self.state.preserved.contains(segment);
+        let unused: Vec<(u32, u64)> =
+            ended.map(|(segment, length)| (*segment, *length)).filter(|(segment, _)| is_unused(segment)).collect();
+        if unused.is_empty() {
+            return;
+        }
+        let replayed = || unused.iter().filter(|(segment, _)| *segment >= self.indexed.position.segment);
+        if replayed().map(|(_, length)| length).sum::<u64>() > self.indexed.length
+            || replayed().any(|(segment, _)| self.state.to_shred.contains(segment))
+        {
+            self.write_index();
+            self.reclaim.due |= self.indexed.stale;
+        }
+        if !self.sync() {
+            self.reclaim.due = true;
+            return;
+        }
+        for (segment, length) in unused {
+            if segment < self.indexed.position.segment {
+                self.writer.segments.remove(&segment);
+                self.reader.forget(segment);
+                let shred = if self.state.to_shred.contains(&segment) { length } else { 0 };
+                (self.out.jobs)(Job::Delete { segment, shred });
+            }
+        }
+        let exists = |segment: &u32| self.writer.segments.contains_key(segment);
+        self.state.groups.values_mut().for_each(|group| group.copies.retain(exists));
+        self.reclaim.merged.retain(exists);
+    }
+
+    /// Chooses the segments to empty or to merge, and queues their items.
+    fn select(&mut self, used: &BTreeMap<u32, Use>) {
+        let (newest, sizes) = (self.writer.written().segment, self.sizes);
+        let (mut sparse, mut merge, mut garbage, mut live) = (Vec::new(), BTreeSet::new(), 0, 0);
+        for (&segment, &length) in self.writer.segments.range(..=newest) {
+            let Use { bytes, neighbours } = used.get(&segment).copied().unwrap_or_default();
+            live += bytes.min(length);
+            if self.reclaim.unreadable.contains(&segment)
+                || self.state.preserved.contains(&segment)
+                || segment < newest && !used.contains_key(&segment)
+            {
+                continue;
+            }
+            let is_sparse = bytes * 2 < length && (segment < newest || length > sizes.segment / 8);
+            if is_sparse || self.state.to_shred.contains(&segment) {
+                sparse.push((bytes, segment));
+                garbage += length.saturating_sub(bytes);
+            } else if segment < newest
+                && neighbours >= NEIGHBOURS_PER_BLOCK * sizes.segment / sizes.block
+                && merge.len() < MAX_SELECTED
+                && !self.room.full
+                && self.reclaim.merged.insert(segment)
+            {
+                merge.insert(segment);
+            }
+        }
+        // A segment that is still losing data, as the oldest one of a bounded stream does, may
+        // become unused without any copying. That is worth a wait, unless much space is wasted.
+        let urgent = self.room.full || garbage > (live / 2).max(4 * sizes.segment);
+        let before = std::mem::take(&mut self.reclaim.sparse);
+        let mut room = self.volume.space().map_or(u64::MAX, |space| space.available / 2);
+        self.reclaim.emptying.clear();
+        sparse.sort_unstable();
+        for (bytes, segment) in sparse {
+            let ready = urgent || before.get(&segment) == Some(&bytes) || self.state.to_shred.contains(&segment);
+            if ready && bytes <= room && self.reclaim.emptying.len() < MAX_SELECTED {
+                room -= bytes;
+                self.reclaim.emptying.insert(segment);
+            }
+            self.reclaim.sparse.insert(segment, bytes);
+            self.reclaim.due = true;
+        }
+        if self.reclaim.emptying.contains(&newest) {
+            self.writer.end_segment();
+        }
+        if !self.reclaim.emptying.is_empty() || !merge.is_empty() {
+            self.reclaim.queue = self.items_in(&merge);
+        }
+    }
+
+    fn items_in(&self, merge: &BTreeSet<u32>) -> VecDeque<(u64, Item)> {
+        let mut queue = VecDeque::new();
+        for (&number, group) in &self.state.groups {
+            visit_log(group, |item, extent| {
+                if self.must_move(extent) {
+                    queue.push_back((number, item));
+                }
+            });
+            let selected = |block: &&Block| {
+                self.must_move(block.data)
+                    || self.must_move(block.table)
+                    || merge.contains(&block.data.segment) && self.is_small(block)
+            };
+            let blocks = group.blocks.iter().filter(selected);
+            queue.extend(blocks.map(|block| (number, Item::Block((block.first(), block.last())))));
+        }
+        queue
+    }
+
+    fn must_move(&self, extent: Extent) -> bool {
+        self.reclaim.emptying.contains(&extent.segment)
+    }
+
+    /// Whether [`work`](Self::work) has something to do.
+    pub(crate) fn has_work(&self) -> bool {
+        !self.reclaim.queue.is_empty() && self.failed.is_none() && !self.room.is_stalled()
+    }
+
+    /// Moves some live data: at least as much as the node has written since the last call, so that
+    /// space is freed as fast as it is used.
+    pub(crate) fn work(&mut self) {
+        let position = |engine: &Self| engine.writer.total() + engine.writer.staged();
+        let start = position(self);
+        let end = start + start.saturating_sub(self.reclaim.written).max(self.sizes.block);
+        while self.has_work()
+            && position(self) < end
+            && let Some((number, item)) = self.reclaim.queue.pop_front()
+        {
+            if let Some(change) = self.move_item(number, &item) {
+                // The change was made for the current state, and so applies.
+                let _ = self.apply(number, change);
+            }
+        }
+        self.reclaim.written = position(self);
+    }
+
+    fn move_item(&mut self, number: u64, item: &Item) -> Option<Change> {
+        let group = self.state.groups.get(&number)?;
+        match *item {
+            Item::Record(index) => {
+                let data = Some(group.record(index)?.data).filter(|data| self.must_move(*data))?;
+                Some(Change::MoveRecord { index, data: self.copy(data)? })
+            }
+            Item::Chunk { parts, at } => {
+                let data = Some(group.chunks(parts)?.0.get(at)?.1).filter(|data| self.must_move(*data))?;
+                Some(Change::MoveChunk { parts, at, data: self.copy(data)? })
+            }
+            Item::Block(run) => {
+                let block = group.blocks.overlapping(run).next()?.clone();
+                self.repack(number, block.first()).or_else(|| {
+                    // The block is corrupt, or only its table is in the way.
+                    if !self.must_move(block.data) && !self.must_move(block.table) {
+                        return None;
+                    }
+                    let (run, data, table) = ((block.first(), block.last()), self.copy(block.data)?, self.copy(block.table)?);
+                    Some(Change::MoveMessages { run, blocks: vec![Block { data, table, ..block }] })
+                })
+            }
+        }
+    }
+
+    /// Stages a copy of an extent if its segment is being emptied. Corrupt bytes are copied as they
+    /// are, with the checksum that they should have.
+    fn copy(&mut self, extent: Extent) -> Option<Extent> {
+        if !self.must_move(extent) {
+            return Some(extent);
+        }
+        let Ok(bytes) = self.reader.unverified(&self.writer.source(extent)) else {
+            self.reclaim.unreadable.insert(extent.segment);
+            return None;
+        };
+        Some(Extent { sum: extent.sum, ..self.writer.put(bytes) })
+    }
+
+    /// Packs the live messages of consecutive selected blocks, from `first` on, into new ones.
+    fn repack(&mut self, number: u64, first: u64) -> Option<Change> {
+        let group = self.state.groups.get(&number)?;
+        let (mut messages, mut wanted, mut last) = (Vec::new(), Wanted::ALL, None);
+        for block in group.blocks.overlapping((first, u64::MAX)) {
+            let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block);
+            let packed = u64::MAX - wanted.bytes;
+            if !self.must_move(block.data) && !merges
+                || last.is_some() && packed + block.live_bytes() > self.sizes.block
+            {
+                break;
+            }
+            let source = self.block_source(block);
+            if self.reader.messages(&group.name, &source, &mut wanted, &mut messages).is_err() {
+                break;
+            }
+            last = Some(block.last());
+        }
+        Some(Change::MoveMessages { run: (first, last?), blocks: self.pack(&messages) })
+    }
+}

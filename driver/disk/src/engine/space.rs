@@ -1,0 +1,90 @@
+//! Keeps a node alive on a full disk.
+//!
+//! 1. When little space is left, the node is told, and refuses publishes. Other writes go on.
+//! 2. If a write fails for lack of space all the same, the engine deletes a reserve file.
+//! 3. If that does not help, writes wait in memory until there is room. Reads go on.
+
+use jetwake::event::{Event, Failure};
+
+use super::Engine;
+use crate::LOG;
+
+pub(super) const RESERVE: &str = "reserve";
+
+#[derive(Default)]
+pub(super) struct Room {
+    /// Whether the reserve file exists.
+    pub(super) reserved: bool,
+    /// Whether the node was told that the disk is full.
+    pub(super) full: bool,
+    /// The failure of the write that waits for room.
+    stalled: Option<Failure>,
+    /// The bytes written when the free space was last checked.
+    checked: u64,
+}
+
+impl Room {
+    pub(super) const fn is_stalled(&self) -> bool {
+        self.stalled.is_some()
+    }
+
+    pub(super) const fn end_stall(&mut self) -> Option<Failure> {
+        self.stalled.take()
+    }
+}
+
+impl Engine {
+    /// Deletes the reserve file. Returns whether that freed any space.
+    pub(super) fn release_reserve(&mut self) -> bool {
+        self.set_full(true);
+        std::mem::take(&mut self.room.reserved) && self.volume.remove(RESERVE).is_ok()
+    }
+
+    pub(super) fn stall(&mut self, failure: Failure) {
+        if !self.room.is_stalled() {
+            tracing::error!(target: LOG, "writes wait until space is freed: {failure}");
+        }
+        self.room.stalled = Some(failure);
+    }
+
+    /// Notes that all staged batches are written.
+    pub(super) fn wrote(&mut self) {
+        self.room.stalled = None;
+        if self.writer.total() - self.room.checked > self.sizes.headroom / 16 {
+            self.check_room();
+        }
+    }
+
+    /// Tells the node if the disk has become full or has room again, and restores the reserve.
+    pub(super) fn check_room(&mut self) {
+        self.room.checked = self.writer.total();
+        let available = self.volume.space().map_or(u64::MAX, |space| space.available);
+        // The next index is written beside the current one.
+        let mut needed = self.sizes.headroom + self.indexed.length;
+        if self.room.full {
+            needed += needed / 4;
+        }
+        if !self.room.reserved && available >= needed + self.sizes.reserve {
+            let reserved = self.volume.create(RESERVE).and_then(|file| file.allocate(self.sizes.reserve));
+            self.room.reserved = reserved.is_ok();
+            if !self.room.reserved {
+                let _ = self.volume.remove(RESERVE);
+            }
+        }
+        // A quota does not show in the free space, but prevents the reserve.
+        self.set_full(available < needed || !self.room.reserved);
+    }
+
+    fn set_full(&mut self, full: bool) {
+        if std::mem::replace(&mut self.room.full, full) == full {
+            return;
+        }
+        self.reclaim.changed();
+        let dir = self.volume.path().display();
+        match full {
+            true => tracing::error!(target: LOG, "{dir}: the disk is nearly full; publishes are refused until streams are purged or space is added"),
+            false => tracing::info!(target: LOG, "{dir}: the disk has room again"),
+        }
+        (self.out.report)(Event::DiskFull(full));
+    }
+}

@@ -1,0 +1,271 @@
+//! Reads and verifies data. The engine says which extents to read, in a [`Job`].
+//!
+//! Jobs run on their own thread, so a slow read delays no write. That thread also deletes segments,
+//! in the order of its queue, so a segment outlives every read that was planned for it.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jetwake::command::Place;
+use jetwake::event::{Event, Failure, LostMessages, StoredMessage};
+use jetwake::ids::{LoadId, Sequence};
+
+use crate::blocks::{Block, Run, decode_table};
+use crate::failure::{damage, from_io, is_corrupt};
+use crate::segment::{self, Extent, Seed};
+use crate::volume::{File, Volume, write_zeros};
+use crate::{LOG, MAX_OPEN_TABLES};
+
+/// The number of blocks that a reader keeps, to serve consecutive small reads.
+const CACHED_BLOCKS: usize = 16;
+
+/// An extent, and its bytes if they are not written yet.
+pub(crate) struct Source {
+    pub(crate) extent: Extent,
+    pub(crate) staged: Option<Bytes>,
+}
+
+/// A block, and the sources of its data and its table.
+pub(crate) struct BlockSource {
+    pub(crate) block: Block,
+    pub(crate) data: Source,
+    pub(crate) table: Source,
+}
+
+/// The messages that a read asks for.
+#[derive(Clone, Copy)]
+pub(crate) struct Wanted {
+    pub(crate) run: Run,
+    pub(crate) messages: usize,
+    pub(crate) bytes: u64,
+}
+
+impl Wanted {
+    pub(crate) const ALL: Self = Self { run: (0, u64::MAX), messages: usize::MAX, bytes: u64::MAX };
+}
+
+/// Work for the reader. `group` is the group's name, for messages.
+pub(crate) enum Job {
+    /// Load consecutive records, starting with the index `first`.
+    Records { id: LoadId, group: String, first: u64, records: Vec<Source> },
+    /// Load `length` bytes of these chunks, after the first `skip`.
+    Snapshot { id: LoadId, group: String, chunks: Vec<Source>, skip: usize, length: usize },
+    /// Read messages. `next` is the first wanted sequence after these blocks.
+    Messages { id: LoadId, group: String, wanted: Wanted, blocks: Vec<BlockSource>, next: Option<u64> },
+    /// Delete a segment, after overwriting `shred` bytes of it.
+    Delete { segment: u32, shred: u64 },
+}
+
+/// A verified block.
+struct Contents {
+    extents: [Extent; 2],
+    data: Bytes,
+    places: Vec<Place>,
+}
+
+pub(crate) struct Reader {
+    volume: Arc<dyn Volume>,
+    seed: Seed,
+    files: BTreeMap<u32, Box<dyn File>>,
+    /// The most recently read blocks, newest first.
+    recent: VecDeque<Contents>,
+}
+
+impl Reader {
+    pub(crate) fn new(volume: Arc<dyn Volume>, seed: Seed) -> Self {
+        Self { volume, seed, files: BTreeMap::new(), recent: VecDeque::new() }
+    }
+
+    /// Performs a job, and returns the event that completes it.
+    pub(crate) fn perform(&mut self, job: Job) -> Option<Event> {
+        let (load, result) = match job {
+            Job::Records { id, group, first, records } => {
+                let records = self.records(&group, first, &records);
+                (id, records.map(|records| Event::Loaded { load: id, records }))
+            }
+            Job::Snapshot { id, group, chunks, skip, length } => {
+                let part = self.snapshot(&group, &chunks).map(|bytes| {
+                    bytes.slice(skip.min(bytes.len())..skip.saturating_add(length).min(bytes.len()))
+                });
+                (id, part.map(|part| Event::SnapshotLoaded { load: id, part }))
+            }
+            Job::Messages { id, group, wanted, blocks, next } => {
+                (id, self.read_blocks(id, &group, wanted, &blocks, next))
+            }
+            Job::Delete { segment, shred } => {
+                if let Err(error) = self.delete(segment, shred) {
+                    let path = self.path(segment);
+                    tracing::error!(target: LOG, "{}: cannot delete the file; the next start tries again: {error}", path.display());
+                }
+                return None;
+            }
+        };
+        Some(result.unwrap_or_else(|failure| Event::LoadFailed { load, failure }))
+    }
+
+    /// Returns the records before the first corrupt one. The load that starts there reports it.
+    fn records(&mut self, group: &str, first: u64, sources: &[Source]) -> Result<Vec<Bytes>, Failure> {
+        let mut records = Vec::with_capacity(sources.len());
+        for source in sources {
+            match self.read(source, &|| format!("record {first} of {group}")) {
+                Ok(record) => records.push(record),
+                Err(failure) if records.is_empty() => return Err(failure),
+                Err(_) => break,
+            }
+        }
+        Ok(records)
+    }
+
+    /// Reads consecutive chunks of a snapshot.
+    pub(crate) fn snapshot(&mut self, group: &str, chunks: &[Source]) -> Result<Bytes, Failure> {
+        let read = |chunk| self.read(chunk, &|| format!("snapshot of {group}"));
+        let mut chunks = chunks.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        Ok(if chunks.len() == 1 { chunks.remove(0) } else { chunks.concat().into() })
+    }
+
+    fn read_blocks(
+        &mut self,
+        load: LoadId,
+        group: &str,
+        mut wanted: Wanted,
+        blocks: &[BlockSource],
+        mut next: Option<u64>,
+    ) -> Result<Event, Failure> {
+        let mut messages = Vec::new();
+        for source in blocks {
+            let block = &source.block;
+            let stop = match !messages.is_empty() && messages.len() >= wanted.messages {
+                true => Ok(Some(block.first())),
+                false => self.messages(group, source, &mut wanted, &mut messages),
+            };
+            match stop {
+                Ok(None) => continue,
+                Ok(stop) => next = stop,
+                // Return the valid messages. The read that starts at this block reports the loss.
+                Err(Failure::Damaged(_)) if !messages.is_empty() => next = Some(block.first()),
+                Err(Failure::Damaged(damage)) => {
+                    let (first, last) = (Sequence::new(block.first()), Sequence::new(block.last()));
+                    let count = (block.count > 0).then(|| block.live_from(0));
+                    let lost = LostMessages { first, last, count, damage };
+                    return Ok(Event::MessagesLost { load, lost });
+                }
+                Err(failure) => return Err(failure),
+            }
+            break;
+        }
+        Ok(Event::Read { load, messages, next: next.map(Sequence::new) })
+    }
+
+    /// Appends a block's wanted live messages to `out`, and takes their bytes from `wanted`. If a
+    /// limit is reached, returns the sequence at which to continue.
+    pub(crate) fn messages(
+        &mut self,
+        group: &str,
+        source: &BlockSource,
+        wanted: &mut Wanted,
+        out: &mut Vec<StoredMessage>,
+    ) -> Result<Option<u64>, Failure> {
+        let Contents { data, places, .. } = self.block(group, source)?;
+        let (from, to) = wanted.run;
+        let live = &source.block.live;
+        for &(first, last) in &live[live.partition_point(|run| run.1 < from)..] {
+            if first > to {
+                break;
+            }
+            let low = places.partition_point(|place| place.sequence.get() < first.max(from));
+            let inside = |place: &&Place| place.sequence.get() <= last.min(to);
+            for &Place { sequence, offset, length } in places[low..].iter().take_while(inside) {
+                if !out.is_empty() && (out.len() >= wanted.messages || u64::from(length) > wanted.bytes) {
+                    return Ok(Some(sequence.get()));
+                }
+                wanted.bytes = wanted.bytes.saturating_sub(length.into());
+                let record = data.slice(offset as usize..(offset + length) as usize);
+                out.push(StoredMessage { sequence, record });
+            }
+        }
+        Ok(None)
+    }
+
+    fn block(&mut self, group: &str, source: &BlockSource) -> Result<&Contents, Failure> {
+        let BlockSource { block, data, table } = source;
+        let extents = [block.data, block.table];
+        let cached = self.recent.iter().position(|contents| contents.extents == extents);
+        let contents = match cached.and_then(|at| self.recent.remove(at)) {
+            Some(contents) => contents,
+            None => {
+                let what = || format!("store of {group}: block at sequence {}", block.first());
+                let data = self.read(data, &what)?;
+                let places = decode_table(&self.read(table, &what)?, data.len());
+                let places = places.ok_or_else(|| self.corrupt(block.table, &what, "invalid table"))?;
+                Contents { extents, data, places }
+            }
+        };
+        self.recent.truncate(CACHED_BLOCKS - 1);
+        self.recent.push_front(contents);
+        Ok(&self.recent[0])
+    }
+
+    /// Reads and verifies an extent. `what` describes it.
+    fn read(&mut self, source: &Source, what: &dyn Fn() -> String) -> Result<Bytes, Failure> {
+        let extent = source.extent;
+        if extent == Extent::LOST {
+            let what = format!("{}: corrupt before the data directory was converted", what());
+            return Err(Failure::Damaged(damage(self.volume.path(), None, what)));
+        }
+        match self.unverified(source) {
+            Ok(bytes) if extent.holds(&bytes, self.seed) => Ok(bytes),
+            Ok(_) => Err(self.corrupt(extent, what, "wrong checksum")),
+            Err(error) if is_corrupt(&error) || error.kind() == io::ErrorKind::NotFound => {
+                Err(self.corrupt(extent, what, &error.to_string()))
+            }
+            Err(error) => Err(from_io(&self.path(extent.segment), &error)),
+        }
+    }
+
+    /// Reads an extent's bytes, whatever they are.
+    pub(crate) fn unverified(&mut self, source: &Source) -> io::Result<Bytes> {
+        let Extent { segment, offset, length, .. } = source.extent;
+        if source.staged.is_some() || length == 0 {
+            return Ok(source.staged.clone().unwrap_or_default());
+        }
+        if !self.files.contains_key(&segment) {
+            if self.files.len() >= MAX_OPEN_TABLES {
+                self.files.pop_first();
+            }
+            self.files.insert(segment, self.volume.open(&segment::name(segment))?);
+        }
+        Ok(self.files[&segment].read(offset, length as usize)?.into())
+    }
+
+    fn corrupt(&self, extent: Extent, what: &dyn Fn() -> String, why: &str) -> Failure {
+        let what = format!("{}: {why}", what());
+        Failure::Damaged(damage(&self.path(extent.segment), Some(extent.offset), what))
+    }
+
+    fn path(&self, segment: u32) -> PathBuf {
+        self.volume.path().join(segment::name(segment))
+    }
+
+    /// Closes a segment's file, which would otherwise keep its space after its deletion.
+    pub(crate) fn forget(&mut self, segment: u32) {
+        self.files.remove(&segment);
+        self.recent.retain(|contents| contents.extents[0].segment != segment);
+    }
+
+    fn delete(&mut self, segment: u32, shred: u64) -> io::Result<()> {
+        self.forget(segment);
+        let name = segment::name(segment);
+        let delete = || {
+            if shred > 0 {
+                let file = self.volume.open(&name)?;
+                write_zeros(&*file, 0, shred)?;
+                file.sync()?;
+            }
+            self.volume.remove(&name)
+        };
+        delete().or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    }
+}

@@ -1,0 +1,191 @@
+//! Applies the batches that were written after the index, and finds where they end.
+//!
+//! A crash can leave any part of the unsynced batches. They were never reported as durable, and are
+//! safe to discard. A batch that went bad after its fsync may hold acknowledged data, and is not.
+//! Each header therefore says how much of its segment was durable, and a segment is fsynced before
+//! the next one is written.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use jetwake::event::Damage;
+
+use crate::DiskError;
+use crate::failure::{damage, is_full, unless_corrupt};
+use crate::segment::{self, DATA, HEADER, Header, MAGIC, Position, Seed};
+use crate::state::{Change, State};
+use crate::volume::{File, Volume};
+
+/// The end of a replay.
+pub(crate) enum End {
+    /// The state has every durable change. New batches go to this file and position.
+    Complete(Box<dyn File>, Position),
+    /// The state lacks changes that may have been reported as durable, from this segment on.
+    Broken(u32, Damage),
+}
+
+/// A batch with a valid header and valid changes.
+struct Batch {
+    at: Position,
+    header: Header,
+    changes: Vec<u8>,
+}
+
+impl Batch {
+    const fn end(&self) -> u64 {
+        self.at.offset + self.header.length()
+    }
+
+    fn decode(&self) -> Option<Vec<(u64, Change)>> {
+        let (mut changes, mut rest) = (Vec::new(), &self.changes[..]);
+        while !rest.is_empty() {
+            let change;
+            (change, rest) = postcard::take_from_bytes(rest).ok()?;
+            changes.push(change);
+        }
+        Some(changes)
+    }
+}
+
+/// Replays from `from`, and makes everything that it applied durable. `segments` are the lengths
+/// of the segment files.
+///
+/// # Errors
+/// An error that does not indicate corruption.
+pub(crate) fn replay(
+    volume: &dyn Volume,
+    segments: &BTreeMap<u32, u64>,
+    state: &mut State,
+    mut from: Position,
+) -> Result<End, DiskError> {
+    loop {
+        let name = segment::name(from.segment);
+        let path = volume.path().join(&name);
+        let Some(&length) = segments.get(&from.segment).filter(|length| **length >= from.offset) else {
+            let what = "the segment is missing or truncated";
+            return Ok(End::Broken(from.segment, damage(&path, Some(from.offset), what)));
+        };
+        let followed = segments.range(from.segment..).skip(1).any(|(_, length)| *length > 0);
+        let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
+        let segment = Segment { file, path: path.clone(), length, seed: state.seed };
+        match segment.replay(state, from, followed).map_err(|error| DiskError::io(&path, error))? {
+            Some(end) => return Ok(end),
+            None => from = Position { segment: from.segment.saturating_add(1), offset: 0 },
+        }
+    }
+}
+
+struct Segment {
+    file: Box<dyn File>,
+    path: PathBuf,
+    length: u64,
+    seed: Seed,
+}
+
+impl Segment {
+    /// Returns `None` if the batches continue in the next segment.
+    fn replay(self, state: &mut State, from: Position, followed: bool) -> io::Result<Option<End>> {
+        let (mut batches, mut at, mut synced) = (Vec::new(), from, from.offset);
+        while let Some(batch) = self.batch(at)? {
+            (at.offset, synced) = (batch.end(), synced.max(batch.header.synced));
+            let last = batch.header.last;
+            batches.push(batch);
+            if last {
+                break;
+            }
+        }
+        synced = if followed { u64::MAX } else { synced.max(self.synced_after(at)?) };
+        let broken = |offset, what: &str| {
+            Ok(Some(End::Broken(from.segment, damage(&self.path, Some(offset), what))))
+        };
+        let (mut end, mut last) = (from, false);
+        for batch in batches {
+            let Some(changes) = batch.decode() else {
+                return broken(end.offset, "the changes of a batch cannot be decoded");
+            };
+            if batch.end() > synced && !self.adopt(&batch, &changes)? {
+                break;
+            }
+            for (group, change) in changes {
+                if let Err(why) = state.apply(group, change) {
+                    return broken(end.offset, &format!("a change is impossible: {why}"));
+                }
+            }
+            (end.offset, last) = (batch.end(), batch.header.last);
+        }
+        if !last && end.offset < synced {
+            return broken(end.offset, "corrupt batch: a later one shows that it was fsynced");
+        }
+        if !followed {
+            // Remains of later batches must not become valid again behind new ones.
+            self.file.truncate(end.offset)?;
+            self.file.sync()?;
+        }
+        Ok((!last).then_some(End::Complete(self.file, end)))
+    }
+
+    /// Reads a range. Returns `None` if it is past the end of the file or on a bad sector.
+    fn read(&self, offset: u64, length: u64) -> io::Result<Option<Vec<u8>>> {
+        match offset.saturating_add(length) <= self.length {
+            true => unless_corrupt(self.file.read(offset, length as usize)),
+            false => Ok(None),
+        }
+    }
+
+    fn batch(&self, at: Position) -> io::Result<Option<Batch>> {
+        let headers = self.read(at.offset, DATA)?.unwrap_or_default();
+        let header = headers.chunks(HEADER).find_map(|copy| Header::decode(copy, at, self.seed));
+        let fits = |header: &Header| at.offset.saturating_add(header.length()) <= self.length;
+        let Some(header) = header.filter(fits) else { return Ok(None) };
+        for copy in 0..2 {
+            let offset = at.offset + DATA + header.data + copy * header.changes;
+            let changes = self.read(offset, header.changes)?;
+            if let Some(changes) = changes.filter(|changes| self.seed.sum(changes) == header.sum) {
+                return Ok(Some(Batch { at, header, changes }));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Searches the rest of the segment for headers, and returns the most that one says was
+    /// durable. If the rest is unreadable, it has to assume that everything was.
+    fn synced_after(&self, from: Position) -> io::Result<u64> {
+        let Some(rest) = self.read(from.offset, self.length - from.offset)? else {
+            return Ok(u64::MAX);
+        };
+        let header = |found: usize| {
+            let offset = from.offset + found as u64;
+            let starts = [Some(offset), offset.checked_sub(HEADER as u64)].into_iter().flatten();
+            let mut starts = starts.map(|offset| Position { offset, ..from });
+            starts.find_map(|at| Header::decode(&rest[found..], at, self.seed))
+        };
+        let headers = memchr::memmem::find_iter(&rest, MAGIC).filter_map(header);
+        Ok(headers.map(|header| header.synced).max().unwrap_or(0))
+    }
+
+    /// Checks the data of a batch that may be torn. If it is complete, this writes it again: after
+    /// a failed fsync it may exist only in the page cache, where no later fsync would find it.
+    fn adopt(&self, batch: &Batch, changes: &[(u64, Change)]) -> io::Result<bool> {
+        let Some(mut bytes) = self.read(batch.at.offset, batch.header.length())? else {
+            return Ok(false);
+        };
+        let extents = changes.iter().flat_map(|(_, change)| change.extents());
+        for extent in extents.filter(|extent| extent.position() >= batch.at) {
+            let start = extent.offset.wrapping_sub(batch.at.offset) as usize;
+            let data = bytes.get(start..).and_then(|rest| rest.get(..extent.length as usize));
+            if !data.is_some_and(|data| extent.holds(data, self.seed)) {
+                return Ok(false);
+            }
+        }
+        // One copy of the header or of the changes may be torn.
+        bytes.truncate((DATA + batch.header.data) as usize);
+        let header = batch.header.encode(batch.at, self.seed);
+        let pieces = [&header, &header, &bytes[DATA as usize..], &batch.changes, &batch.changes];
+        match self.file.write(batch.at.offset, &pieces) {
+            // A copy-on-write file system needs room even for this. The node must still start.
+            Err(error) if is_full(&error) => Ok(true),
+            result => result.map(|()| true),
+        }
+    }
+}

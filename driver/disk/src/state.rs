@@ -1,0 +1,313 @@
+//! Everything that the engine knows about its groups, and the changes to it.
+//!
+//! The state is held in memory and refers to data by [`Extent`]. A running engine and a start that
+//! replays the segments both call [`State::apply`], which does no I/O, so they cannot disagree.
+//!
+//! These types are written in postcard encoding, by position: append variants, and never reorder.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use bytes::Bytes;
+use jetwake::event::{Damaged, RecoveryStatus, StoreMark, TermAndVote};
+use serde::{Deserialize, Serialize};
+
+use crate::blocks::{Block, Blocks, Run};
+use crate::segment::{Extent, Seed};
+
+/// Appends a value's postcard encoding to `out`.
+pub(crate) fn encode<T: Serialize>(value: &T, out: Vec<u8>) -> Vec<u8> {
+    postcard::to_extend(value, out).expect("a vector grows, and every sequence has a length")
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct State {
+    pub(crate) seed: Seed,
+    /// The groups, by a number that is local to the directory.
+    pub(crate) groups: BTreeMap<u64, Group>,
+    /// Segments with erased messages. They are emptied, overwritten and deleted.
+    pub(crate) to_shred: BTreeSet<u32>,
+    /// Segments that could not be replayed. Only an operator deletes them.
+    pub(crate) preserved: BTreeSet<u32>,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Group {
+    pub(crate) name: String,
+    /// Whether the group was created at run time.
+    pub(crate) assigned: bool,
+    pub(crate) vote: Option<TermAndVote>,
+    pub(crate) recovery: Option<RecoveryStatus>,
+    /// The index before the log's first record.
+    pub(crate) before: u64,
+    pub(crate) log: VecDeque<Record>,
+    /// The last record that the snapshot covers, and its file.
+    pub(crate) snapshot: Option<(u64, Chunks)>,
+    /// The snapshot that is being written in parts.
+    pub(crate) parts: Option<Chunks>,
+    pub(crate) mark: Option<StoreMark>,
+    pub(crate) only_adds: Option<Bytes>,
+    pub(crate) configured: Option<Bytes>,
+    pub(crate) schedules: Option<Bytes>,
+    pub(crate) blocks: Blocks,
+    /// Losses that are reported whenever the group is opened, until the node has reacted to them.
+    pub(crate) findings: Vec<Damaged>,
+    /// Segments that may hold unreferenced copies of messages.
+    pub(crate) copies: BTreeSet<u32>,
+    /// The last record that erased a message. `copies` are shredded once it has left the log.
+    pub(crate) erased_at: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Record {
+    pub(crate) data: Extent,
+    /// Whether a block has used the same extent.
+    pub(crate) shared: bool,
+}
+
+/// A snapshot file: its pieces, each with its offset in the file.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Chunks(pub(crate) Vec<(u64, Extent)>);
+
+impl Chunks {
+    pub(crate) fn length(&self) -> u64 {
+        self.0.last().map_or(0, |(offset, last)| offset.saturating_add(last.length.into()))
+    }
+
+    fn extend(&mut self, extents: Vec<Extent>) {
+        for extent in extents {
+            self.0.push((self.length(), extent));
+        }
+    }
+}
+
+/// A change to one group. Each is atomic.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Change {
+    Create { name: String, assigned: bool },
+    Erase,
+    Append { index: u64, data: Extent },
+    Truncate { last: u64 },
+    Compact { through: u64 },
+    Reset { last: u64 },
+    Vote(TermAndVote),
+    Recovery(RecoveryStatus),
+    Snapshot { index: u64, chunks: Vec<Extent> },
+    Part { offset: u64, chunks: Vec<Extent> },
+    Place { index: u64, length: u64 },
+    DropParts,
+    /// Removes and adds messages, and sets the mark.
+    Store { removed: Vec<Run>, cause: Cause, added: Vec<Block>, value: Option<Value>, mark: StoreMark },
+    /// Gives a record a new place.
+    MoveRecord { index: u64, data: Extent },
+    /// Gives the chunk at position `at` of the snapshot or of the parts a new place.
+    MoveChunk { parts: bool, at: usize, data: Extent },
+    /// Gives the messages in a range a new place.
+    MoveMessages { run: Run, blocks: Vec<Block> },
+    /// Records a loss.
+    Found(Damaged),
+}
+
+/// The reason why messages are removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cause {
+    Deleted,
+    /// The same messages may be stored again.
+    Replaced,
+    /// Their bytes must be overwritten.
+    Erased,
+}
+
+/// A value that a store keeps for the node.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Value {
+    OnlyAdds(Bytes),
+    Configured(Bytes),
+    Schedules(Bytes),
+}
+
+impl Change {
+    /// The data that the change refers to.
+    pub(crate) fn extents(&self) -> Vec<Extent> {
+        match self {
+            Self::Append { data, .. } | Self::MoveRecord { data, .. } | Self::MoveChunk { data, .. } => vec![*data],
+            Self::Snapshot { chunks, .. } | Self::Part { chunks, .. } => chunks.clone(),
+            Self::Store { added: blocks, .. } | Self::MoveMessages { blocks, .. } => {
+                blocks.iter().flat_map(|block| [block.data, block.table]).collect()
+            }
+            Self::Create { .. } | Self::Erase | Self::Truncate { .. } | Self::Compact { .. } | Self::Reset { .. }
+            | Self::Vote(_) | Self::Recovery(_) | Self::Place { .. } | Self::DropParts | Self::Found(_) => Vec::new(),
+        }
+    }
+}
+
+impl State {
+    /// Applies a change to the group with this number.
+    ///
+    /// # Errors
+    /// The reason why the change is impossible. The state is then unchanged.
+    pub(crate) fn apply(&mut self, number: u64, change: Change) -> Result<(), String> {
+        if let Change::Create { name, assigned } = change {
+            self.groups.insert(number, Group { name, assigned, ..Group::default() });
+            return Ok(());
+        }
+        let group = self.groups.get_mut(&number).ok_or("the group does not exist")?;
+        let erase = matches!(change, Change::Erase);
+        group.apply(change)?;
+        if group.erased_at.take_if(|index| erase || *index <= group.before).is_some() {
+            self.to_shred.append(&mut group.copies);
+        }
+        if erase {
+            self.groups.remove(&number);
+        }
+        Ok(())
+    }
+}
+
+impl Group {
+    /// The index of the last record.
+    pub(crate) fn last(&self) -> u64 {
+        self.before.saturating_add(self.log.len() as u64)
+    }
+
+    pub(crate) fn log_bytes(&self) -> u64 {
+        self.log.iter().map(|record| u64::from(record.data.length)).sum()
+    }
+
+    /// An estimate of the length of the stream's messages.
+    pub(crate) fn message_bytes(&self) -> u64 {
+        self.blocks.iter().map(Block::live_bytes).sum()
+    }
+
+    pub(crate) fn record(&self, index: u64) -> Option<&Record> {
+        self.log.get(self.place(index)?)
+    }
+
+    fn record_mut(&mut self, index: u64) -> Option<&mut Record> {
+        self.log.get_mut(self.place(index)?)
+    }
+
+    fn place(&self, index: u64) -> Option<usize> {
+        index.checked_sub(self.before)?.checked_sub(1)?.try_into().ok()
+    }
+
+    /// The snapshot's file, or that of the parts.
+    pub(crate) fn chunks(&self, parts: bool) -> Option<&Chunks> {
+        if parts { self.parts.as_ref() } else { self.snapshot.as_ref().map(|(_, chunks)| chunks) }
+    }
+
+    fn apply(&mut self, change: Change) -> Result<(), String> {
+        let (before, end) = (self.before, self.last());
+        match change {
+            Change::Create { .. } => {}
+            Change::Erase => self.drop_records(0..self.log.len()),
+            Change::Append { index, data } => {
+                if Some(index) != end.checked_add(1) {
+                    return Err(format!("cannot append record {index}: the log ends at {end}"));
+                }
+                self.log.push_back(Record { data, shared: false });
+            }
+            Change::Truncate { last } => {
+                if last < before {
+                    return Err(format!("cannot truncate to {last}: the log starts after {before}"));
+                }
+                self.drop_records((last.min(end) - before) as usize..self.log.len());
+            }
+            Change::Compact { through } => {
+                self.before = through.clamp(before, end);
+                self.drop_records(0..(self.before - before) as usize);
+            }
+            Change::Reset { last } => {
+                self.before = last;
+                self.drop_records(0..self.log.len());
+            }
+            Change::Vote(vote) => self.vote = Some(vote),
+            Change::Recovery(status) => {
+                self.recovery = Some(status);
+                self.findings.retain(|found| matches!(found, Damaged::Store(_)));
+            }
+            Change::Snapshot { index, chunks } => {
+                self.snapshot.insert((index, Chunks::default())).1.extend(chunks);
+            }
+            Change::Part { offset: 0, chunks } => self.parts.insert(Chunks::default()).extend(chunks),
+            Change::Part { offset, chunks } => self.parts_of_length(offset)?.extend(chunks),
+            Change::Place { index, length } => {
+                self.parts_of_length(length)?;
+                self.snapshot = self.parts.take().map(|parts| (index, parts));
+            }
+            Change::DropParts => self.parts = None,
+            Change::Store { removed, cause, added, value, mark } => {
+                for block in &added {
+                    self.note_shared(block.data, mark.applied.get());
+                }
+                self.replace(&removed, cause, added)?;
+                if cause == Cause::Erased {
+                    self.erased_at = Some(mark.applied.get().saturating_add((mark.entries > 0).into()));
+                }
+                match value {
+                    Some(Value::OnlyAdds(bytes)) => self.only_adds = Some(bytes),
+                    Some(Value::Configured(bytes)) => self.configured = Some(bytes),
+                    Some(Value::Schedules(bytes)) => self.schedules = Some(bytes),
+                    None => {}
+                }
+                self.only_adds.take_if(|_| !mark.only_added);
+                self.mark = Some(mark);
+                self.findings.retain(|found| !matches!(found, Damaged::Store(_)));
+            }
+            Change::MoveRecord { index, data } => {
+                let record = self.record_mut(index).ok_or("the record to move does not exist")?;
+                let old = std::mem::replace(record, Record { data, shared: false });
+                self.copies.insert(old.data.segment);
+            }
+            Change::MoveChunk { parts, at, data } => {
+                let chunks = match parts {
+                    true => self.parts.as_mut(),
+                    false => self.snapshot.as_mut().map(|(_, chunks)| chunks),
+                };
+                let chunk = chunks.and_then(|chunks| chunks.0.get_mut(at));
+                chunk.ok_or("the chunk to move does not exist")?.1 = data;
+            }
+            Change::MoveMessages { run, blocks } => self.replace(&[run], Cause::Replaced, blocks)?,
+            Change::Found(damaged) => self.findings.push(damaged),
+        }
+        Ok(())
+    }
+
+    fn drop_records(&mut self, places: std::ops::Range<usize>) {
+        let unshared = self.log.drain(places).filter(|record| !record.shared);
+        self.copies.extend(unshared.map(|record| record.data.segment));
+        if self.log.len() < self.log.capacity() / 4 {
+            self.log.shrink_to_fit();
+        }
+    }
+
+    /// Notes whether a block's data is the record that is applied, or the next one.
+    fn note_shared(&mut self, data: Extent, applied: u64) {
+        for index in [applied, applied.saturating_add(1)] {
+            if let Some(record) = self.record_mut(index) {
+                record.shared |= record.data == data;
+            }
+        }
+    }
+
+    fn replace(&mut self, removed: &[Run], cause: Cause, added: Vec<Block>) -> Result<(), String> {
+        if !added.iter().all(Block::is_valid) {
+            return Err("a block's sequences do not ascend".into());
+        }
+        for run in removed {
+            if cause != Cause::Deleted {
+                self.copies.extend(self.blocks.overlapping(*run).map(|block| block.data.segment));
+            }
+            self.blocks.remove(*run);
+        }
+        for block in added {
+            self.blocks.insert(block);
+        }
+        Ok(())
+    }
+
+    fn parts_of_length(&mut self, expected: u64) -> Result<&mut Chunks, String> {
+        let found = self.parts.as_ref().map_or(0, Chunks::length);
+        let parts = self.parts.as_mut().filter(|_| found == expected);
+        parts.ok_or_else(|| format!("snapshot parts: found {found} bytes, expected {expected}"))
+    }
+}

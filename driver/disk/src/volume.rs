@@ -1,0 +1,143 @@
+//! The file operations of the engine, behind traits so that tests can fail, tear and drop them.
+
+use std::fs;
+use std::io::{self, IoSlice};
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+use crate::data_dir::sync_dir;
+use crate::files::private_file;
+
+/// One directory of files. A new name, a rename and a removal are durable only after
+/// [`sync`](Self::sync).
+pub(crate) trait Volume: Send + Sync {
+    /// The directory's path, for messages.
+    fn path(&self) -> &Path;
+    /// The name and length of each file.
+    fn list(&self) -> io::Result<Vec<(String, u64)>>;
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Creates a file, or empties an existing one.
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
+    fn rename(&self, from: &str, to: &str) -> io::Result<()>;
+    fn remove(&self, name: &str) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+    /// The space on the file system, if it is known.
+    fn space(&self) -> Option<Space>;
+}
+
+/// An open file. Changes are durable only after [`sync`](Self::sync).
+pub(crate) trait File: Send {
+    /// Reads exactly `length` bytes.
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Writes the pieces one after another.
+    fn write(&self, offset: u64, pieces: &[&[u8]]) -> io::Result<()>;
+    fn truncate(&self, length: u64) -> io::Result<()>;
+    /// Makes an empty file occupy `length` bytes.
+    fn allocate(&self, length: u64) -> io::Result<()>;
+    fn sync(&self) -> io::Result<()>;
+}
+
+/// The size of a file system and its free space, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Space {
+    pub(crate) total: u64,
+    pub(crate) available: u64,
+}
+
+/// Overwrites a range of a file with zeros.
+pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
+    // Page by page: the kernel may cache a larger write as one unit, and then writes all of that
+    // unit again whenever a byte of it changes.
+    const PAGE: u64 = 4096;
+    let mut at = from;
+    while at < to {
+        let length = (PAGE - at % PAGE).min(to - at);
+        file.write(at, &[&[0; PAGE as usize][..length as usize]])?;
+        at += length;
+    }
+    Ok(())
+}
+
+/// A directory of the operating system.
+pub(crate) struct Directory(pub(crate) PathBuf);
+
+impl Volume for Directory {
+    fn path(&self) -> &Path {
+        &self.0
+    }
+
+    fn list(&self) -> io::Result<Vec<(String, u64)>> {
+        let describe = |entry: io::Result<fs::DirEntry>| {
+            let entry = entry?;
+            Ok((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()))
+        };
+        fs::read_dir(&self.0)?.map(describe).collect()
+    }
+
+    fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(fs::File::options().read(true).write(true).open(self.0.join(name))?))
+    }
+
+    fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(private_file().read(true).truncate(true).open(self.0.join(name))?))
+    }
+
+    fn rename(&self, from: &str, to: &str) -> io::Result<()> {
+        fs::rename(self.0.join(from), self.0.join(to))
+    }
+
+    fn remove(&self, name: &str) -> io::Result<()> {
+        fs::remove_file(self.0.join(name))
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        sync_dir(&self.0)
+    }
+
+    fn space(&self) -> Option<Space> {
+        let found = rustix::fs::statvfs(&self.0).ok().filter(|found| found.f_blocks > 0)?;
+        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
+        Some(Space { total: bytes(found.f_blocks), available: bytes(found.f_bavail) })
+    }
+}
+
+impl File for fs::File {
+    fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.read_exact_at(&mut bytes, offset)?;
+        Ok(bytes)
+    }
+
+    fn write(&self, mut offset: u64, pieces: &[&[u8]]) -> io::Result<()> {
+        /// `IOV_MAX` of Linux and macOS.
+        const MAX_PIECES: usize = 1024;
+        let pieces = pieces.iter().filter(|piece| !piece.is_empty());
+        let mut slices: Vec<_> = pieces.map(|piece| IoSlice::new(piece)).collect();
+        let mut left = &mut slices[..];
+        while !left.is_empty() {
+            let next = &left[..left.len().min(MAX_PIECES)];
+            let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(self, next, offset))?;
+            if written == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            offset += written as u64;
+            IoSlice::advance_slices(&mut left, written);
+        }
+        Ok(())
+    }
+
+    fn truncate(&self, length: u64) -> io::Result<()> {
+        self.set_len(length)
+    }
+
+    fn allocate(&self, length: u64) -> io::Result<()> {
+        match rustix::fs::fallocate(self, rustix::fs::FallocateFlags::empty(), 0, length) {
+            Err(rustix::io::Errno::OPNOTSUPP) => write_zeros(self, 0, length),
+            result => Ok(result?),
+        }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_data()
+    }
+}

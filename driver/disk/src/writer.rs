@@ -1,0 +1,231 @@
+//! Appends batches to the newest segment.
+//!
+//! Data gets its address when it is staged, and is written later. A write that fails for lack of
+//! space can be repeated. A failed fsync cannot: a second one could report success for data that
+//! the kernel has dropped.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use jetwake::event::Failure;
+
+use crate::failure::{WriteError, from_io};
+use crate::reader::Source;
+use crate::segment::{self, DATA, Extent, Header, Position, Seed};
+use crate::volume::{File, Volume, write_zeros};
+
+/// An fsync that extends a file also writes the file system's metadata, which takes longer than a
+/// small batch itself. The writer therefore extends the file with zeros ahead of such batches.
+const SMALL_BATCH: u64 = 16 << 10;
+/// The fraction of a segment that is filled with zeros at a time.
+const ZEROS_PER_SEGMENT: u64 = 64;
+
+/// A batch that is not written yet.
+#[derive(Default)]
+struct Batch {
+    at: Position,
+    /// Each piece of data, with its offset in the segment.
+    data: Vec<(u64, Bytes)>,
+    data_bytes: u64,
+    changes: Vec<u8>,
+    last: bool,
+}
+
+impl Batch {
+    const fn length(&self) -> u64 {
+        DATA + self.data_bytes + 2 * self.changes.len() as u64
+    }
+}
+
+pub(crate) struct Writer {
+    volume: Arc<dyn Volume>,
+    seed: Seed,
+    segment_bytes: u64,
+    /// The length of each segment on disk.
+    pub(crate) segments: BTreeMap<u32, u64>,
+    /// The segment of `written`.
+    file: Box<dyn File>,
+    written: Position,
+    /// The durable bytes of that segment. All earlier segments are durable.
+    synced: u64,
+    /// Complete batches.
+    queue: VecDeque<Batch>,
+    /// The batch that receives new data and changes.
+    open: Batch,
+    /// Whether a change was written since the last fsync.
+    unsynced_changes: bool,
+    /// Whether no batch on disk shows yet that the last changes are durable.
+    unconfirmed: bool,
+    /// The bytes of all batches written since the start.
+    total: u64,
+}
+
+impl Writer {
+    /// Continues at `end`, up to which the segments must be durable.
+    pub(crate) fn new(
+        volume: Arc<dyn Volume>,
+        (seed, segment_bytes): (Seed, u64),
+        mut segments: BTreeMap<u32, u64>,
+        (file, end): (Box<dyn File>, Position),
+        unconfirmed: bool,
+    ) -> Self {
+        segments.insert(end.segment, end.offset);
+        Self {
+            volume,
+            seed,
+            segment_bytes,
+            segments,
+            file,
+            written: end,
+            synced: end.offset,
+            queue: VecDeque::new(),
+            open: Batch { at: end, ..Batch::default() },
+            unsynced_changes: false,
+            unconfirmed,
+            total: 0,
+        }
+    }
+
+    /// The end of the last written batch.
+    pub(crate) const fn written(&self) -> Position {
+        self.written
+    }
+
+    /// The bytes written since the start.
+    pub(crate) const fn total(&self) -> u64 {
+        self.total
+    }
+
+    /// The bytes that are staged but not written.
+    pub(crate) fn staged(&self) -> u64 {
+        self.queue.iter().chain([&self.open]).map(|batch| batch.length() - DATA).sum()
+    }
+
+    /// Stages data of less than 4 GiB for the next change.
+    pub(crate) fn put(&mut self, bytes: Bytes) -> Extent {
+        let (segment, offset) = (self.open.at.segment, self.open.at.offset + DATA + self.open.data_bytes);
+        let extent = Extent { segment, offset, length: bytes.len() as u32, sum: self.seed.sum(&bytes) };
+        if !bytes.is_empty() {
+            self.open.data_bytes += bytes.len() as u64;
+            self.open.data.push((offset, bytes));
+        }
+        extent
+    }
+
+    /// Stages an encoded [`Change`](crate::state::Change). A change and its data are always in one batch.
+    pub(crate) fn push(&mut self, change: &[u8]) {
+        self.open.changes.extend_from_slice(change);
+        if self.open.at.offset + self.open.length() >= self.segment_bytes {
+            self.end_segment();
+        }
+    }
+
+    /// Makes the open batch the last of its segment.
+    pub(crate) fn end_segment(&mut self) {
+        self.open.last = true;
+        self.close_batch();
+    }
+
+    fn close_batch(&mut self) {
+        let Position { segment, offset } = self.open.at;
+        let at = match self.open.last {
+            true => Position { segment: segment + 1, offset: 0 },
+            false => Position { segment, offset: offset + self.open.length() },
+        };
+        self.queue.push_back(std::mem::replace(&mut self.open, Batch { at, ..Batch::default() }));
+    }
+
+    /// Says where a reader finds an extent, which may still be staged.
+    pub(crate) fn source(&self, extent: Extent) -> Source {
+        let find = |batch: &Batch| {
+            let found = batch.data.binary_search_by_key(&extent.offset, |(offset, _)| *offset);
+            found.ok().filter(|_| batch.at.segment == extent.segment).map(|at| batch.data[at].1.clone())
+        };
+        let staged = extent.length > 0 && extent.position() >= self.written;
+        let staged = staged.then(|| self.queue.iter().chain([&self.open]).find_map(find)).flatten();
+        Source { extent, staged }
+    }
+
+    /// Stages an empty batch if nothing on disk shows yet that the last fsync completed. Without it,
+    /// a start would take corruption of the batches before that fsync for a torn write.
+    pub(crate) fn confirm(&mut self) {
+        if self.unconfirmed && self.queue.is_empty() {
+            self.close_batch();
+        }
+    }
+
+    /// Writes all staged batches.
+    pub(crate) fn flush(&mut self) -> Result<(), WriteError> {
+        if !self.open.changes.is_empty() {
+            self.close_batch();
+        }
+        while let Some(batch) = self.queue.pop_front() {
+            if let Err(error) = self.write(&batch) {
+                self.queue.push_front(batch);
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, batch: &Batch) -> Result<(), WriteError> {
+        let Position { segment, offset } = batch.at;
+        // The next segment exists before a batch refers to it, so a start can tell if it is lost.
+        let next = batch.last.then(|| self.create(segment + 1)).transpose()?;
+        let header = Header {
+            last: batch.last,
+            data: batch.data_bytes,
+            changes: batch.changes.len() as u64,
+            sum: self.seed.sum(&batch.changes),
+            synced: self.synced,
+        };
+        let header = header.encode(batch.at, self.seed);
+        let mut pieces: Vec<&[u8]> = vec![&header, &header];
+        pieces.extend(batch.data.iter().map(|(_, bytes)| &bytes[..]));
+        pieces.extend([&batch.changes[..]; 2]);
+        let path = || self.volume.path().join(segment::name(segment));
+        self.file.write(offset, &pieces).map_err(|error| WriteError::of(&path(), &error))?;
+
+        let end = offset + batch.length();
+        let length = self.segments.entry(segment).or_default();
+        if end > *length {
+            *length = end;
+            if batch.length() < SMALL_BATCH && !batch.last {
+                *length += self.segment_bytes / ZEROS_PER_SEGMENT;
+                // Only an optimization. If the disk is full or failing, the next write says so.
+                let _ = write_zeros(&*self.file, end, *length);
+            }
+        }
+        self.written.offset = end;
+        self.total += batch.length();
+        self.unconfirmed = false;
+        self.unsynced_changes |= !batch.changes.is_empty();
+        if let Some(next) = next {
+            self.sync().map_err(WriteError::Fatal)?;
+            (self.file, self.synced) = (next, 0);
+            self.written = Position { segment: segment + 1, offset: 0 };
+            self.segments.insert(segment + 1, 0);
+        }
+        Ok(())
+    }
+
+    fn create(&self, segment: u32) -> Result<Box<dyn File>, WriteError> {
+        let (name, dir) = (segment::name(segment), self.volume.path());
+        let file = self.volume.create(&name);
+        let file = file.map_err(|error| WriteError::of(&dir.join(&name), &error))?;
+        self.volume.sync().map_err(|error| WriteError::Fatal(from_io(dir, &error)))?;
+        Ok(file)
+    }
+
+    /// Makes all written batches durable. After a failure, the writer must not be used again.
+    pub(crate) fn sync(&mut self) -> Result<(), Failure> {
+        if self.synced < self.written.offset {
+            let path = || self.volume.path().join(segment::name(self.written.segment));
+            self.file.sync().map_err(|error| from_io(&path(), &error))?;
+            self.synced = self.written.offset;
+            self.unconfirmed |= std::mem::take(&mut self.unsynced_changes);
+        }
+        Ok(())
+    }
+}
