@@ -256,6 +256,15 @@ pub enum Event {
     },
     /// An event from the NATS connection on which the node serves clients.
     Client(ClientEvent),
+    /// The disk is nearly full (`true`), or has room again (`false`). While it is full, the streams
+    /// that this node leads refuse publishes, and its replicas fetch no messages. Other writes go
+    /// on, so that a purge can free space.
+    DiskFull(bool),
+    /// The disk asks for a snapshot of a stream, so that its log is compacted although it has not
+    /// reached [`Limits::log_before_snapshot`](crate::limits::Limits::log_before_snapshot). The log
+    /// holds erased messages, or the space of removed ones. The node takes the snapshot as soon as
+    /// it can.
+    CompactLog(GroupId),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

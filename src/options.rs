@@ -30,6 +30,9 @@ pub struct Options {
     /// Reports this server to the other members of the meta group, so that the driver need not send
     /// [`Event::ServerTold`](crate::event::Event::ServerTold).
     pub server: Option<ServerOptions>,
+    /// Whether the node emits [`StoreChange::Erase`](crate::command::StoreChange::Erase) for a
+    /// message that is deleted without `no_erase`. Default: false.
+    pub erase_messages: bool,
 }
 
 impl Default for Options {
@@ -40,6 +43,7 @@ impl Default for Options {
             overdue_after: Duration::from_secs(30),
             clients: None,
             server: None,
+            erase_messages: false,
         }
     }
 }

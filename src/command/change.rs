@@ -106,6 +106,9 @@ pub enum StoreChange {
     /// Replace a range of lost or untrusted messages, atomically.
     #[doc(alias = "Repair")]
     Mend(Box<RepairRange>),
+    /// Remove a message, and overwrite its bytes once the log no longer holds them. Emitted only
+    /// with [`Options::erase_messages`](crate::options::Options::erase_messages).
+    Erase(Sequence),
 }
 
 /// Replacements for messages that [`Event::MessagesLost`](crate::event::Event::MessagesLost)

@@ -15,6 +15,8 @@ pub struct Pace {
     next: Time,
     pub(crate) wall: WallClock,
     pub(crate) options: Options,
+    /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
+    pub(crate) disk_full: bool,
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
 }

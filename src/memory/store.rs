@@ -143,6 +143,7 @@ impl Store {
                 self.remove(&[(repair.first, repair.last)]);
                 self.add(&repair.block, &repair.places);
             }
+            StoreChange::Erase(sequence) => self.remove(&[(*sequence, *sequence)]),
             StoreChange::Clear => self.messages.clear(),
             StoreChange::Mark => {}
             StoreChange::OnlyAdds(bytes) => self.only_adds = Some(bytes.clone()),

@@ -43,6 +43,8 @@ pub(super) struct Group {
     pub(super) snapshot_requests: Vec<RequestId>,
     /// The compactable log bytes at which the next snapshot is attempted.
     snapshot_at: u64,
+    /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
+    pub(super) compaction_requested: bool,
     /// Whether the last snapshot describes messages that were since repaired, so that followers
     /// must not receive it.
     pub(super) snapshot_stale: bool,
@@ -151,6 +153,7 @@ impl Group {
             leading: None,
             snapshot_requests: Vec::new(),
             snapshot_at,
+            compaction_requested: false,
             snapshot_stale: false,
             info,
             account: AccountNumber::default(),
@@ -502,6 +505,15 @@ impl Group {
     /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
     /// same amount. Log catchups in progress delay it until the log is twice the threshold.
     fn compact_log(&mut self, context: &mut Context<'_>) {
+        if self.compaction_requested
+            && let StateMachine::Stream(stream) = &mut self.machine
+            && stream.is_current()
+            && self.raft.may_snapshot(false).is_ok()
+        {
+            // If this attempt fails, the disk asks again when the log has changed.
+            self.compaction_requested = false;
+            stream.snapshot(context);
+        }
         // A snapshot larger than the log that it frees would take disk bandwidth from the log.
         let step = self.log_before_snapshot(context).max(self.raft.snapshot_bytes());
         let bytes = match self.raft.log_bytes() < step {

@@ -193,7 +193,11 @@ impl Stream {
             }
             Op::DeleteMessage => {
                 let delete = MessageDelete::decode(&record.slice_ref(data), context.limits)?;
-                self.apply_delete(context, changes, delete.sequence);
+                let erase = !delete.no_erase && context.pace.options.erase_messages;
+                if erase {
+                    self.flush(context, changes, record);
+                }
+                self.apply_delete(context, changes, delete.sequence, erase);
                 Ok(())
             }
             Op::Purge => {
@@ -430,9 +434,15 @@ impl Stream {
         context: &mut Context<'_>,
         changes: &mut Changes,
         sequence: Sequence,
+        erase: bool,
     ) {
         let removed = !self.contents.only_adds() && self.contents.index.remove(sequence);
-        if removed {
+        if removed && erase {
+            // The mark of this change must count the current entry as applied.
+            self.contents.applied.entries += 1;
+            self.contents.put(context.out, StoreChange::Erase(sequence), 0);
+            self.contents.applied.entries -= 1;
+        } else if removed {
             changes.removed.push(sequence);
         }
         let own = self.leadership.as_mut().and_then(|own| own.delete_applied());

@@ -20,6 +20,8 @@ pub(crate) enum NoSpace {
     Full { stored: u64, needed: u64, limit: u64 },
     #[error("waits until the node has counted its other streams towards the storage limit")]
     Counting,
+    #[error("the disk is full; remove messages or add space")]
+    DiskFull,
 }
 
 impl NoSpace {
@@ -28,6 +30,9 @@ impl NoSpace {
         let (stored, limit) = (context.stored.node, context.limits.stored_bytes.get());
         if stored.saturating_add(needed) > limit {
             return Err(Self::Full { stored, needed, limit });
+        }
+        if context.pace.disk_full && needed > 0 {
+            return Err(Self::DiskFull);
         }
         if !context.pace.uncounted.is_empty() && limit < Limits::default().stored_bytes.get() {
             return Err(Self::Counting);
@@ -39,7 +44,7 @@ impl NoSpace {
     pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
             Self::Full { .. } => context.timers.catchup_silence,
-            Self::Counting => context.timers.catchup_retry,
+            Self::Counting | Self::DiskFull => context.timers.catchup_retry,
         }
     }
 }

@@ -95,6 +95,12 @@ impl Blocks {
         self.0.values()
     }
 
+    /// Whether the blocks are valid, have the right keys, and do not overlap.
+    pub(crate) fn is_valid(&self) -> bool {
+        self.0.iter().all(|(first, block)| block.is_valid() && block.first() == *first)
+            && self.iter().is_sorted_by(|before, after| before.last() < after.first())
+    }
+
     /// The last live sequence, or zero.
     pub(crate) fn last(&self) -> u64 {
         self.0.last_key_value().map_or(0, |(_, block)| block.last())

@@ -120,6 +120,7 @@ pub(crate) struct Engine {
     state: State,
     /// The number of each group in `state`.
     numbers: BTreeMap<String, u64>,
+    next_number: u64,
     open: BTreeMap<GroupId, Open>,
     memory: MemoryDisk,
     writer: Writer,

@@ -7,12 +7,12 @@ use std::io;
 
 use crate::failure::{WriteError, from_io, unless_corrupt};
 use crate::segment::{Position, Seed};
-use crate::state::{State, encode};
+use crate::state::{Group, State, encode};
 use crate::volume::Volume;
 
 pub(crate) const NAME: &str = "index";
 pub(crate) const TEMPORARY: &str = "index.tmp";
-const MAGIC: &[u8; 8] = b"jwindex3";
+pub(crate) const MAGIC: &[u8; 8] = b"jwindex3";
 
 /// A decoded index.
 pub(crate) struct Index {
@@ -52,12 +52,18 @@ pub(crate) fn read(volume: &dyn Volume, length: u64) -> io::Result<Option<Index>
     for offset in [0, half] {
         let copy = unless_corrupt(file.read(offset, half as usize))?;
         match copy.as_deref().and_then(verify) {
-            Some(body) if found.is_none() => found = postcard::from_bytes(body).ok(),
+            Some(body) if found.is_none() => found = decode(body),
             Some(_) => {}
             None => degraded = true,
         }
     }
     Ok(found.map(|(position, state)| Index { position, state, degraded }))
+}
+
+fn decode(body: &[u8]) -> Option<(Position, State)> {
+    let (position, state): (Position, State) = postcard::from_bytes(body).ok()?;
+    let is_valid = |group: &Group| group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some();
+    state.groups.values().all(is_valid).then_some((position, state))
 }
 
 fn verify(copy: &[u8]) -> Option<&[u8]> {

@@ -35,8 +35,8 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
     }
     if let Some((first, last)) = state.preserved.first().zip(state.preserved.last()) {
         tracing::warn!(
-            target: LOG, "{}: {} segments from {} to {} could not be replayed, and are kept; once all groups are \
-             healthy, empty the data directory to free their space",
+            target: LOG, "{}: {} segments from {} to {} could not be replayed, and are kept but not used; \
+             delete them to free the space",
             dir.display(), state.preserved.len(), segment::name(*first), segment::name(*last),
         );
     }

@@ -23,6 +23,8 @@ pub(crate) trait Volume: Send + Sync {
     fn sync(&self) -> io::Result<()>;
     /// The space on the file system, if it is known.
     fn space(&self) -> Option<Space>;
+    /// A number that clients cannot guess.
+    fn random(&self) -> u64;
 }
 
 /// An open file. Changes are durable only after [`sync`](Self::sync).
@@ -98,6 +100,12 @@ impl Volume for Directory {
         let found = rustix::fs::statvfs(&self.0).ok().filter(|found| found.f_blocks > 0)?;
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
         Some(Space { total: bytes(found.f_blocks), available: bytes(found.f_bavail) })
+    }
+
+    fn random(&self) -> u64 {
+        // Fall back to the clock if the system has no source of randomness.
+        let nanos = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
+        getrandom::u64().unwrap_or_else(|_| nanos())
     }
 }
 

@@ -19,7 +19,8 @@ impl Engine {
         if let Some(number) = self.numbers.get(name) {
             return *number;
         }
-        let number = self.state.groups.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1));
+        let number = self.next_number;
+        self.next_number = number.wrapping_add(1);
         self.numbers.insert(name.into(), number);
         // Creating a group never fails.
         let _ = self.apply(number, Change::Create { name: name.into(), assigned });

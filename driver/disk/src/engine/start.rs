@@ -54,7 +54,7 @@ impl Engine {
                 (state, Some(end), degraded)
             }
             None => {
-                let mut state = State { seed: random_seed(), ..State::default() };
+                let mut state = State { seed: Seed(volume.random()), ..State::default() };
                 if length.is_some() {
                     volume.rename(index::NAME, DAMAGED_INDEX).map_err(|error| io(index::NAME, error))?;
                 }
@@ -71,7 +71,7 @@ impl Engine {
                 let mut next = segments.last_key_value().map_or(0, |(last, _)| *last).saturating_add(1);
                 if let Some(End::Broken(segment, found)) = end {
                     note_loss(&mut state, &found);
-                    state.preserved.extend(segments.range(segment..).map(|(segment, _)| segment));
+                    state.preserved.extend(segments.keys().filter(|later| **later > segment));
                     // A new file must not hide that a segment is missing, should this start crash.
                     next = next.max(segment.saturating_add(1));
                 }
@@ -89,6 +89,7 @@ impl Engine {
         let mut engine = Self {
             reader: Reader::new(volume.clone(), state.seed),
             numbers: state.groups.iter().map(|(number, group)| (group.name.clone(), *number)).collect(),
+            next_number: state.groups.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1)),
             volume,
             sizes,
             out,
@@ -135,10 +136,4 @@ fn begin(volume: &dyn Volume, state: &State, segment: u32, indexed: &mut Indexed
     let written = index::write(volume, indexed.position, state);
     indexed.length = written.map_err(|error| into_error(error.into_failure()))?;
     Ok((file, indexed.position))
-}
-
-fn random_seed() -> Seed {
-    // Fall back to the clock if the system has no source of randomness.
-    let nanos = || std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos() as u64;
-    Seed(getrandom::u64().unwrap_or_else(|_| nanos()))
 }

@@ -108,6 +108,7 @@ impl ServerConfig {
 
     fn options(&self) -> Options {
         let mut options = Options::default();
+        options.erase_messages = true;
         options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
         #[cfg(feature = "nats")]
         {

@@ -1,0 +1,61 @@
+//! The check behind the fuzz target of the engine's files.
+
+use std::sync::Arc;
+
+use jetwake::command::{Command, SnapshotFile};
+use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence};
+
+use crate::engine::{Engine, Outputs, Sizes};
+use crate::segment::{self, Header, Position, Seed};
+use crate::simulated::{Files, Simulated};
+use crate::state::State;
+use crate::{index, volume::Volume};
+
+/// Sizes at which a few kilobytes exercise every part of the engine.
+pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 2048, headroom: 8192 };
+
+/// Starts an engine on arbitrary files, reads all its groups, and lets it move their data. It must
+/// not panic.
+///
+/// The first byte of `input` says what the rest is: a segment, the changes of a batch, or the state
+/// in an index. The last two get valid checksums, which a fuzzer would not find.
+pub fn read_files(input: &[u8]) {
+    let Some((kind, bytes)) = input.split_first() else { return };
+    let (seed, start) = (Seed(0), Position { segment: 1, offset: 0 });
+    let volume = Simulated::new(Files::default());
+    let _ = index::write(&volume, start, &State::default());
+    let header = |offset, changes: &[u8], data, synced| {
+        let header = Header { last: false, data, changes: changes.len() as u64, sum: seed.sum(changes), synced };
+        header.encode(Position { offset, ..start }, seed).repeat(2)
+    };
+    let mut contents = bytes.to_vec();
+    if kind % 3 == 1 {
+        // The second batch says that the first is durable, so its data is not checked.
+        contents = [&header(0, bytes, bytes.len() as u64, 0), bytes, bytes, bytes].concat();
+        contents.extend(header(contents.len() as u64, &[], 0, contents.len() as u64));
+    } else if kind % 3 == 2 {
+        let mut copy = [&index::MAGIC[..], bytes].concat();
+        copy.extend(seed.sum(&copy).to_le_bytes());
+        volume.files().put(index::NAME, copy.repeat(2));
+    }
+    volume.files().put(&segment::name(1), contents);
+
+    let volume: Arc<dyn Volume> = Arc::new(volume);
+    let (jobs, queued) = std::sync::mpsc::channel();
+    let out = Outputs { jobs: Box::new(move |job| drop(jobs.send(job))), ..Outputs::discarded() };
+    let Ok(mut engine) = Engine::start(volume, TINY, &[], out) else { return };
+    let names = engine.state().groups.values().filter_map(|group| GroupName::new(&group.name).ok());
+    let (id, bytes, mut reader) = (LoadId::new(1), ByteCount::new(u64::MAX), engine.new_reader());
+    for (group, name) in (0..).map(GroupId).zip(names.collect::<Vec<_>>()) {
+        let (first, last) = engine.open_group(group, &name, false).log.unwrap_or((Index::ZERO, Index::ZERO));
+        engine.execute(Command::Load { id, group, first, last, bytes });
+        engine.execute(Command::LoadSnapshot { id, group, file: SnapshotFile::Current, offset: 1, bytes });
+        let (first, last) = (Sequence::ZERO, Sequence::MAX);
+        engine.execute(Command::Read { id, group, first, last, messages: usize::MAX, bytes });
+    }
+    for _ in 0..8 {
+        engine.tick();
+        engine.work();
+        queued.try_iter().for_each(|job| drop(reader.perform(job)));
+    }
+}
