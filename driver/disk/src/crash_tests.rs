@@ -414,6 +414,7 @@ fn writes_wait_for_room_while_reads_go_on() {
 }
 
 /// Mutates valid inputs of the fuzz target, which also keeps that target working.
+/// `UPDATE_CORPORA=1` writes those inputs to its corpus.
 #[test]
 fn files_with_valid_checksums_and_wrong_contents_cause_no_panic() {
     for seed in seeds() {
@@ -431,7 +432,14 @@ fn files_with_valid_checksums_and_wrong_contents_cause_no_panic() {
             let blocks = group.blocks.iter().cloned().collect();
             changes = encode(&(number, Change::MoveMessages { run: (1, 2), blocks }), changes);
         }
-        for input in [state, changes].iter().cycle().take(3000) {
+        let segment = [&[0], rig.volume.files().contents().next().unwrap().1].concat();
+        if std::env::var_os("UPDATE_CORPORA").is_some() {
+            let corpus = concat!(env!("CARGO_MANIFEST_DIR"), "/../../fuzz/corpus/segments");
+            for (name, input) in [("segment", &segment), ("changes", &changes), ("index", &state)] {
+                std::fs::write(format!("{corpus}/{name}"), input).unwrap();
+            }
+        }
+        for input in [state, changes, segment].iter().cycle().take(3000) {
             let mut input = input.clone();
             for _ in 0..=random.below(3) {
                 let at = random.below(input.len());

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use crate::LOG;
+use crate::{LOG, segment};
 use crate::data_dir::SEGMENTS;
 
 /// The permission bits of the group and of other users.
@@ -64,8 +64,9 @@ fn warn_of_mode(path: &Path, error: &io::Error) {
 /// The disk space of a data directory, in bytes.
 #[derive(Debug)]
 pub struct Usage {
-    /// The size of each part of the directory, by name. Logs, messages and snapshots share their
-    /// files, which count as `store`. `log` and `snapshots` are left from format 2, if anything.
+    /// The size of each part of the directory, by name. Logs, messages and snapshots share the
+    /// segments, so `log` is the segment that is being appended to, `store` is the rest of
+    /// `segments/`, and `snapshots` is zero.
     pub parts: [(&'static str, u64); 4],
     /// Free space on the file system.
     pub available: Option<u64>,
@@ -74,11 +75,16 @@ pub struct Usage {
 /// Walks a data directory and adds up the space that its files occupy. This blocks.
 pub fn usage(dir: &Path) -> Usage {
     let mut parts = [("log", 0), ("store", 0), ("snapshots", 0), ("other", 0)];
-    walk_parts(dir, |part, _, metadata| {
+    let mut newest = (0, 0);
+    walk_parts(dir, |part, path, metadata| {
+        if let Some(segment) = path.file_name().and_then(|name| segment::number(name.to_str()?)) && part == SEGMENTS {
+            newest = newest.max((segment, allocated(metadata)));
+        }
         let part = if part == SEGMENTS { "store" } else { part };
         let known = parts.iter().position(|(name, _)| *name == part);
         parts[known.unwrap_or(parts.len() - 1)].1 += allocated(metadata);
     });
+    (parts[0].1, parts[1].1) = (parts[0].1 + newest.1, parts[1].1 - newest.1);
     let space = rustix::fs::statvfs(dir).ok();
     Usage { parts, available: space.map(|space| space.f_bavail.saturating_mul(space.f_frsize)) }
 }

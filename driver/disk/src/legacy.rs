@@ -8,6 +8,8 @@ mod database;
 mod group_files;
 mod journal;
 mod messages;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::fs;

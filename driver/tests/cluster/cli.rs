@@ -200,14 +200,22 @@ fn the_log_has_the_storage_engines_warnings_with_control_characters_escaped() {
     let mut cluster = single_node();
     cluster.stop(0);
     let stray = "a\r\n\x1b[2J\x7f\u{9b}z";
-    fs::write(cluster.path("data-n1/store/keyspaces").join(stray), "").expect("a file");
+    // The library that reads format 2 warns of such a file.
+    let write_format_2 = || {
+        let dir = cluster.path("data-n1");
+        let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/format-2.tar.gz");
+        assert!(run(Command::new("tar").args(["-xzf", archive, "-C"]).arg(&dir)).status.success());
+        fs::write(dir.join("store/keyspaces").join(stray), "").expect("a file");
+    };
 
+    write_format_2();
     let log = run(&mut node_until_ready(&cluster)).stderr;
     let engine: Vec<_> = text(&log).lines().filter(|line| line.contains("log.target=")).collect();
     let [warning] = engine[..] else { panic!("expected one line of the engine: {}", text(&log)) };
     assert!(warning.contains(" WARN Found stray file "), "{warning}");
     assert!(warning.contains(r"a\r\n\x1b[2J\x7f\u{9b}z"), "{warning}");
 
+    write_format_2();
     let log = run(node_until_ready(&cluster).args(["--log-format", "json"])).stderr;
     assert!(!text(&log).replace('\n', "").contains(char::is_control), "{log:?}");
     let parse = |line| serde_json::from_str::<Value>(line).expect(line);

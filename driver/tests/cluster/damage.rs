@@ -16,48 +16,31 @@ struct Damage {
     says: &'static str,
 }
 
-const DAMAGES: [Damage; 8] = [
+const DAMAGES: [Damage; 6] = [
     Damage {
-        what: "a bit of the log's journal",
-        does: |dir| flip_in_the_middle(&newest(&dir.join("log"), "jnl")),
-        says: "log.damaged-1",
+        what: "a bit of a message that the log no longer holds",
+        does: |dir| flip_in(dir, &line(7)),
+        says: "block at sequence",
     },
     Damage {
-        what: "a bit of a message",
-        does: |dir| flip_in_the_middle(&largest(&dir.join("store"), "blobs")),
+        what: "a bit of a recent record",
+        does: |dir| flip_in(dir, &line(3630)),
         says: "wrong checksum",
     },
     Damage {
-        what: "a bit of the store's journal",
-        does: |dir| flip_in_the_middle(&newest(&dir.join("store"), "jnl")),
-        says: "the database was moved to",
+        what: "the newest segment",
+        does: |dir| fs::remove_file(segments(dir).pop().expect("a segment")).expect("the file"),
+        says: "the segment is missing",
     },
     Damage {
-        what: "a bit of a table of the store",
-        does: |dir| flip_in_the_middle(&largest(&dir.join("store"), "tables")),
-        says: "the database was moved to",
+        what: "both copies of the index",
+        does: |dir| fs::write(dir.join("segments/index"), [0; 4096]).expect("the file"),
+        says: "the index is missing or corrupt",
     },
     Damage {
-        what: "a bit of the snapshot",
-        does: |dir| flip_in_the_middle(&newest(&dir.join("snapshots"), "jws")),
-        says: "snapshot",
-    },
-    Damage {
-        what: "both slots with the vote",
-        does: |dir| {
-            let file = newest(&dir.join("votes"), "");
-            let mut bytes = fs::read(&file).expect("the file");
-            for at in [20, 4096 + 20] {
-                bytes[at] ^= 1;
-            }
-            fs::write(&file, bytes).expect("the file");
-        },
-        says: "neither slot is valid",
-    },
-    Damage {
-        what: "the folder of the log",
-        does: |dir| fs::remove_dir_all(dir.join("log")).expect("the folder"),
-        says: "the log is missing, but other files of the group exist",
+        what: "the directory of the segments",
+        does: |dir| fs::remove_dir_all(dir.join("segments")).expect("the folder"),
+        says: "empty, but",
     },
     Damage {
         what: "the whole disk",
@@ -66,38 +49,27 @@ const DAMAGES: [Damage; 8] = [
     },
 ];
 
-fn files(folder: &Path, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).expect("the folder") {
-        let path = entry.expect("an entry").path();
-        if path.is_dir() { files(&path, found) } else { found.push(path) }
-    }
+/// The segment files, oldest first.
+fn segments(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir.join("segments")).expect("the folder");
+    let mut found: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    found.retain(|file| file.extension().is_some_and(|extension| extension == "seg"));
     found.sort();
+    found
 }
 
-/// The last file, by name, with this extension.
-fn newest(folder: &Path, extension: &str) -> PathBuf {
-    let mut found = Vec::new();
-    files(folder, &mut found);
-    let has = |file: &PathBuf| file.extension().unwrap_or_default() == extension;
-    found.into_iter().rfind(has).expect(extension)
-}
-
-/// The largest file in a folder of this name.
-fn largest(folder: &Path, name: &str) -> PathBuf {
-    let mut found = Vec::new();
-    files(folder, &mut found);
-    found.retain(|file| file.components().any(|part| part.as_os_str() == name));
-    let length = |file: &PathBuf| fs::metadata(file).map_or(0, |data| data.len());
-    let all = format!("{name}: {found:?}");
-    found.into_iter().max_by_key(length).expect(&all)
-}
-
-/// Flips a bit in the middle of what a file holds; journals end with zeros.
-fn flip_in_the_middle(file: &Path) {
-    let mut bytes = fs::read(file).expect("the file");
-    let used = bytes.iter().rposition(|byte| *byte != 0).expect("something in it");
-    bytes[used / 2] ^= 0x10;
-    fs::write(file, bytes).expect("the file");
+/// Flips a bit in every copy of a message.
+fn flip_in(dir: &Path, message: &str) {
+    let start = &message.as_bytes()[..16];
+    for file in segments(dir) {
+        let mut bytes = fs::read(&file).expect("the file");
+        for at in 0..bytes.len() {
+            if bytes[at] == start[0] && bytes[at..].starts_with(start) {
+                bytes[at] ^= 0x10;
+            }
+        }
+        fs::write(file, bytes).expect("the file");
+    }
 }
 
 /// What a line of the stream says, long enough that its messages fill files of their own.

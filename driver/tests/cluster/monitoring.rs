@@ -222,10 +222,10 @@ fn data_is_private_even_if_an_earlier_version_left_it_open() {
     for path in tree(&data) {
         set_mode(&path, if path.is_dir() { 0o755 } else { 0o664 });
     }
-    // The store may be on another volume, but no other link is followed.
+    // The segments may be on another volume, but no other link is followed.
     let (volume, outside) = (cluster.path("volume"), cluster.path("n2.toml"));
-    fs::rename(data.join("store"), &volume).unwrap();
-    std::os::unix::fs::symlink(volume, data.join("store")).unwrap();
+    fs::rename(data.join("segments"), &volume).unwrap();
+    std::os::unix::fs::symlink(volume, data.join("segments")).unwrap();
     run_and_check(&mut cluster);
     set_mode(&outside, 0o644);
     std::os::unix::fs::symlink(&outside, data.join("link")).unwrap();

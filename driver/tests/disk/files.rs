@@ -11,25 +11,9 @@ pub(crate) fn copy(from: &Path, to: &Path) {
         if entry.file_type().unwrap().is_dir() {
             copy(&entry.path(), &to);
         } else {
-            let mut bytes = fs::read(entry.path()).unwrap();
-            if to.extension().is_some_and(|extension| extension == "jnl") {
-                bytes.truncate(used(&bytes) + 100);
-            }
-            fs::write(&to, bytes).unwrap();
+            fs::copy(entry.path(), &to).unwrap();
         }
     }
-}
-
-/// Bytes before the zeros that a journal ends with.
-pub(crate) fn used(bytes: &[u8]) -> usize {
-    let mut used = bytes;
-    // A test build compares pages much faster than it looks at bytes.
-    while let Some((rest, page)) = used.split_last_chunk::<4096>()
-        && page == &[0; 4096]
-    {
-        used = rest;
-    }
-    used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }
 
 pub(crate) fn files(folder: &Path, found: &mut Vec<PathBuf>) {
@@ -46,10 +30,10 @@ pub(crate) fn flip(file: &Path, at: usize) {
     fs::write(file, bytes).unwrap();
 }
 
-pub(crate) fn only_journal(folder: &Path) -> PathBuf {
+/// The segment files of a data directory, oldest first.
+pub(crate) fn segments(folder: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     files(folder, &mut found);
-    found.retain(|file| file.extension().is_some_and(|extension| extension == "jnl"));
-    assert_eq!(found.len(), 1);
-    found.remove(0)
+    found.retain(|file| file.extension().is_some_and(|extension| extension == "seg"));
+    found
 }

@@ -53,7 +53,6 @@ fn populate(rig: &mut Rig, group: GroupId) -> Opened {
 fn listing(dir: &Path) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     files(dir, &mut found);
-    found.retain(|file| !file.iter().any(|part| part == "keyspaces"));
     found
 }
 
@@ -103,28 +102,6 @@ fn an_erased_group_is_gone_once_a_later_write_is_durable() {
         }
         assert_eq!(Rig::open(&live).opened[0], kept);
     }
-}
-
-#[test]
-fn a_start_completes_an_interrupted_erasure() {
-    let dir = tempfile::tempdir().unwrap();
-    let name = name("S-R3F-plain");
-    let mut rig = Rig::open(dir.path());
-    open(&rig, C, &name, StorageType::File);
-    populate(&mut rig, C);
-    rig.ask(Command::CloseGroup(C));
-    // A file in the place of the directory stops the erasure halfway.
-    let (snapshots, aside) = (dir.path().join("snapshots"), dir.path().join("aside"));
-    fs::rename(&snapshots, &aside).unwrap();
-    fs::write(&snapshots, "").unwrap();
-    rig.ask(Command::EraseGroup(name.clone()));
-    assert_ne!(open(&rig, D, &name, StorageType::File).damage, []);
-    rig.disk.close();
-    fs::remove_file(&snapshots).unwrap();
-    fs::rename(&aside, &snapshots).unwrap();
-    let rig = Rig::open(dir.path());
-    assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0);
-    assert_eq!(open(&rig, C, &name, StorageType::File), blank());
 }
 
 #[test]

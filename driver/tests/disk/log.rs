@@ -184,13 +184,9 @@ fn one_snapshot_stays() {
     rig.write(A, snapshot(2, b"two"));
     rig.write(B, snapshot(3, b"three"));
     rig.disk.close();
-    let of_a = folder.path().join("snapshots").join("S-R3F-aaaaaaaa");
-    assert_eq!(std::fs::read_dir(&of_a).unwrap().count(), 1);
-    std::fs::write(of_a.join("snapshot.7.9.tmp"), b"half of a snapsh").unwrap();
     let rig = Rig::open(folder.path());
     assert_eq!(rig.opened[0].snapshot, whole(b"two"));
     assert_eq!(rig.opened[1].snapshot, whole(b"three"));
-    assert_eq!(std::fs::read_dir(&of_a).unwrap().count(), 1);
 }
 
 #[test]

@@ -69,13 +69,10 @@ fn parts_become_the_snapshot_when_they_are_placed_and_not_before() {
     rig.write(A, part(0, "begun and never placed"));
     rig.disk.close();
 
-    let rig = Rig::open(folder.path());
+    let mut rig = Rig::open(folder.path());
     assert_eq!(found(&rig.opened[0]), whole(b"abcdef"));
-    let snapshots = folder.path().join("snapshots");
-    let names = |entry: std::io::Result<std::fs::DirEntry>| entry.unwrap().file_name();
-    let group = snapshots.join("S-R3F-aaaaaaaa");
-    let names: Vec<_> = std::fs::read_dir(group).unwrap().map(names).collect();
-    assert_eq!(names, ["snapshot.2.7.jws"], "nothing else is left");
+    let unplaced = load(&mut rig, A, SnapshotFile::Parts, 0, 9);
+    assert!(matches!(unplaced, Event::LoadFailed { .. }), "{unplaced:?}");
 }
 
 #[test]
@@ -106,8 +103,6 @@ fn parts_that_are_dropped_leave_nothing() {
     rig.write(A, part(0, vec![1; MIB]));
     rig.write(A, LogChange::DropSnapshotParts);
     rig.write(A, LogChange::DropSnapshotParts);
-    let group = folder.path().join("snapshots").join("S-R3F-aaaaaaaa");
-    assert_eq!(std::fs::read_dir(group).unwrap().count(), 0);
     let Event::LoadFailed { failure, .. } = load(&mut rig, A, SnapshotFile::Parts, 0, 1) else {
         panic!("there is nothing to load")
     };
@@ -126,6 +121,6 @@ fn parts_that_do_not_join_are_a_failed_write() {
         let Event::WriteFailed { failure: Failure::Io(damage), .. } = rig.event() else {
             panic!("it does not join")
         };
-        assert!(damage.what.contains("parts.tmp: found 2 bytes"), "{damage}");
+        assert!(damage.what.contains("snapshot parts: found 2 bytes"), "{damage}");
     }
 }
