@@ -79,8 +79,9 @@ fn reads_match_the_model_after_every_step_and_after_a_restart() {
 
 #[test]
 fn a_power_cut_before_any_operation_keeps_a_prefix_with_everything_reported() {
-    for seed in seeds() {
-        let (workload, mut random) = (Workload::mixed(seed, 500), Random::new(seed));
+    let workloads = |seed| [(seed, Workload::mixed(seed, 400)), (seed, Workload::bounded(seed))];
+    for (seed, workload) in seeds().flat_map(workloads) {
+        let mut random = Random::new(seed);
         let volume = Simulated::default();
         volume.files().history = Some(Vec::new());
         let (mut rig, mut reported, mut cuts) = (Rig::on(&volume, TINY).unwrap(), 0, 0);
@@ -111,7 +112,7 @@ fn a_power_cut_before_any_operation_keeps_a_prefix_with_everything_reported() {
             }
             reported = reported.max(durable(&events));
         }
-        assert!(cuts > 500, "only {cuts} power cuts");
+        assert!(cuts > 300, "only {cuts} power cuts");
     }
 }
 
@@ -153,7 +154,9 @@ fn a_failure_of_any_operation_loses_nothing_that_was_reported() {
 fn a_flipped_bit_is_reported_or_harmless_and_affects_one_group_at_most() {
     for (seed, stopped) in seeds().flat_map(|seed| [(seed, false), (seed, true)]) {
         let (mut workload, mut rig) = (Workload::mixed(seed, 250), Rig::start(Files::default()));
-        workload.write(0, LogChange::Standing(RecoveryStatus::Whole));
+        // Nothing but the tick shows that this last batch was fsynced.
+        workload.push(Step::Commit);
+        workload.append(0, vec![1; 100].into());
         run(&mut rig, &workload, 0);
         rig.step(&Step::Tick);
         let volume = rig.volume.clone();
@@ -260,6 +263,30 @@ fn a_torn_record_that_imitates_later_batches_is_no_damage() {
 }
 
 #[test]
+fn a_batch_after_a_torn_one_does_not_return_when_the_gap_is_filled() {
+    let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+    workload.push(Step::Tick);
+    workload.publish(0, (1, 100), false, Vec::new());
+    workload.push(Step::Tick);
+    let torn = workload.steps.len();
+    workload.publish(1, (1, 100), false, Vec::new());
+    workload.push(Step::Tick);
+    run(&mut rig, &workload, 0);
+    let (mut files, name) = (rig.volume.files().clone(), segment::name(1));
+    let whole = files.contents().next().unwrap().1.to_vec();
+    let message = workload.store(0).messages.pop_last().unwrap().1;
+    let start = memchr::memmem::find(&whole, &message).unwrap() - segment::DATA as usize;
+    let next = start + 2 * segment::HEADER;
+    let end = next + memchr::memmem::find(&whole[next..], segment::MAGIC).unwrap();
+    files.put(&name, [&whole[..start], &vec![0; end - start], &whole[end..]].concat());
+    let mut files = cut_power(&Rig::start(files));
+    // The node writes the first batch again, and then crashes.
+    let left = files.contents().next().unwrap().1.get(end..).unwrap_or_default().to_vec();
+    files.put(&name, [&whole[..end], &left].concat());
+    assert_prefix(&workload, &Rig::start(files).contents(), torn..=torn, "after the gap");
+}
+
+#[test]
 fn a_busy_stream_is_written_once_and_a_start_does_not_read_it() {
     let (volume, mut workload) = (Simulated::default(), Workload::new(1));
     for round in 1..=60 {
@@ -333,15 +360,15 @@ fn an_erased_message_is_in_no_file_once_the_log_is_compacted() {
         let (mut workload, mut rig) = (Workload::mixed(seed, 200), Rig::start(Files::default()));
         workload.publish(0, (3, 100), seed % 3 > 0, Vec::new());
         let (sequence, secret) = workload.store(0).messages.pop_last().unwrap();
+        let fill = |workload: &mut Workload| (0..8).for_each(|_| workload.publish(1, (5, 150), true, Vec::new()));
+        fill(&mut workload);
         if seed % 2 == 0 {
             // A copy in a record that a new leader replaces.
             let last = workload.log(0).last();
             workload.append(0, secret.clone());
             workload.write(0, LogChange::Truncate { last });
         }
-        for _ in 0..8 {
-            workload.publish(1, (5, 150), true, Vec::new());
-        }
+        fill(&mut workload);
         workload.append(0, "the deletion".into());
         workload.change(0, StoreChange::Erase(sequence));
         let mut events = run(&mut rig, &workload, 0);

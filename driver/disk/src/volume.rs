@@ -71,7 +71,12 @@ impl Volume for Directory {
     fn list(&self) -> io::Result<Vec<(String, u64)>> {
         let describe = |entry: io::Result<fs::DirEntry>| {
             let entry = entry?;
-            Ok((entry.file_name().to_string_lossy().into_owned(), entry.metadata()?.len()))
+            let name = entry.file_name().to_string_lossy().into_owned();
+            // Follows a link, whose own length would make a segment look truncated.
+            match fs::metadata(entry.path()) {
+                Ok(metadata) => Ok((name, metadata.len())),
+                Err(error) => Err(io::Error::new(error.kind(), format!("{name}: {error}"))),
+            }
         };
         fs::read_dir(&self.0)?.map(describe).collect()
     }

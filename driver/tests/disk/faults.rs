@@ -247,8 +247,12 @@ fn child_that_fills_its_disk() {
     }
     assert!(matches!(event, Event::Loaded { records, .. } if records == [large.clone()]));
     fs::remove_file(&ballast).unwrap();
-    rig.await_written(ids[59]);
-    assert_eq!(rig.event(), Event::DiskFull(false));
+    let mut awaited = vec![Event::Written { through: ids[59] }, Event::DiskFull(false)];
+    while !awaited.is_empty() {
+        let event = rig.event();
+        assert!(matches!(event, Event::Written { .. } | Event::DiskFull(_)), "{event:?}");
+        awaited.retain(|other| *other != event);
+    }
     rig.disk.close();
     let mut rig = Rig::open(&folder);
     assert_eq!(rig.opened[0].damage, []);

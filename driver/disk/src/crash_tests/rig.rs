@@ -175,6 +175,21 @@ impl Workload {
         this
     }
 
+    /// A stream that keeps only its last messages, and is never synced. Its segments are deleted as
+    /// soon as possible. In the second half, the index is too large to be written for each.
+    pub(super) fn bounded(seed: u64) -> Self {
+        let mut this = Self::new(seed);
+        for round in 0..40 {
+            if round == 20 {
+                this.change(1, StoreChange::Configure(vec![1; 5000].into()));
+            }
+            let older = Sequence::new(this.mark(0).last.get().saturating_sub(12));
+            this.publish(0, (3, 400), false, vec![(Sequence::ZERO, older)]);
+            this.push(Step::Tick);
+        }
+        this
+    }
+
     pub(super) fn result(&self) -> &[Contents] {
         self.states.last().unwrap()
     }
