@@ -8,3 +8,4 @@ mod parts;
 mod rig;
 mod starts;
 mod store;
+mod streams;

@@ -1,0 +1,134 @@
+//! A node with one stream on a real disk: erasing messages, freeing space, and a full disk.
+
+use std::fs;
+use std::path::Path;
+use std::sync::mpsc::{Receiver, channel};
+use std::time::Duration;
+
+use bytes::Bytes;
+use jetwake::command::{Answer, Command};
+use jetwake::config::{Config, GroupConfig, GroupKind};
+use jetwake::event::{Event, Request};
+use jetwake::ids::{RequestId, Sequence};
+use jetwake::limits::{Limits, Timers};
+use jetwake::node::Node;
+use jetwake::options::Options;
+use jetwake::time::Time;
+use jetwake::wire::StreamConfig;
+use jetwake_driver::disk::{Disk, usage};
+
+use crate::files::segments;
+use crate::rig::{A, names};
+
+struct Member {
+    node: Node,
+    now: Time,
+    disk: Disk,
+    events: Receiver<Event>,
+    requests: u64,
+    answer: Option<String>,
+}
+
+impl Member {
+    /// Starts the only member of the stream, and waits until it has stored a message.
+    fn start(dir: &Path) -> Self {
+        let (report, events) = channel();
+        let name = names().remove(0);
+        let (disk, mut opened) = Disk::open(dir, std::slice::from_ref(&name), move |event| drop(report.send(event))).unwrap();
+        let kind = GroupKind::Stream(StreamConfig::new("S", ["s".to_owned()]));
+        let groups = vec![GroupConfig { name, members: vec!["n1".into()], kind }];
+        let (limits, timers) = (Limits::default(), Timers::default());
+        let node = Node::new(Config { name: "n1".into(), domain: String::new(), seed: 1, limits, timers, groups }).unwrap();
+        let mut member = Self { node, now: Time::ZERO, disk, events, requests: 0, answer: None };
+        let mut options = Options::default();
+        options.erase_messages = true;
+        member.handle(Event::Options(Box::new(options)));
+        member.handle(Event::Opened { group: A, disk: opened.remove(0) });
+        member.run_until(|member| !member.publish("first").contains("error"));
+        member
+    }
+
+    fn handle(&mut self, event: Event) {
+        self.node.handle(self.now, event);
+        while let Some(command) = self.node.poll() {
+            if let Some(Command::Answer { answer: Answer::Json(json), .. }) = self.disk.perform(command) {
+                self.answer = Some(String::from_utf8_lossy(&json).into_owned());
+            }
+        }
+    }
+
+    fn run_until(&mut self, mut done: impl FnMut(&mut Self) -> bool) {
+        for _ in 0..3000 {
+            if done(self) {
+                return;
+            }
+            let event = self.events.recv_timeout(Duration::from_millis(20)).unwrap_or_else(|_| {
+                self.now = self.now + jetwake::time::Duration::from_millis(200);
+                Event::DeadlineReached
+            });
+            self.handle(event);
+        }
+        panic!("the condition never holds");
+    }
+
+    fn ask(&mut self, request: Request) -> String {
+        self.requests += 1;
+        self.handle(Event::Request { id: RequestId::new(self.requests), group: A, request });
+        self.run_until(|member| member.answer.is_some());
+        self.answer.take().unwrap()
+    }
+
+    fn publish(&mut self, payload: impl Into<Bytes>) -> String {
+        self.ask(Request::Publish { subject: "s".into(), header: Bytes::new(), payload: payload.into() })
+    }
+
+    fn purge(&mut self) -> String {
+        self.ask(Request::Purge { filter: Bytes::new(), before: Sequence::ZERO, keep: 0 })
+    }
+}
+
+#[test]
+fn a_delete_without_no_erase_removes_the_message_from_every_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let on_disk = |text: &str| {
+        let mut files = segments(dir.path()).into_iter().filter_map(|file| fs::read(file).ok());
+        files.any(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
+    };
+    let mut member = Member::start(dir.path());
+    member.publish("the secret");
+    member.publish("the survivor");
+    assert!(on_disk("the secret"));
+    let answer = member.ask(Request::Delete { sequence: Sequence::new(2), no_erase: false });
+    assert!(answer.contains("\"success\":true"), "{answer}");
+    member.run_until(|_| !on_disk("the secret"));
+    drop(member);
+    assert!(on_disk("the survivor") && !on_disk("the secret"));
+    let info = Member::start(dir.path()).ask(Request::Info);
+    assert!(info.contains("\"messages\":3"), "{info}");
+}
+
+#[test]
+fn a_purge_frees_the_space_of_the_log_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let used = || usage(dir.path()).parts.iter().map(|(_, bytes)| bytes).sum::<u64>();
+    let (mut member, mut random) = (Member::start(dir.path()), jetwake::random::Random::new(1));
+    let payload: Bytes = (0..1 << 16).flat_map(|_| random.bits().to_le_bytes()).collect();
+    let empty = used();
+    for _ in 0..20 {
+        member.publish(payload.clone());
+    }
+    assert!((10 << 20..11 << 20).contains(&(used() - empty + (1 << 19))), "{} bytes", used() - empty);
+    assert!(member.purge().contains("\"purged\":21"));
+    member.run_until(|_| used() < empty + (1 << 20));
+}
+
+#[test]
+fn a_full_disk_stops_publishes_but_not_purges() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = Member::start(dir.path());
+    member.handle(Event::DiskFull(true));
+    assert!(member.publish("refused").contains("\"err_code\":10023"));
+    assert!(member.purge().contains("\"purged\":1"));
+    member.handle(Event::DiskFull(false));
+    assert!(member.publish("stored").contains("\"seq\":2"));
+}
