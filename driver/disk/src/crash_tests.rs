@@ -342,6 +342,23 @@ fn space_returns_although_a_quiet_stream_has_messages_in_every_segment() {
 }
 
 #[test]
+fn half_of_the_space_returns_when_one_of_two_equal_streams_is_deleted() {
+    let mut workload = Workload::new(1);
+    for round in 0..60 {
+        workload.publish(round % 2, (8, 1000), false, Vec::new());
+    }
+    let mut rig = Rig::on(&Simulated::default(), Sizes { segment: 64 << 10, block: 16 << 10, ..TINY }).unwrap();
+    run(&mut rig, &workload, 0);
+    let (before, used) = (workload.steps.len(), rig.volume.files().used());
+    workload.erase(0);
+    run(&mut rig, &workload, before);
+    rig.settle();
+    let left = rig.volume.files().used();
+    assert!(left < used * 6 / 10, "{left} of {used} bytes are left");
+    assert!(rig.contents() == workload.result());
+}
+
+#[test]
 fn small_blocks_are_merged() {
     let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
     for _ in 0..200 {

@@ -198,9 +198,9 @@ impl Engine {
             {
                 continue;
             }
-            let is_sparse = bytes * 2 < length && (segment < newest || length > sizes.segment / 8);
+            let is_sparse = bytes < length / 4 * 3 && (segment < newest || length > sizes.segment / 8);
             if is_sparse || self.state.to_shred.contains(&segment) {
-                sparse.push((bytes, segment));
+                sparse.push((bytes, segment, length));
                 garbage += length.saturating_sub(bytes);
             } else if segment < newest
                 && neighbours >= NEIGHBOURS_PER_BLOCK * sizes.segment / sizes.block
@@ -212,14 +212,15 @@ impl Engine {
             }
         }
         // A segment that is still losing data, as the oldest one of a bounded stream does, may
-        // become unused without any copying. That is worth a wait, unless much space is wasted.
+        // become unused without any copying. That is worth a wait, unless much space is wasted
+        // and the copy frees more than it writes.
         let urgent = self.room.full || garbage > (live / 2).max(4 * sizes.segment);
         let before = std::mem::take(&mut self.reclaim.sparse);
         let mut room = self.volume.space().map_or(u64::MAX, |space| space.available / 2);
         self.reclaim.emptying.clear();
         sparse.sort_unstable();
-        for (bytes, segment) in sparse {
-            let ready = urgent || before.get(&segment) == Some(&bytes) || self.state.to_shred.contains(&segment);
+        for (bytes, segment, length) in sparse {
+            let ready = urgent && bytes < length / 2 || before.get(&segment) == Some(&bytes) || self.state.to_shred.contains(&segment);
             if ready && bytes <= room && self.reclaim.emptying.len() < MAX_SELECTED {
                 room -= bytes;
                 self.reclaim.emptying.insert(segment);
