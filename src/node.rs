@@ -289,7 +289,9 @@ impl Node {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
             Event::DiskFull(full) => self.pace.disk_full = full,
-            Event::CompactLog(group) => self.with(group, |group, _| group.compaction_requested = true),
+            Event::CompactLog(group) => {
+                self.with(group, |group, _| group.compaction_requested = true)
+            }
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),

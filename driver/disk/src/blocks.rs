@@ -79,7 +79,8 @@ impl Block {
         let high = self.live.partition_point(|run| run.0 <= to);
         if low < high {
             let (first, last) = (self.live[low].0, self.live[high - 1].1);
-            let left = [(first < from).then(|| (first, from - 1)), (last > to).then(|| (to + 1, last))];
+            let left =
+                [(first < from).then(|| (first, from - 1)), (last > to).then(|| (to + 1, last))];
             self.live.splice(low..high, left.into_iter().flatten());
         }
     }

@@ -2,6 +2,7 @@
 //!
 //! `JETWAKE_DISK_TEST_SEEDS` sets the number of random workloads per test.
 
+mod conformance;
 mod rig;
 
 use std::ops::RangeInclusive;
@@ -35,7 +36,12 @@ fn durable(events: &[Event]) -> usize {
 
 /// Checks that the contents are the model's after one of these numbers of steps, and returns it.
 #[track_caller]
-fn assert_prefix(workload: &Workload, found: &[Contents], steps: RangeInclusive<usize>, case: &str) -> usize {
+fn assert_prefix(
+    workload: &Workload,
+    found: &[Contents],
+    steps: RangeInclusive<usize>,
+    case: &str,
+) -> usize {
     let faults: Vec<_> = found.iter().flat_map(|group| &group.faults).collect();
     assert!(faults.is_empty(), "{case}: {faults:?}");
     let matching = steps.clone().find(|steps| workload.states[*steps][..] == *found);
@@ -67,7 +73,11 @@ fn reads_match_the_model_after_every_step_and_after_a_restart() {
             let group = at % GROUPS;
             if let Some(id) = open.get(&rig::name(group)) {
                 let expected = &workload.states[at + 1][group];
-                let empty = Contents { records: Vec::new(), messages: Default::default(), ..expected.clone() };
+                let empty = Contents {
+                    records: Vec::new(),
+                    messages: Default::default(),
+                    ..expected.clone()
+                };
                 assert!(rig.read(*id, empty) == *expected, "seed {seed}, step {at}");
             }
         }
@@ -124,7 +134,9 @@ fn a_failure_of_any_operation_loses_nothing_that_was_reported() {
         let mut clean = Rig::start(Files::default());
         run(&mut clean, &workload, 0);
         let operations = clean.volume.files().operations;
-        for (operation, error) in (0..operations).flat_map(|at| [(at, Errno::IO), (at, Errno::NOSPC)]) {
+        for (operation, error) in
+            (0..operations).flat_map(|at| [(at, Errno::IO), (at, Errno::NOSPC)])
+        {
             let case = format!("seed {seed}, {error} at operation {operation}");
             let volume = Simulated::default();
             volume.files().fault = Some((operation, error));
@@ -132,7 +144,9 @@ fn a_failure_of_any_operation_loses_nothing_that_was_reported() {
             if let Ok(mut rig) = Rig::on(&volume, TINY) {
                 events = run(&mut rig, &workload, 0);
                 events.extend(rig.step(&Step::Commit));
-                let failed = |event: &Event| matches!(event, Event::WriteFailed { .. } | Event::StoreFailed { .. });
+                let failed = |event: &Event| {
+                    matches!(event, Event::WriteFailed { .. } | Event::StoreFailed { .. })
+                };
                 if let Some(failure) = events.iter().position(failed) {
                     assert_eq!(durable(&events[failure..]), 0, "{case}: a report after a failure");
                 }
@@ -175,14 +189,24 @@ fn a_flipped_bit_is_reported_or_harmless_and_affects_one_group_at_most() {
                     rig.settle();
                 }
                 let found = rig.contents();
-                let differing: Vec<_> = found.iter().zip(workload.result()).filter(|(a, b)| a != b).collect();
+                let differing: Vec<_> =
+                    found.iter().zip(workload.result()).filter(|(a, b)| a != b).collect();
                 assert!(differing.len() <= 1, "seed {seed}, {name} at {at}");
                 for (found, expected) in differing {
                     assert!(!found.faults.is_empty(), "seed {seed}, {name} at {at}");
-                    assert!(found.faults.iter().all(|fault| fault.contains(".seg")), "{:?}", found.faults);
+                    assert!(
+                        found.faults.iter().all(|fault| fault.contains(".seg")),
+                        "{:?}",
+                        found.faults
+                    );
                     assert_eq!(found.opened.vote, expected.opened.vote);
                     assert!(expected.records.starts_with(&found.records));
-                    assert!(found.messages.iter().all(|(at, one)| expected.messages.get(at) == Some(one)));
+                    assert!(
+                        found
+                            .messages
+                            .iter()
+                            .all(|(at, one)| expected.messages.get(at) == Some(one))
+                    );
                     noticed += 1;
                 }
             }
@@ -213,7 +237,10 @@ fn lost_changes_impair_every_group_until_the_node_has_recorded_that() {
     };
     let without = |name: String| {
         let mut files = Files::default();
-        whole.contents().filter(|file| file.0 != name).for_each(|(name, bytes)| files.put(name, bytes.into()));
+        whole
+            .contents()
+            .filter(|file| file.0 != name)
+            .for_each(|(name, bytes)| files.put(name, bytes.into()));
         files
     };
     let cases = [
@@ -224,7 +251,8 @@ fn lost_changes_impair_every_group_until_the_node_has_recorded_that() {
         without(segment::name(last)),
         without(index::NAME.into()),
     ];
-    let impaired = |group: &Contents| matches!(group.opened.damage[..], [Damaged::Vote(_), Damaged::Log(_)]);
+    let impaired =
+        |group: &Contents| matches!(group.opened.damage[..], [Damaged::Vote(_), Damaged::Log(_)]);
     for (case, mut files) in cases.into_iter().enumerate() {
         files.history = Some(Vec::new());
         let mut rig = Rig::start(files);
@@ -238,7 +266,11 @@ fn lost_changes_impair_every_group_until_the_node_has_recorded_that() {
         repair.write(0, LogChange::Standing(RecoveryStatus::Whole));
         run(&mut rig, &repair, 0);
         let found = Rig::start(cut_power(&rig)).contents();
-        assert_eq!(found.iter().map(impaired).collect::<Vec<_>>(), [false, true, true], "case {case}");
+        assert_eq!(
+            found.iter().map(impaired).collect::<Vec<_>>(),
+            [false, true, true],
+            "case {case}"
+        );
     }
 }
 
@@ -333,7 +365,10 @@ fn space_returns_although_a_quiet_stream_has_messages_in_every_segment() {
         (0..2).for_each(|group| workload.compact(group));
         run(&mut rig, &workload, before);
         rig.settle();
-        let (left, written) = { let files = rig.volume.files(); (files.used(), files.written) };
+        let (left, written) = {
+            let files = rig.volume.files();
+            (files.used(), files.written)
+        };
         assert!(left < used / 10, "{left} of {used} bytes are left");
         rig.settle();
         assert_eq!(rig.volume.files().written, written, "an idle engine writes");
@@ -347,8 +382,11 @@ fn half_of_the_space_returns_when_one_of_two_equal_streams_is_deleted() {
     for round in 0..60 {
         workload.publish(round % 2, (8, 1000), false, Vec::new());
     }
-    let mut rig = Rig::on(&Simulated::default(), Sizes { segment: 64 << 10, block: 16 << 10, ..TINY }).unwrap();
+    let mut rig =
+        Rig::on(&Simulated::default(), Sizes { segment: 64 << 10, block: 16 << 10, ..TINY })
+            .unwrap();
     run(&mut rig, &workload, 0);
+    rig.settle();
     let (before, used) = (workload.steps.len(), rig.volume.files().used());
     workload.erase(0);
     run(&mut rig, &workload, before);
@@ -366,7 +404,8 @@ fn small_blocks_are_merged() {
     }
     run(&mut rig, &workload, 0);
     rig.settle();
-    let blocks: usize = rig.engine.state().groups.values().map(|group| group.blocks.iter().count()).sum();
+    let blocks: usize =
+        rig.engine.state().groups.values().map(|group| group.blocks.iter().count()).sum();
     assert!(blocks < 50, "{blocks} blocks");
     assert!(rig.contents() == workload.result());
 }
@@ -377,7 +416,9 @@ fn an_erased_message_is_in_no_file_once_the_log_is_compacted() {
         let (mut workload, mut rig) = (Workload::mixed(seed, 200), Rig::start(Files::default()));
         workload.publish(0, (3, 100), seed % 3 > 0, Vec::new());
         let (sequence, secret) = workload.store(0).messages.pop_last().unwrap();
-        let fill = |workload: &mut Workload| (0..8).for_each(|_| workload.publish(1, (5, 150), true, Vec::new()));
+        let fill = |workload: &mut Workload| {
+            (0..8).for_each(|_| workload.publish(1, (5, 150), true, Vec::new()))
+        };
         fill(&mut workload);
         if seed % 2 == 0 {
             // A copy in a record that a new leader replaces.
@@ -394,7 +435,9 @@ fn an_erased_message_is_in_no_file_once_the_log_is_compacted() {
         let before = workload.steps.len();
         workload.compact(0);
         run(&mut rig, &workload, before);
-        let holds = |files: &Files| files.contents().any(|(_, bytes)| memchr::memmem::find(bytes, &secret).is_some());
+        let holds = |files: &Files| {
+            files.contents().any(|(_, bytes)| memchr::memmem::find(bytes, &secret).is_some())
+        };
         // The erasure outlives a crash.
         let mut rig = Rig::start(cut_power(&rig));
         rig.settle();
@@ -451,7 +494,9 @@ fn writes_wait_for_room_while_reads_go_on() {
             assert!(Rig::start(cut_power(&rig)).contents() == workload.result());
         } else {
             assert!(matches!(rig.engine.drain(), Err(Failure::Full(_))));
-            let failed = |event: &Event| matches!(event, Event::WriteFailed { failure: Failure::Full(_), .. });
+            let failed = |event: &Event| {
+                matches!(event, Event::WriteFailed { failure: Failure::Full(_), .. })
+            };
             assert!(rig.events().iter().any(failed));
         }
     }
@@ -469,7 +514,10 @@ fn files_with_valid_checksums_and_wrong_contents_cause_no_panic() {
         let mut changes = vec![1];
         for (number, group) in &rig.engine.state().groups {
             use crate::state::Change;
-            changes = encode(&(number, Change::Create { name: group.name.clone(), assigned: false }), changes);
+            changes = encode(
+                &(number, Change::Create { name: group.name.clone(), assigned: false }),
+                changes,
+            );
             for (index, record) in (1..).zip(&group.log) {
                 changes = encode(&(number, Change::Append { index, data: record.data }), changes);
             }

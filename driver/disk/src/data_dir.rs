@@ -27,7 +27,14 @@ pub(super) struct DataDir {
     /// Whether it had format 2 when it was opened.
     pub(super) legacy: bool,
     /// The lock is released when the file is closed, even by SIGKILL.
-    _lock: File,
+    lock: File,
+}
+
+impl Drop for DataDir {
+    fn drop(&mut self) {
+        // Closing is not enough while a child process that is being started shares the descriptor.
+        let _ = self.lock.unlock();
+    }
 }
 
 impl DataDir {
@@ -37,7 +44,7 @@ impl DataDir {
         let lock = lock(path)?;
         let legacy = check_format(path)?;
         sync_dir(path).map_err(|error| DiskError::io(path, error))?;
-        Ok(Self { path: path.to_owned(), legacy, _lock: lock })
+        Ok(Self { path: path.to_owned(), legacy, lock })
     }
 
     pub(super) fn path(&self) -> &Path {

@@ -49,7 +49,7 @@ pub(crate) struct Sizes {
     pub(crate) segment: u64,
     /// The maximum length of a block that the engine packs itself, unless one message is longer.
     pub(crate) block: u64,
-    /// The length of the file that is deleted to make room when the disk is full.
+    /// The length of each of the files that are deleted to make room when the disk is full.
     pub(crate) reserve: u64,
     /// The free space below which the node is told that the disk is full.
     pub(crate) headroom: u64,
@@ -62,7 +62,7 @@ impl Sizes {
         Self {
             segment: (total / 32).clamp(1 << 20, 16 << 20),
             block: 256 << 10,
-            reserve: (total / 16).min(4 << 20),
+            reserve: (total / 64).min(1 << 20),
             headroom: (total / 8).min(256 << 20),
         }
     }
@@ -170,7 +170,10 @@ impl Engine {
             | Command::Store { group, .. }
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
-                if self.memory.is_open(group) => self.in_memory(command),
+                if self.memory.is_open(group) =>
+            {
+                self.in_memory(command)
+            }
             // After a restart such a group is blank, vote included, so the member recovers from its
             // peers as after the loss of a disk.
             Command::OpenGroup { storage: StorageType::Memory, .. } => self.in_memory(command),
@@ -219,7 +222,8 @@ impl Engine {
             }
             Command::Read { id, group, first, last, messages, bytes } => {
                 self.report_stored();
-                let wanted = Wanted { run: (first.get(), last.get()), messages, bytes: bytes.get() };
+                let wanted =
+                    Wanted { run: (first.get(), last.get()), messages, bytes: bytes.get() };
                 let job = self.plan_read(id, group, wanted);
                 self.submit(id, job);
             }
@@ -260,7 +264,11 @@ impl Engine {
         number.ok_or_else(|| Failure::Io(damage(self.volume.path(), None, what())))
     }
 
-    fn writable(&self, group: GroupId, failed: fn(&Open) -> &Option<Failure>) -> Result<u64, Failure> {
+    fn writable(
+        &self,
+        group: GroupId,
+        failed: fn(&Open) -> &Option<Failure>,
+    ) -> Result<u64, Failure> {
         let number = self.number(group)?;
         let failed = failed(&self.open[&group]).as_ref().or(self.failed.as_ref());
         failed.cloned().map_or(Ok(number), Err)
@@ -365,7 +373,7 @@ impl Engine {
             return false;
         }
         let mut result = self.writer.flush();
-        if matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
+        while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
             result = self.writer.flush();
         }
         match result {
@@ -405,7 +413,7 @@ impl Engine {
         let (position, total) = (self.writer.written(), self.writer.total());
         self.indexed.total = total;
         let mut result = index::write(&*self.volume, position, &self.state);
-        if matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
+        while matches!(result, Err(WriteError::Full(_))) && self.release_reserve() {
             result = index::write(&*self.volume, position, &self.state);
         }
         match result {

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use crate::{LOG, segment};
 use crate::data_dir::SEGMENTS;
+use crate::{LOG, segment};
 
 /// The permission bits of the group and of other users.
 const NOT_OWNER: u32 = 0o077;
@@ -77,7 +77,9 @@ pub fn usage(dir: &Path) -> Usage {
     let mut parts = [("log", 0), ("store", 0), ("snapshots", 0), ("other", 0)];
     let mut newest = (0, 0);
     walk_parts(dir, |part, path, metadata| {
-        if let Some(segment) = path.file_name().and_then(|name| segment::number(name.to_str()?)) && part == SEGMENTS {
+        if let Some(segment) = path.file_name().and_then(|name| segment::number(name.to_str()?))
+            && part == SEGMENTS
+        {
             newest = newest.max((segment, allocated(metadata)));
         }
         let part = if part == SEGMENTS { "store" } else { part };

@@ -12,7 +12,7 @@ use crate::state::State;
 use crate::{index, volume::Volume};
 
 /// Sizes at which a few kilobytes exercise every part of the engine.
-pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 2048, headroom: 8192 };
+pub(crate) const TINY: Sizes = Sizes { segment: 4096, block: 2048, reserve: 512, headroom: 8192 };
 
 /// Starts an engine on arbitrary files, reads all its groups, and lets it move their data. It must
 /// not panic.
@@ -25,7 +25,13 @@ pub fn read_files(input: &[u8]) {
     let volume = Simulated::new(Files::default());
     let _ = index::write(&volume, start, &State::default());
     let header = |offset, changes: &[u8], data, synced| {
-        let header = Header { last: false, data, changes: changes.len() as u64, sum: seed.sum(changes), synced };
+        let header = Header {
+            last: false,
+            data,
+            changes: changes.len() as u64,
+            sum: seed.sum(changes),
+            synced,
+        };
         header.encode(Position { offset, ..start }, seed).repeat(2)
     };
     let mut contents = bytes.to_vec();
@@ -47,9 +53,16 @@ pub fn read_files(input: &[u8]) {
     let names = engine.state().groups.values().filter_map(|group| GroupName::new(&group.name).ok());
     let (id, bytes, mut reader) = (LoadId::new(1), ByteCount::new(u64::MAX), engine.new_reader());
     for (group, name) in (0..).map(GroupId).zip(names.collect::<Vec<_>>()) {
-        let (first, last) = engine.open_group(group, &name, false).log.unwrap_or((Index::ZERO, Index::ZERO));
+        let (first, last) =
+            engine.open_group(group, &name, false).log.unwrap_or((Index::ZERO, Index::ZERO));
         engine.execute(Command::Load { id, group, first, last, bytes });
-        engine.execute(Command::LoadSnapshot { id, group, file: SnapshotFile::Current, offset: 1, bytes });
+        engine.execute(Command::LoadSnapshot {
+            id,
+            group,
+            file: SnapshotFile::Current,
+            offset: 1,
+            bytes,
+        });
         let (first, last) = (Sequence::ZERO, Sequence::MAX);
         engine.execute(Command::Read { id, group, first, last, messages: usize::MAX, bytes });
     }

@@ -24,7 +24,11 @@ pub(crate) struct Index {
 
 /// Replaces the index durably, and returns its length. The segments must be durable up to
 /// `position`.
-pub(crate) fn write(volume: &dyn Volume, position: Position, state: &State) -> Result<u64, WriteError> {
+pub(crate) fn write(
+    volume: &dyn Volume,
+    position: Position,
+    state: &State,
+) -> Result<u64, WriteError> {
     let mut copy = encode(&(position, state), MAGIC.to_vec());
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
     let replace = || {
@@ -62,7 +66,9 @@ pub(crate) fn read(volume: &dyn Volume, length: u64) -> io::Result<Option<Index>
 
 fn decode(body: &[u8]) -> Option<(Position, State)> {
     let (position, state): (Position, State) = postcard::from_bytes(body).ok()?;
-    let is_valid = |group: &Group| group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some();
+    let is_valid = |group: &Group| {
+        group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some()
+    };
     state.groups.values().all(is_valid).then_some((position, state))
 }
 

@@ -65,7 +65,8 @@ impl Source {
 
     /// An upper bound on the bytes to copy.
     fn bytes(&self) -> u64 {
-        let bytes = |database: &Database| database.bytes().unwrap_or_else(|_| files::size(&database.dir));
+        let bytes =
+            |database: &Database| database.bytes().unwrap_or_else(|_| files::size(&database.dir));
         self.database.as_ref().map_or(0, bytes)
     }
 }
@@ -82,9 +83,14 @@ struct Conversion {
 /// # Errors
 /// There is not enough room, or an error that does not indicate corruption. The directory then
 /// still has format 2.
-pub(crate) fn convert(dir: &DataDir, volume: &Arc<dyn Volume>, configured: &[GroupName]) -> Result<(), DiskError> {
+pub(crate) fn convert(
+    dir: &DataDir,
+    volume: &Arc<dyn Volume>,
+    configured: &[GroupName],
+) -> Result<(), DiskError> {
     let clear = || {
-        let files = volume.list()?.into_iter().filter(|(name, _)| name != crate::data_dir::LOST_AND_FOUND);
+        let files =
+            volume.list()?.into_iter().filter(|(name, _)| name != crate::data_dir::LOST_AND_FOUND);
         files.into_iter().try_for_each(|(name, _)| volume.remove(&name))
     };
     clear().map_err(|error| DiskError::io(volume.path(), error))?;
@@ -101,12 +107,16 @@ pub(crate) fn convert(dir: &DataDir, volume: &Arc<dyn Volume>, configured: &[Gro
 }
 
 /// Copies all groups. Returns the names of the databases that are unusable.
-fn copy(dir: &Path, volume: &Arc<dyn Volume>, configured: &[GroupName]) -> Result<Vec<&'static str>, DiskError> {
+fn copy(
+    dir: &Path,
+    volume: &Arc<dyn Volume>,
+    configured: &[GroupName],
+) -> Result<Vec<&'static str>, DiskError> {
     let log = Source::open(&dir.join("log")).map_err(into_error)?;
     let store = Source::open(&dir.join("store")).map_err(into_error)?;
     let total = log.bytes() + store.bytes() + files::size(&dir.join("snapshots"));
     let sizes = Sizes::of(volume.space());
-    let needed = total + total / 8 + sizes.reserve + sizes.segment;
+    let needed = total + total / 8 + 4 * sizes.reserve + sizes.segment;
     if let Some(space) = volume.space().filter(|space| space.available < needed) {
         let (needed, available) = (format_size(needed), format_size(space.available));
         let what = format!(
@@ -118,8 +128,15 @@ fn copy(dir: &Path, volume: &Arc<dyn Volume>, configured: &[GroupName]) -> Resul
     tracing::info!(target: LOG, "{}: converting {} to the current format", dir.display(), format_size(total));
     let engine = Engine::start(volume.clone(), sizes, &[], Outputs::discarded())?;
     let mut conversion = Conversion { engine, copied: 0, total, reported: Instant::now() };
-    let mut groups: BTreeMap<&str, Option<u32>> = configured.iter().map(|name| (name.as_str(), None)).collect();
-    groups.extend(store.numbers.iter().chain(&log.numbers).map(|(name, number)| (name.as_str(), Some(*number))));
+    let mut groups: BTreeMap<&str, Option<u32>> =
+        configured.iter().map(|name| (name.as_str(), None)).collect();
+    groups.extend(
+        store
+            .numbers
+            .iter()
+            .chain(&log.numbers)
+            .map(|(name, number)| (name.as_str(), Some(*number))),
+    );
     for (name, number) in groups.into_iter().filter(|(name, _)| !log.erasing.contains_key(*name)) {
         conversion.group(dir, (&log, &store), name, number).map_err(into_error)?;
     }
@@ -142,7 +159,13 @@ pub(crate) fn remove_remains(dir: &Path) {
 }
 
 impl Conversion {
-    fn group(&mut self, dir: &Path, (log, store): (&Source, &Source), name: &str, old: Option<u32>) -> Result<(), Failure> {
+    fn group(
+        &mut self,
+        dir: &Path,
+        (log, store): (&Source, &Source),
+        name: &str,
+        old: Option<u32>,
+    ) -> Result<(), Failure> {
         let new = self.engine.create(name, old >= Some(FIRST_ASSIGNED));
         let mut findings = Vec::new();
         let mut note = |result: Result<(), Failure>, kind: fn(Damage) -> Damaged| match result {
@@ -154,13 +177,17 @@ impl Conversion {
         };
         let mut has_promised = false;
         if let Some(file) = group_files::file_name(name, old) {
-            let [vote, recovery, snapshots] = ["votes", "standing", "snapshots"].map(|part| dir.join(part).join(&file));
-            let (vote, snapshot) = (group_files::vote(&vote, name), group_files::snapshot(&snapshots)?);
+            let [vote, recovery, snapshots] =
+                ["votes", "standing", "snapshots"].map(|part| dir.join(part).join(&file));
+            let (vote, snapshot) =
+                (group_files::vote(&vote, name), group_files::snapshot(&snapshots)?);
             let recovery = group_files::recovery(&recovery, name)?;
-            has_promised = vote != Ok(None) || snapshot.is_some() || recovery == Some(RecoveryStatus::Whole);
+            has_promised =
+                vote != Ok(None) || snapshot.is_some() || recovery == Some(RecoveryStatus::Whole);
             recovery.map_or(Ok(()), |status| self.apply(new, Change::Recovery(status)))?;
             snapshot.map_or(Ok(()), |(index, path)| self.snapshot(new, index, &path))?;
-            let vote = vote.and_then(|vote| vote.map_or(Ok(()), |vote| self.apply(new, Change::Vote(vote))));
+            let vote = vote
+                .and_then(|vote| vote.map_or(Ok(()), |vote| self.apply(new, Change::Vote(vote))));
             note(vote, Damaged::Vote)?;
         }
         let copied = match (&log.damage, log.database.as_ref().zip(log.numbers.get(name))) {
@@ -190,7 +217,8 @@ impl Conversion {
             loop {
                 let mut part = Vec::new();
                 let read = (&file).take(PART_BYTES).read_to_end(&mut part).map_err(unreadable)?;
-                self.engine.write(new, LogChange::SnapshotPart { offset: length, part: part.into() })?;
+                self.engine
+                    .write(new, LogChange::SnapshotPart { offset: length, part: part.into() })?;
                 self.engine.drain()?;
                 self.advance(read);
                 length += read as u64;
@@ -200,16 +228,22 @@ impl Conversion {
             }
         };
         match copy() {
-            Err(Failure::Damaged(_)) => self.apply(new, Change::Snapshot { index, chunks: vec![Extent::LOST] }),
+            Err(Failure::Damaged(_)) => {
+                self.apply(new, Change::Snapshot { index, chunks: vec![Extent::LOST] })
+            }
             result => result,
         }
     }
 
     /// Copies a log up to its first corrupt record, at which the node would end it anyway.
     fn log(&mut self, log: &Database, old: u32, new: u64) -> Result<(), Failure> {
-        let broken = |what: &str| Failure::Damaged(damage(&log.dir, None, format!("{what} missing or corrupt")));
+        let broken = |what: &str| {
+            Failure::Damaged(damage(&log.dir, None, format!("{what} missing or corrupt")))
+        };
         let Some(bounds) = log.small(&key(b"b", old, None))? else { return Ok(()) };
-        let bounds = bounds.and_then(|bounds| Some(bounds.as_chunks::<8>().0.first_chunk()?.map(u64::from_be_bytes)));
+        let bounds = bounds.and_then(|bounds| {
+            Some(bounds.as_chunks::<8>().0.first_chunk()?.map(u64::from_be_bytes))
+        });
         let [before, last] = bounds.ok_or_else(|| broken("the log's bounds are"))?;
         self.apply(new, Change::Reset { last: before })?;
         for index in (before..last).map(|index| index + 1) {

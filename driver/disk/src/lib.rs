@@ -13,7 +13,7 @@
 //! | `format` | the format version |
 //! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
 //! | `segments/index` | the state of all groups as of one position in the segments |
-//! | `segments/reserve` | space that is given up when the disk is full |
+//! | `segments/reserve.1`, … | space that is given up when the disk is full |
 
 mod blocks;
 #[cfg(test)]
@@ -258,9 +258,15 @@ impl Disk {
     /// Returns the command if it is not a disk command.
     pub fn perform(&self, command: Command) -> Option<Command> {
         let refused = match &command {
-            Command::Write { .. } | Command::Load { .. } | Command::LoadSnapshot { .. }
-            | Command::Store { .. } | Command::SyncStore { .. } | Command::Read { .. }
-            | Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => self.writer.submit(command),
+            Command::Write { .. }
+            | Command::Load { .. }
+            | Command::LoadSnapshot { .. }
+            | Command::Store { .. }
+            | Command::SyncStore { .. }
+            | Command::Read { .. }
+            | Command::OpenGroup { .. }
+            | Command::CloseGroup(_)
+            | Command::EraseGroup(_) => self.writer.submit(command),
             _ => return Some(command),
         };
         if let Some(command) = refused {

@@ -54,7 +54,13 @@ pub(crate) enum Job {
     /// Load `length` bytes of these chunks, after the first `skip`.
     Snapshot { id: LoadId, group: String, chunks: Vec<Source>, skip: usize, length: usize },
     /// Read messages. `next` is the first wanted sequence after these blocks.
-    Messages { id: LoadId, group: String, wanted: Wanted, blocks: Vec<BlockSource>, next: Option<u64> },
+    Messages {
+        id: LoadId,
+        group: String,
+        wanted: Wanted,
+        blocks: Vec<BlockSource>,
+        next: Option<u64>,
+    },
     /// Delete a segment, after overwriting `shred` bytes of it.
     Delete { segment: u32, shred: u64 },
 }
@@ -107,7 +113,12 @@ impl Reader {
     }
 
     /// Returns the records before the first corrupt one. The load that starts there reports it.
-    fn records(&mut self, group: &str, first: u64, sources: &[Source]) -> Result<Vec<Bytes>, Failure> {
+    fn records(
+        &mut self,
+        group: &str,
+        first: u64,
+        sources: &[Source],
+    ) -> Result<Vec<Bytes>, Failure> {
         let mut records = Vec::with_capacity(sources.len());
         for source in sources {
             match self.read(source, &|| format!("record {first} of {group}")) {
@@ -178,7 +189,9 @@ impl Reader {
             let low = places.partition_point(|place| place.sequence.get() < first.max(from));
             let inside = |place: &&Place| place.sequence.get() <= last.min(to);
             for &Place { sequence, offset, length } in places[low..].iter().take_while(inside) {
-                if !out.is_empty() && (out.len() >= wanted.messages || u64::from(length) > wanted.bytes) {
+                if !out.is_empty()
+                    && (out.len() >= wanted.messages || u64::from(length) > wanted.bytes)
+                {
                     return Ok(Some(sequence.get()));
                 }
                 wanted.bytes = wanted.bytes.saturating_sub(length.into());
@@ -199,7 +212,8 @@ impl Reader {
                 let what = || format!("store of {group}: block at sequence {}", block.first());
                 let data = self.read(data, &what)?;
                 let places = decode_table(&self.read(table, &what)?, data.len());
-                let places = places.ok_or_else(|| self.corrupt(block.table, &what, "invalid table"))?;
+                let places =
+                    places.ok_or_else(|| self.corrupt(block.table, &what, "invalid table"))?;
                 Contents { extents, data, places }
             }
         };
@@ -266,6 +280,8 @@ impl Reader {
             }
             self.volume.remove(&name)
         };
-        delete().or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+        delete().or_else(
+            |error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) },
+        )
     }
 }

@@ -62,7 +62,8 @@ pub(crate) fn replay(
     loop {
         let name = segment::name(from.segment);
         let path = volume.path().join(&name);
-        let Some(&length) = segments.get(&from.segment).filter(|length| **length >= from.offset) else {
+        let Some(&length) = segments.get(&from.segment).filter(|length| **length >= from.offset)
+        else {
             let what = "the segment is missing or truncated";
             return Ok(End::Broken(from.segment, damage(&path, Some(from.offset), what)));
         };

@@ -102,7 +102,8 @@ impl Files {
 
     /// Creates or replaces a file durably.
     pub(crate) fn put(&mut self, name: &str, bytes: Vec<u8>) {
-        let inode = self.add_inode(Inode { cached: bytes.clone(), durable: bytes, unsynced: Vec::new() });
+        let inode =
+            self.add_inode(Inode { cached: bytes.clone(), durable: bytes, unsynced: Vec::new() });
         self.names.insert(name.into(), inode);
         self.durable_names.insert(name.into(), inode);
     }
@@ -229,7 +230,10 @@ impl File for Handle {
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>> {
         let mut files = self.0.files();
         files.read += length;
-        let bytes = files.inodes.get(&self.1).and_then(|inode| inode.cached.get(offset as usize..)?.get(..length));
+        let bytes = files
+            .inodes
+            .get(&self.1)
+            .and_then(|inode| inode.cached.get(offset as usize..)?.get(..length));
         bytes.map(Vec::from).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
     }
 

@@ -83,26 +83,63 @@ impl Chunks {
 /// A change to one group. Each is atomic.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Change {
-    Create { name: String, assigned: bool },
+    Create {
+        name: String,
+        assigned: bool,
+    },
     Erase,
-    Append { index: u64, data: Extent },
-    Truncate { last: u64 },
-    Compact { through: u64 },
-    Reset { last: u64 },
+    Append {
+        index: u64,
+        data: Extent,
+    },
+    Truncate {
+        last: u64,
+    },
+    Compact {
+        through: u64,
+    },
+    Reset {
+        last: u64,
+    },
     Vote(TermAndVote),
     Recovery(RecoveryStatus),
-    Snapshot { index: u64, chunks: Vec<Extent> },
-    Part { offset: u64, chunks: Vec<Extent> },
-    Place { index: u64, length: u64 },
+    Snapshot {
+        index: u64,
+        chunks: Vec<Extent>,
+    },
+    Part {
+        offset: u64,
+        chunks: Vec<Extent>,
+    },
+    Place {
+        index: u64,
+        length: u64,
+    },
     DropParts,
     /// Removes and adds messages, and sets the mark.
-    Store { removed: Vec<Run>, cause: Cause, added: Vec<Block>, value: Option<Value>, mark: StoreMark },
+    Store {
+        removed: Vec<Run>,
+        cause: Cause,
+        added: Vec<Block>,
+        value: Option<Value>,
+        mark: StoreMark,
+    },
     /// Gives a record a new place.
-    MoveRecord { index: u64, data: Extent },
+    MoveRecord {
+        index: u64,
+        data: Extent,
+    },
     /// Gives the chunk at position `at` of the snapshot or of the parts a new place.
-    MoveChunk { parts: bool, at: usize, data: Extent },
+    MoveChunk {
+        parts: bool,
+        at: usize,
+        data: Extent,
+    },
     /// Gives the messages in a range a new place.
-    MoveMessages { run: Run, blocks: Vec<Block> },
+    MoveMessages {
+        run: Run,
+        blocks: Vec<Block>,
+    },
     /// Records a loss.
     Found(Damaged),
 }
@@ -129,13 +166,23 @@ impl Change {
     /// The data that the change refers to.
     pub(crate) fn extents(&self) -> Vec<Extent> {
         match self {
-            Self::Append { data, .. } | Self::MoveRecord { data, .. } | Self::MoveChunk { data, .. } => vec![*data],
+            Self::Append { data, .. }
+            | Self::MoveRecord { data, .. }
+            | Self::MoveChunk { data, .. } => vec![*data],
             Self::Snapshot { chunks, .. } | Self::Part { chunks, .. } => chunks.clone(),
             Self::Store { added: blocks, .. } | Self::MoveMessages { blocks, .. } => {
                 blocks.iter().flat_map(|block| [block.data, block.table]).collect()
             }
-            Self::Create { .. } | Self::Erase | Self::Truncate { .. } | Self::Compact { .. } | Self::Reset { .. }
-            | Self::Vote(_) | Self::Recovery(_) | Self::Place { .. } | Self::DropParts | Self::Found(_) => Vec::new(),
+            Self::Create { .. }
+            | Self::Erase
+            | Self::Truncate { .. }
+            | Self::Compact { .. }
+            | Self::Reset { .. }
+            | Self::Vote(_)
+            | Self::Recovery(_)
+            | Self::Place { .. }
+            | Self::DropParts
+            | Self::Found(_) => Vec::new(),
         }
     }
 }
@@ -208,7 +255,9 @@ impl Group {
             }
             Change::Truncate { last } => {
                 if last < before {
-                    return Err(format!("cannot truncate to {last}: the log starts after {before}"));
+                    return Err(format!(
+                        "cannot truncate to {last}: the log starts after {before}"
+                    ));
                 }
                 self.drop_records((last.min(end) - before) as usize..self.log.len());
             }
@@ -228,7 +277,9 @@ impl Group {
             Change::Snapshot { index, chunks } => {
                 self.snapshot.insert((index, Chunks::default())).1.extend(chunks);
             }
-            Change::Part { offset: 0, chunks } => self.parts.insert(Chunks::default()).extend(chunks),
+            Change::Part { offset: 0, chunks } => {
+                self.parts.insert(Chunks::default()).extend(chunks)
+            }
             Change::Part { offset, chunks } => self.parts_of_length(offset)?.extend(chunks),
             Change::Place { index, length } => {
                 self.parts_of_length(length)?;
@@ -241,7 +292,8 @@ impl Group {
                 }
                 self.replace(&removed, cause, added)?;
                 if cause == Cause::Erased {
-                    self.erased_at = Some(mark.applied.get().saturating_add((mark.entries > 0).into()));
+                    self.erased_at =
+                        Some(mark.applied.get().saturating_add((mark.entries > 0).into()));
                 }
                 match value {
                     Some(Value::OnlyAdds(bytes)) => self.only_adds = Some(bytes),
@@ -266,7 +318,9 @@ impl Group {
                 let chunk = chunks.and_then(|chunks| chunks.0.get_mut(at));
                 chunk.ok_or("the chunk to move does not exist")?.1 = data;
             }
-            Change::MoveMessages { run, blocks } => self.replace(&[run], Cause::Replaced, blocks)?,
+            Change::MoveMessages { run, blocks } => {
+                self.replace(&[run], Cause::Replaced, blocks)?
+            }
             Change::Found(damaged) => self.findings.push(damaged),
         }
         Ok(())

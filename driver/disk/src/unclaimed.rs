@@ -21,8 +21,12 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
             continue;
         }
         let configured = group.configured.as_ref();
-        let what = match configured.and_then(|entry| ConfigureStream::decode(entry, &Limits::default()).ok()) {
-            Some(stream) => format!("stream {} (group {})", stream.config.name.escape_debug(), group.name),
+        let what = match configured
+            .and_then(|entry| ConfigureStream::decode(entry, &Limits::default()).ok())
+        {
+            Some(stream) => {
+                format!("stream {} (group {})", stream.config.name.escape_debug(), group.name)
+            }
             None => format!("group {}", group.name),
         };
         let messages = format_size(group.message_bytes());

@@ -104,8 +104,10 @@ impl Writer {
 
     /// Stages data of less than 4 GiB for the next change.
     pub(crate) fn put(&mut self, bytes: Bytes) -> Extent {
-        let (segment, offset) = (self.open.at.segment, self.open.at.offset + DATA + self.open.data_bytes);
-        let extent = Extent { segment, offset, length: bytes.len() as u32, sum: self.seed.sum(&bytes) };
+        let (segment, offset) =
+            (self.open.at.segment, self.open.at.offset + DATA + self.open.data_bytes);
+        let extent =
+            Extent { segment, offset, length: bytes.len() as u32, sum: self.seed.sum(&bytes) };
         if !bytes.is_empty() {
             self.open.data_bytes += bytes.len() as u64;
             self.open.data.push((offset, bytes));
@@ -140,7 +142,10 @@ impl Writer {
     pub(crate) fn source(&self, extent: Extent) -> Source {
         let find = |batch: &Batch| {
             let found = batch.data.binary_search_by_key(&extent.offset, |(offset, _)| *offset);
-            found.ok().filter(|_| batch.at.segment == extent.segment).map(|at| batch.data[at].1.clone())
+            found
+                .ok()
+                .filter(|_| batch.at.segment == extent.segment)
+                .map(|at| batch.data[at].1.clone())
         };
         let staged = extent.length > 0 && extent.position() >= self.written;
         let staged = staged.then(|| self.queue.iter().chain([&self.open]).find_map(find)).flatten();

@@ -132,7 +132,9 @@ fn a_flipped_bit_in_a_record_fails_the_load_that_starts_there() {
     let at = bytes.windows(fifth.len()).position(|window| window == fifth).unwrap();
     flip(&file, at + 30);
     let mut rig = Rig::open(folder.path());
-    assert!(matches!(rig.load(A, 1, 10, u64::MAX), Event::Loaded { records, .. } if records.len() == 4));
+    assert!(
+        matches!(rig.load(A, 1, 10, u64::MAX), Event::Loaded { records, .. } if records.len() == 4)
+    );
     let Event::LoadFailed { failure: Failure::Damaged(damage), .. } = rig.load(A, 5, 10, 1) else {
         panic!("the load does not fail")
     };

@@ -32,7 +32,10 @@ fn what_the_system_refuses_ends_a_start_and_costs_nothing() {
         symlink(&file, &file).unwrap();
         let error = Disk::open(folder.path(), &names(), |_| {}).unwrap_err();
         let name = file.file_name().unwrap().to_str().unwrap();
-        assert!(matches!(error, DiskError::Io { .. }) && error.to_string().contains(name), "{error}");
+        assert!(
+            matches!(error, DiskError::Io { .. }) && error.to_string().contains(name),
+            "{error}"
+        );
         assert!(error.source().is_none(), "what the system said is in the message: {error}");
         fs::rename(&aside, &file).unwrap();
     }

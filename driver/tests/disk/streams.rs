@@ -34,11 +34,21 @@ impl Member {
     fn start(dir: &Path) -> Self {
         let (report, events) = channel();
         let name = names().remove(0);
-        let (disk, mut opened) = Disk::open(dir, std::slice::from_ref(&name), move |event| drop(report.send(event))).unwrap();
+        let (disk, mut opened) =
+            Disk::open(dir, std::slice::from_ref(&name), move |event| drop(report.send(event)))
+                .unwrap();
         let kind = GroupKind::Stream(StreamConfig::new("S", ["s".to_owned()]));
         let groups = vec![GroupConfig { name, members: vec!["n1".into()], kind }];
         let (limits, timers) = (Limits::default(), Timers::default());
-        let node = Node::new(Config { name: "n1".into(), domain: String::new(), seed: 1, limits, timers, groups }).unwrap();
+        let node = Node::new(Config {
+            name: "n1".into(),
+            domain: String::new(),
+            seed: 1,
+            limits,
+            timers,
+            groups,
+        })
+        .unwrap();
         let mut member = Self { node, now: Time::ZERO, disk, events, requests: 0, answer: None };
         let mut options = Options::default();
         options.erase_messages = true;
@@ -51,7 +61,9 @@ impl Member {
     fn handle(&mut self, event: Event) {
         self.node.handle(self.now, event);
         while let Some(command) = self.node.poll() {
-            if let Some(Command::Answer { answer: Answer::Json(json), .. }) = self.disk.perform(command) {
+            if let Some(Command::Answer { answer: Answer::Json(json), .. }) =
+                self.disk.perform(command)
+            {
                 self.answer = Some(String::from_utf8_lossy(&json).into_owned());
             }
         }
@@ -79,7 +91,11 @@ impl Member {
     }
 
     fn publish(&mut self, payload: impl Into<Bytes>) -> String {
-        self.ask(Request::Publish { subject: "s".into(), header: Bytes::new(), payload: payload.into() })
+        self.ask(Request::Publish {
+            subject: "s".into(),
+            header: Bytes::new(),
+            payload: payload.into(),
+        })
     }
 
     fn purge(&mut self) -> String {
@@ -117,7 +133,11 @@ fn a_purge_frees_the_space_of_the_log_too() {
     for _ in 0..20 {
         member.publish(payload.clone());
     }
-    assert!((10 << 20..11 << 20).contains(&(used() - empty + (1 << 19))), "{} bytes", used() - empty);
+    assert!(
+        (10 << 20..11 << 20).contains(&(used() - empty + (1 << 19))),
+        "{} bytes",
+        used() - empty
+    );
     assert!(member.purge().contains("\"purged\":21"));
     member.run_until(|_| used() < empty + (1 << 20));
 }

@@ -104,7 +104,8 @@ impl Stream {
         }
         let length = header.len() as u64 + payload.len() as u64;
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
-        let disk_full = context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
+        let disk_full =
+            context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
         if disk_full || context.stored.node >= context.limits.stored_bytes.get() {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }

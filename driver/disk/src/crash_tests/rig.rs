@@ -7,7 +7,9 @@ use std::sync::mpsc::{Receiver, channel};
 use bytes::Bytes;
 use jetwake::command::{Command, Exchange, LogChange, Place, RepairRange, StoreChange};
 use jetwake::event::{Event, Opened, RecoveryStatus, StoreMark, TermAndVote};
-use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, Term, WriteId};
+use jetwake::ids::{
+    ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, Term, WriteId,
+};
 use jetwake::memory::{self, MemoryDisk};
 use jetwake::random::Random;
 use jetwake::wire::StorageType;
@@ -98,7 +100,10 @@ impl Rig {
             let group = GroupId(u32::MAX - at as u32);
             let opened = self.engine.open_group(group, &name(at), false);
             let faults = opened.damage.iter().map(|damaged| damaged.damage().to_string()).collect();
-            self.read(group, Contents { opened, records: Vec::new(), messages: BTreeMap::new(), faults })
+            self.read(
+                group,
+                Contents { opened, records: Vec::new(), messages: BTreeMap::new(), faults },
+            )
         };
         (0..GROUPS).map(read).collect()
     }
@@ -121,9 +126,18 @@ impl Rig {
         }
         let mut from = Some(Sequence::ZERO);
         while let Some(first) = from {
-            match self.ask(Command::Read { id, group, first, last: Sequence::MAX, messages: 20, bytes }) {
+            match self.ask(Command::Read {
+                id,
+                group,
+                first,
+                last: Sequence::MAX,
+                messages: 20,
+                bytes,
+            }) {
                 Event::Read { messages, next, .. } => {
-                    contents.messages.extend(messages.into_iter().map(|one| (one.sequence, one.record)));
+                    contents
+                        .messages
+                        .extend(messages.into_iter().map(|one| (one.sequence, one.record)));
                     from = next;
                 }
                 Event::MessagesLost { lost, .. } => {
@@ -159,7 +173,13 @@ impl Workload {
     /// A workload that only opens the groups.
     pub(super) fn new(seed: u64) -> Self {
         let (model, random) = (MemoryDisk::new(), Random::new(seed));
-        let mut this = Self { steps: Vec::new(), states: Vec::new(), ids: [GroupId(0); GROUPS], model, random };
+        let mut this = Self {
+            steps: Vec::new(),
+            states: Vec::new(),
+            ids: [GroupId(0); GROUPS],
+            model,
+            random,
+        };
         this.states.push(this.contents());
         (0..GROUPS).for_each(|group| this.open(group));
         this
@@ -198,7 +218,12 @@ impl Workload {
         let read = |group| {
             let (log, store) = (self.log(group), self.store(group));
             let opened = memory::opened(&log, &store);
-            Contents { opened, records: log.records.into(), messages: store.messages, faults: Vec::new() }
+            Contents {
+                opened,
+                records: log.records.into(),
+                messages: store.messages,
+                faults: Vec::new(),
+            }
         };
         Arc::new((0..GROUPS).map(read).collect())
     }
@@ -216,7 +241,10 @@ impl Workload {
         if let Step::Command(command) = &step {
             self.model.perform(command.clone());
             let event = self.model.poll();
-            assert!(!matches!(event, Some(Event::WriteFailed { .. } | Event::StoreFailed { .. })), "{event:?}");
+            assert!(
+                !matches!(event, Some(Event::WriteFailed { .. } | Event::StoreFailed { .. })),
+                "{event:?}"
+            );
             state = self.contents();
         }
         self.steps.push(step);
@@ -241,7 +269,11 @@ impl Workload {
     }
 
     pub(super) fn write(&mut self, group: usize, change: LogChange) {
-        self.push(Step::Command(Command::Write { id: WriteId::new(self.id()), group: self.ids[group], change }));
+        self.push(Step::Command(Command::Write {
+            id: WriteId::new(self.id()),
+            group: self.ids[group],
+            change,
+        }));
     }
 
     fn mark(&self, group: usize) -> StoreMark {
@@ -254,11 +286,19 @@ impl Workload {
 
     fn change_to(&mut self, group: usize, change: StoreChange, mut mark: StoreMark) {
         mark.applied = mark.applied.max(self.log(group).last());
-        self.push(Step::Command(Command::Store { id: StoreId::new(self.id()), group: self.ids[group], change, mark }));
+        self.push(Step::Command(Command::Store {
+            id: StoreId::new(self.id()),
+            group: self.ids[group],
+            change,
+            mark,
+        }));
     }
 
     fn bytes(&mut self, length: usize) -> Vec<u8> {
-        (0..length.div_ceil(8)).flat_map(|_| self.random.bits().to_le_bytes()).take(length).collect()
+        (0..length.div_ceil(8))
+            .flat_map(|_| self.random.bits().to_le_bytes())
+            .take(length)
+            .collect()
     }
 
     fn some_bytes(&mut self, most: usize) -> Bytes {
@@ -266,7 +306,11 @@ impl Workload {
         self.bytes(length).into()
     }
 
-    fn block(&mut self, sequences: impl Iterator<Item = u64>, length: usize) -> (Bytes, Vec<Place>) {
+    fn block(
+        &mut self,
+        sequences: impl Iterator<Item = u64>,
+        length: usize,
+    ) -> (Bytes, Vec<Place>) {
         let (mut block, mut places) = (self.bytes(10), Vec::new());
         for sequence in sequences.map(Sequence::new) {
             places.push(Place { sequence, offset: block.len() as u32, length: length as u32 });
@@ -281,7 +325,13 @@ impl Workload {
     }
 
     /// Stores `count` messages of `length` bytes: from a new log record, or as a catchup does.
-    pub(super) fn publish(&mut self, group: usize, (count, length): (u64, usize), logged: bool, removed: Vec<(Sequence, Sequence)>) {
+    pub(super) fn publish(
+        &mut self,
+        group: usize,
+        (count, length): (u64, usize),
+        logged: bool,
+        removed: Vec<(Sequence, Sequence)>,
+    ) {
         let mark = self.mark(group);
         let step = if logged { 1 } else { 1 + self.random.below(2) as u64 };
         let (block, places) = self.block((1..=count).map(|at| mark.last.get() + at * step), length);
@@ -325,13 +375,18 @@ impl Workload {
             31..33 => self.change(group, StoreChange::Erase(range.0)),
             33..36 => {
                 let (first, last) = range;
-                let (block, places) = self.block((first.get().max(1)..=last.get()).step_by(3), size.1);
-                self.change(group, StoreChange::Mend(Box::new(RepairRange { first, last, block, places })));
+                let (block, places) =
+                    self.block((first.get().max(1)..=last.get()).step_by(3), size.1);
+                self.change(
+                    group,
+                    StoreChange::Mend(Box::new(RepairRange { first, last, block, places })),
+                );
             }
             36 => self.change(group, StoreChange::Clear),
             37..40 => {
                 let (bytes, kind) = (self.some_bytes(40), self.random.below(3));
-                let change = [StoreChange::OnlyAdds, StoreChange::Configure, StoreChange::Schedules][kind];
+                let change =
+                    [StoreChange::OnlyAdds, StoreChange::Configure, StoreChange::Schedules][kind];
                 self.change_to(group, change(bytes), StoreMark { only_added: kind == 0, ..mark });
             }
             40..43 => {
@@ -340,7 +395,9 @@ impl Workload {
             }
             43..45 => self.write(group, LogChange::TermAndVote(TermAndVote { term, vote: None })),
             45 => self.write(group, LogChange::Standing(RecoveryStatus::Whole)),
-            46..48 => self.write(group, LogChange::Truncate { last: log.last().previous().max(log.base) }),
+            46..48 => {
+                self.write(group, LogChange::Truncate { last: log.last().previous().max(log.base) })
+            }
             48..52 => self.compact(group),
             52..55 => {
                 let part = self.some_bytes(if size.0 == 1 { 2500 } else { 200 });
@@ -348,7 +405,10 @@ impl Workload {
             }
             55..57 if !log.parts.is_empty() => {
                 let index = index.plus(size.0 % 2);
-                self.write(group, LogChange::PlaceSnapshot { index, term, length: log.parts.len() as u64 });
+                self.write(
+                    group,
+                    LogChange::PlaceSnapshot { index, term, length: log.parts.len() as u64 },
+                );
                 self.write(group, LogChange::Reset { last: index });
             }
             57 => self.write(group, LogChange::DropSnapshotParts),

@@ -31,9 +31,13 @@ impl Engine {
             LogChange::SnapshotPart { offset, part } => {
                 Change::Part { offset, chunks: self.put_chunks(&part) }
             }
-            LogChange::PlaceSnapshot { index, length, .. } => Change::Place { index: index.get(), length },
+            LogChange::PlaceSnapshot { index, length, .. } => {
+                Change::Place { index: index.get(), length }
+            }
             LogChange::DropSnapshotParts => Change::DropParts,
-            other => return Err(self.refused(number, &format!("unsupported log change: {other:?}"))),
+            other => {
+                return Err(self.refused(number, &format!("unsupported log change: {other:?}")));
+            }
         };
         self.apply(number, change)
     }
@@ -41,7 +45,10 @@ impl Engine {
     fn check_length(&self, number: u64, bytes: &[u8]) -> Result<(), Failure> {
         match bytes.len() <= MAX_BYTES {
             true => Ok(()),
-            false => Err(self.refused(number, &format!("{} bytes exceed the limit of 2 GiB", bytes.len()))),
+            false => {
+                Err(self
+                    .refused(number, &format!("{} bytes exceed the limit of 2 GiB", bytes.len())))
+            }
         }
     }
 
@@ -50,11 +57,17 @@ impl Engine {
         chunks.map(|chunk| self.writer.put(bytes.slice_ref(chunk))).collect()
     }
 
-    pub(crate) fn store(&mut self, number: u64, change: StoreChange, mark: StoreMark) -> Result<(), Failure> {
+    pub(crate) fn store(
+        &mut self,
+        number: u64,
+        change: StoreChange,
+        mark: StoreMark,
+    ) -> Result<(), Failure> {
         let runs = |ranges: &[(Sequence, Sequence)]| -> Vec<Run> {
             ranges.iter().map(|(first, last)| (first.get(), last.get())).collect()
         };
-        let (mut removed, mut cause, mut added, mut value) = (Vec::new(), Cause::Deleted, Vec::new(), None);
+        let (mut removed, mut cause, mut added, mut value) =
+            (Vec::new(), Cause::Deleted, Vec::new(), None);
         let end = (self.state.groups[&number].blocks.last(), u64::MAX);
         match change {
             StoreChange::Messages { block, places } => {
@@ -65,7 +78,9 @@ impl Engine {
                 added = self.put_messages(number, &exchange.block, &exchange.places, end, &mark)?;
             }
             StoreChange::Remove(ranges) => removed = runs(&ranges),
-            StoreChange::Erase(sequence) => (removed, cause) = (runs(&[(sequence, sequence)]), Cause::Erased),
+            StoreChange::Erase(sequence) => {
+                (removed, cause) = (runs(&[(sequence, sequence)]), Cause::Erased)
+            }
             StoreChange::Clear => (removed, cause) = (vec![(0, u64::MAX)], Cause::Replaced),
             StoreChange::Mend(repair) => {
                 (removed, cause) = (runs(&[(repair.first, repair.last)]), Cause::Replaced);
@@ -76,7 +91,9 @@ impl Engine {
             StoreChange::OnlyAdds(bytes) => value = Some(Value::OnlyAdds(bytes)),
             StoreChange::Configure(bytes) => value = Some(Value::Configured(bytes)),
             StoreChange::Schedules(bytes) => value = Some(Value::Schedules(bytes)),
-            other => return Err(self.refused(number, &format!("unsupported store change: {other:?}"))),
+            other => {
+                return Err(self.refused(number, &format!("unsupported store change: {other:?}")));
+            }
         }
         self.apply(number, Change::Store { removed, cause, added, value, mark })
     }
@@ -94,7 +111,10 @@ impl Engine {
         self.check_length(number, data)?;
         for &Place { sequence, offset, length } in places {
             let fault = if u64::from(offset) + u64::from(length) > data.len() as u64 {
-                format!("{length} bytes at offset {offset} exceed the block of {} bytes", data.len())
+                format!(
+                    "{length} bytes at offset {offset} exceed the block of {} bytes",
+                    data.len()
+                )
             } else if sequence.get() <= after {
                 format!("it is out of order after {after}")
             } else if sequence.get() > last {
@@ -130,14 +150,19 @@ impl Engine {
                 if !places.is_empty() && (length + record.len()) as u64 > self.sizes.block {
                     break;
                 }
-                places.push(Place { sequence: *sequence, offset: length as u32, length: record.len() as u32 });
+                places.push(Place {
+                    sequence: *sequence,
+                    offset: length as u32,
+                    length: record.len() as u32,
+                });
                 length += record.len();
             }
             let packed;
             (packed, messages) = messages.split_at(places.len());
             let mut data = Vec::with_capacity(length);
             packed.iter().for_each(|message| data.extend_from_slice(&message.record));
-            let (data, table) = (self.writer.put(data.into()), self.writer.put(encode_table(&places)));
+            let (data, table) =
+                (self.writer.put(data.into()), self.writer.put(encode_table(&places)));
             blocks.push(Block::new(data, table, &places));
         }
         blocks

@@ -52,7 +52,9 @@ impl Engine {
             opened.damage.push(Damaged::Store(found("the catchup target is missing")));
         }
         let gap = match &group.snapshot {
-            Some((index, _)) => (*index < before).then(|| format!("the snapshot covers up to {index}")),
+            Some((index, _)) => {
+                (*index < before).then(|| format!("the snapshot covers up to {index}"))
+            }
             None => (before > 0).then(|| "no snapshot".into()),
         };
         let gap = gap.map(|gap| found(&format!("{gap}, but the log starts after {before}")));
@@ -62,13 +64,15 @@ impl Engine {
                 opened.snapshot = Some(SnapshotFound::InParts { length: chunks.length() });
             }
             Some(chunks) => {
-                let sources: Vec<_> = chunks.0.iter().map(|(_, chunk)| self.writer.source(*chunk)).collect();
+                let sources: Vec<_> =
+                    chunks.0.iter().map(|(_, chunk)| self.writer.source(*chunk)).collect();
                 match self.reader.snapshot(&group.name, &sources) {
                     Ok(file) => opened.snapshot = Some(SnapshotFound::Whole(file)),
                     Err(failure) => {
                         // Any other error may be temporary. The node must not discard data for it.
                         if !matches!(failure, Failure::Damaged(_)) {
-                            (open.log_failed, open.store_failed) = (Some(failure.clone()), Some(failure.clone()));
+                            (open.log_failed, open.store_failed) =
+                                (Some(failure.clone()), Some(failure.clone()));
                         }
                         opened.damage.push(Damaged::Snapshot(into_damage(failure)));
                     }
@@ -87,12 +91,20 @@ impl Engine {
         }
     }
 
-    pub(super) fn plan_load(&self, id: LoadId, group: GroupId, (first, last): (u64, u64), mut bytes: u64) -> Result<Job, Failure> {
+    pub(super) fn plan_load(
+        &self,
+        id: LoadId,
+        group: GroupId,
+        (first, last): (u64, u64),
+        mut bytes: u64,
+    ) -> Result<Job, Failure> {
         let number = self.number(group)?;
         let group = &self.state.groups[&number];
         if first <= group.before || last > group.last() || first > last {
             let (before, end) = (group.before, group.last());
-            let why = format!("cannot load records {first} to {last}: the log starts after {before} and ends at {end}");
+            let why = format!(
+                "cannot load records {first} to {last}: the log starts after {before} and ends at {end}"
+            );
             return Err(self.refused(number, &why));
         }
         let mut records = Vec::new();
@@ -106,12 +118,20 @@ impl Engine {
         Ok(Job::Records { id, group: group.name.clone(), first, records })
     }
 
-    pub(super) fn plan_snapshot(&self, id: LoadId, group: GroupId, file: SnapshotFile, offset: u64, bytes: u64) -> Result<Job, Failure> {
+    pub(super) fn plan_snapshot(
+        &self,
+        id: LoadId,
+        group: GroupId,
+        file: SnapshotFile,
+        offset: u64,
+        bytes: u64,
+    ) -> Result<Job, Failure> {
         let number = self.number(group)?;
         let group = &self.state.groups[&number];
         let chunks = group.chunks(file == SnapshotFile::Parts);
         let chunks = &chunks.ok_or_else(|| self.refused(number, "there is no snapshot to load"))?.0;
-        let chunks = &chunks[chunks.partition_point(|(start, _)| *start <= offset).saturating_sub(1)..];
+        let chunks =
+            &chunks[chunks.partition_point(|(start, _)| *start <= offset).saturating_sub(1)..];
         let size = |bytes: u64| usize::try_from(bytes).unwrap_or(usize::MAX);
         let skip = chunks.first().map_or(0, |(start, _)| size(offset.saturating_sub(*start)));
         let wanted = chunks.iter().take_while(|(start, _)| *start < offset.saturating_add(bytes));
@@ -121,7 +141,12 @@ impl Engine {
 
     /// Only the tables know the messages' lengths, so this estimates how many blocks are needed.
     /// The read then returns fewer messages than its limits allow, at worst.
-    pub(super) fn plan_read(&self, id: LoadId, group: GroupId, wanted: Wanted) -> Result<Job, Failure> {
+    pub(super) fn plan_read(
+        &self,
+        id: LoadId,
+        group: GroupId,
+        wanted: Wanted,
+    ) -> Result<Job, Failure> {
         let group = &self.state.groups[&self.number(group)?];
         let (mut blocks, mut next, mut messages, mut bytes) = (Vec::new(), None, 0_u64, 0_u64);
         for block in group.blocks.overlapping(wanted.run) {

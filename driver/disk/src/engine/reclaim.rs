@@ -78,7 +78,8 @@ fn visit_log(group: &Group, mut visit: impl FnMut(Item, Extent)) {
         visit(Item::Record(group.before.saturating_add(at)), record.data);
     }
     for parts in [false, true] {
-        for (at, (_, chunk)) in group.chunks(parts).iter().flat_map(|chunks| &chunks.0).enumerate() {
+        for (at, (_, chunk)) in group.chunks(parts).iter().flat_map(|chunks| &chunks.0).enumerate()
+        {
             visit(Item::Chunk { parts, at }, *chunk);
         }
     }
@@ -116,7 +117,8 @@ impl Engine {
                 continue;
             }
             let (bytes, erased) = (group.log_bytes(), group.erased_at.is_some());
-            let wasteful = bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
+            let wasteful =
+                bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
             if erased || wasteful && idle {
                 open.surveyed.1 = true;
                 (self.out.report)(Event::CompactLog(*id));
@@ -134,13 +136,15 @@ impl Engine {
         let (mut used, mut items) = (BTreeMap::<u32, Use>::new(), 0);
         for group in self.state.groups.values() {
             visit_log(group, |_, extent| {
-                used.entry(extent.segment).or_default().bytes += u64::from(extent.length) + RECORD_COST;
+                used.entry(extent.segment).or_default().bytes +=
+                    u64::from(extent.length) + RECORD_COST;
                 items += 1;
             });
             let mut small_before = None;
             for block in group.blocks.iter() {
                 let changes = BLOCK_COST.0 + BLOCK_COST.1 * block.live.len() as u64;
-                used.entry(block.table.segment).or_default().bytes += u64::from(block.table.length) + changes;
+                used.entry(block.table.segment).or_default().bytes +=
+                    u64::from(block.table.length) + changes;
                 let small = self.is_small(block).then_some(block.data.segment);
                 let data = used.entry(block.data.segment).or_default();
                 data.bytes += block.live_bytes();
@@ -155,13 +159,17 @@ impl Engine {
 
     fn delete_unused(&mut self, used: &BTreeMap<u32, Use>) {
         let ended = self.writer.segments.range(..self.writer.written().segment);
-        let is_unused = |segment: &u32| !used.contains_key(segment) && !self.state.preserved.contains(segment);
-        let unused: Vec<(u32, u64)> =
-            ended.map(|(segment, length)| (*segment, *length)).filter(|(segment, _)| is_unused(segment)).collect();
+        let is_unused =
+            |segment: &u32| !used.contains_key(segment) && !self.state.preserved.contains(segment);
+        let unused: Vec<(u32, u64)> = ended
+            .map(|(segment, length)| (*segment, *length))
+            .filter(|(segment, _)| is_unused(segment))
+            .collect();
         if unused.is_empty() {
             return;
         }
-        let replayed = || unused.iter().filter(|(segment, _)| *segment >= self.indexed.position.segment);
+        let replayed =
+            || unused.iter().filter(|(segment, _)| *segment >= self.indexed.position.segment);
         if replayed().map(|(_, length)| length).sum::<u64>() > self.indexed.length
             || replayed().any(|(segment, _)| self.state.to_shred.contains(segment))
         {
@@ -198,7 +206,8 @@ impl Engine {
             {
                 continue;
             }
-            let is_sparse = bytes < length / 4 * 3 && (segment < newest || length > sizes.segment / 8);
+            let is_sparse =
+                bytes < length / 4 * 3 && (segment < newest || length > sizes.segment / 8);
             if is_sparse || self.state.to_shred.contains(&segment) {
                 sparse.push((bytes, segment, length));
                 garbage += length.saturating_sub(bytes);
@@ -220,7 +229,9 @@ impl Engine {
         self.reclaim.emptying.clear();
         sparse.sort_unstable();
         for (bytes, segment, length) in sparse {
-            let ready = urgent && bytes < length / 2 || before.get(&segment) == Some(&bytes) || self.state.to_shred.contains(&segment);
+            let ready = urgent && bytes < length / 2
+                || before.get(&segment) == Some(&bytes)
+                || self.state.to_shred.contains(&segment);
             if ready && bytes <= room && self.reclaim.emptying.len() < MAX_SELECTED {
                 room -= bytes;
                 self.reclaim.emptying.insert(segment);
@@ -290,7 +301,8 @@ impl Engine {
                 Some(Change::MoveRecord { index, data: self.copy(data)? })
             }
             Item::Chunk { parts, at } => {
-                let data = Some(group.chunks(parts)?.0.get(at)?.1).filter(|data| self.must_move(*data))?;
+                let data =
+                    Some(group.chunks(parts)?.0.get(at)?.1).filter(|data| self.must_move(*data))?;
                 Some(Change::MoveChunk { parts, at, data: self.copy(data)? })
             }
             Item::Block(run) => {
@@ -300,7 +312,11 @@ impl Engine {
                     if !self.must_move(block.data) && !self.must_move(block.table) {
                         return None;
                     }
-                    let (run, data, table) = ((block.first(), block.last()), self.copy(block.data)?, self.copy(block.table)?);
+                    let (run, data, table) = (
+                        (block.first(), block.last()),
+                        self.copy(block.data)?,
+                        self.copy(block.table)?,
+                    );
                     Some(Change::MoveMessages { run, blocks: vec![Block { data, table, ..block }] })
                 })
             }

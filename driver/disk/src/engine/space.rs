@@ -1,7 +1,7 @@
 //! Keeps a node alive on a full disk.
 //!
 //! 1. When little space is left, the node is told, and refuses publishes. Other writes go on.
-//! 2. If a write fails for lack of space all the same, the engine deletes a reserve file.
+//! 2. If a write fails for lack of space all the same, the engine deletes reserve files.
 //! 3. If that does not help, writes wait in memory until there is room. Reads go on.
 
 use jetwake::event::{Event, Failure};
@@ -9,12 +9,14 @@ use jetwake::event::{Event, Failure};
 use super::Engine;
 use crate::LOG;
 
-pub(super) const RESERVE: &str = "reserve";
+/// The files of the reserve. They are given up one at a time, so that one large write does not
+/// take the room for a purge unless it must.
+pub(super) const RESERVE: [&str; 4] = ["reserve.1", "reserve.2", "reserve.3", "reserve.4"];
 
 #[derive(Default)]
 pub(super) struct Room {
-    /// Whether the reserve file exists.
-    pub(super) reserved: bool,
+    /// The number of reserve files that exist.
+    pub(super) reserved: usize,
     /// Whether the node was told that the disk is full.
     pub(super) full: bool,
     /// The failure of the write that waits for room.
@@ -34,10 +36,12 @@ impl Room {
 }
 
 impl Engine {
-    /// Deletes the reserve file. Returns whether that freed any space.
+    /// Deletes a reserve file. Returns whether that freed any space.
     pub(super) fn release_reserve(&mut self) -> bool {
         self.set_full(true);
-        std::mem::take(&mut self.room.reserved) && self.volume.remove(RESERVE).is_ok()
+        let Some(last) = self.room.reserved.checked_sub(1) else { return false };
+        self.room.reserved = last;
+        self.volume.remove(RESERVE[last]).is_ok()
     }
 
     pub(super) fn stall(&mut self, failure: Failure) {
@@ -64,15 +68,23 @@ impl Engine {
         if self.room.full {
             needed += needed / 4;
         }
-        if !self.room.reserved && available >= needed + self.sizes.reserve {
-            let reserved = self.volume.create(RESERVE).and_then(|file| file.allocate(self.sizes.reserve));
-            self.room.reserved = reserved.is_ok();
-            if !self.room.reserved {
-                let _ = self.volume.remove(RESERVE);
+        let missing = &RESERVE[self.room.reserved..];
+        if available >= needed + self.sizes.reserve * missing.len() as u64 {
+            for name in missing {
+                if self
+                    .volume
+                    .create(name)
+                    .and_then(|file| file.allocate(self.sizes.reserve))
+                    .is_err()
+                {
+                    let _ = self.volume.remove(name);
+                    break;
+                }
+                self.room.reserved += 1;
             }
         }
         // A quota does not show in the free space, but prevents the reserve.
-        self.set_full(available < needed || !self.room.reserved);
+        self.set_full(available < needed || self.room.reserved < RESERVE.len());
     }
 
     fn set_full(&mut self, full: bool) {
@@ -82,7 +94,9 @@ impl Engine {
         self.reclaim.changed();
         let dir = self.volume.path().display();
         match full {
-            true => tracing::error!(target: LOG, "{dir}: the disk is nearly full; publishes are refused until streams are purged or space is added"),
+            true => {
+                tracing::error!(target: LOG, "{dir}: the disk is nearly full; publishes are refused until streams are purged or space is added")
+            }
             false => tracing::info!(target: LOG, "{dir}: the disk has room again"),
         }
         (self.out.report)(Event::DiskFull(full));

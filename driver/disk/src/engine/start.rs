@@ -37,7 +37,8 @@ impl Engine {
         let io = |name: &str, error| DiskError::io(&volume.path().join(name), error);
         // A killed process may have created or renamed a file without an fsync.
         let files = volume.sync().and_then(|()| volume.list());
-        let files = BTreeMap::from_iter(files.map_err(|error| DiskError::io(volume.path(), error))?);
+        let files =
+            BTreeMap::from_iter(files.map_err(|error| DiskError::io(volume.path(), error))?);
         let numbered = |(name, length): (&String, &u64)| Some((segment::number(name)?, *length));
         let segments: BTreeMap<u32, u64> = files.iter().filter_map(numbered).collect();
         if files.contains_key(index::TEMPORARY) {
@@ -46,7 +47,12 @@ impl Engine {
         let length = files.get(index::NAME).copied();
         let found = length.map(|length| index::read(&*volume, length)).transpose();
         let found = found.map_err(|error| io(index::NAME, error))?.flatten();
-        let mut indexed = Indexed { position: Position::default(), length: length.unwrap_or(0), total: 0, stale: false };
+        let mut indexed = Indexed {
+            position: Position::default(),
+            length: length.unwrap_or(0),
+            total: 0,
+            stale: false,
+        };
         let (mut state, end, degraded) = match found {
             Some(Index { position, mut state, degraded }) => {
                 indexed.position = position;
@@ -56,19 +62,27 @@ impl Engine {
             None => {
                 let mut state = State { seed: Seed(volume.random()), ..State::default() };
                 if length.is_some() {
-                    volume.rename(index::NAME, DAMAGED_INDEX).map_err(|error| io(index::NAME, error))?;
+                    volume
+                        .rename(index::NAME, DAMAGED_INDEX)
+                        .map_err(|error| io(index::NAME, error))?;
                 }
                 let lost = length.is_some() || segments.values().any(|length| *length > 0);
-                let group = |name: &GroupName| Group { name: name.as_str().into(), ..Group::default() };
+                let group =
+                    |name: &GroupName| Group { name: name.as_str().into(), ..Group::default() };
                 state.groups.extend((0..).zip(configured.iter().filter(|_| lost).map(group)));
-                let found = damage(&volume.path().join(index::NAME), None, "the index is missing or corrupt");
+                let found = damage(
+                    &volume.path().join(index::NAME),
+                    None,
+                    "the index is missing or corrupt",
+                );
                 (state, lost.then_some(End::Broken(0, found)), false)
             }
         };
         let (file, end) = match end {
             Some(End::Complete(file, end)) => (file, end),
             end => {
-                let mut next = segments.last_key_value().map_or(0, |(last, _)| *last).saturating_add(1);
+                let mut next =
+                    segments.last_key_value().map_or(0, |(last, _)| *last).saturating_add(1);
                 if let Some(End::Broken(segment, found)) = end {
                     note_loss(&mut state, &found);
                     state.preserved.extend(segments.keys().filter(|later| **later > segment));
@@ -79,16 +93,28 @@ impl Engine {
             }
         };
         // A segment that was created but never continued is created again when it is needed.
-        let segments: BTreeMap<u32, u64> = segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
+        let segments: BTreeMap<u32, u64> =
+            segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
         state.to_shred.retain(|segment| segments.contains_key(segment));
         state.preserved.retain(|segment| segments.contains_key(segment));
         indexed.stale = end != indexed.position;
-        let writer = Writer::new(volume.clone(), (state.seed, sizes.segment), segments, (file, end), indexed.stale);
+        let writer = Writer::new(
+            volume.clone(),
+            (state.seed, sizes.segment),
+            segments,
+            (file, end),
+            indexed.stale,
+        );
         let mut room = Room::default();
-        room.reserved = files.get(RESERVE).is_some_and(|length| *length >= sizes.reserve);
+        room.reserved =
+            RESERVE.into_iter().take_while(|name| files.get(*name) >= Some(&sizes.reserve)).count();
         let mut engine = Self {
             reader: Reader::new(volume.clone(), state.seed),
-            numbers: state.groups.iter().map(|(number, group)| (group.name.clone(), *number)).collect(),
+            numbers: state
+                .groups
+                .iter()
+                .map(|(number, group)| (group.name.clone(), *number))
+                .collect(),
             next_number: state.groups.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1)),
             volume,
             sizes,
@@ -128,7 +154,12 @@ fn note_loss(state: &mut State, found: &Damage) {
 }
 
 /// Creates a segment, and an index that starts the replay there.
-fn begin(volume: &dyn Volume, state: &State, segment: u32, indexed: &mut Indexed) -> Result<(Box<dyn File>, Position), DiskError> {
+fn begin(
+    volume: &dyn Volume,
+    state: &State,
+    segment: u32,
+    indexed: &mut Indexed,
+) -> Result<(Box<dyn File>, Position), DiskError> {
     let name = segment::name(segment);
     let file = volume.create(&name).and_then(|file| volume.sync().map(|()| file));
     let file = file.map_err(|error| DiskError::io(&volume.path().join(name), error))?;

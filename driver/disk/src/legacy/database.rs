@@ -32,12 +32,15 @@ impl Database {
         // fjall writes this file last when it creates a database.
         match fs::metadata(dir.join("version")) {
             Ok(version) if version.len() >= VERSION_BYTES => journal::check(dir)?,
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(from_io(dir, &error)),
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(from_io(dir, &error));
+            }
             _ => return journal::check_unused(dir).map(|()| None),
         }
         guarded(dir, || {
             let builder = fjall::Database::builder(dir).cache_size(8 << 20);
-            let database = builder.max_cached_files(Some(MAX_OPEN_TABLES)).worker_threads(3).open()?;
+            let database =
+                builder.max_cached_files(Some(MAX_OPEN_TABLES)).worker_threads(3).open()?;
             let large = database.keyspace("large", KeyspaceCreateOptions::default)?;
             let small = database.keyspace("small", KeyspaceCreateOptions::default)?;
             Ok(Some(Self { dir: dir.into(), large, small, _database: database }))
@@ -59,7 +62,8 @@ impl Database {
 
     /// The rest of each key of a small value that starts with `prefix`, in order.
     pub(super) fn keys(&self, prefix: &[u8]) -> Result<Vec<Vec<u8>>, Failure> {
-        let rest = |found: fjall::Guard| Ok(found.key()?.get(prefix.len()..).unwrap_or_default().to_vec());
+        let rest =
+            |found: fjall::Guard| Ok(found.key()?.get(prefix.len()..).unwrap_or_default().to_vec());
         guarded(&self.dir, || self.small.prefix(prefix).map(rest).collect())
     }
 

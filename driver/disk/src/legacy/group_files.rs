@@ -47,11 +47,15 @@ fn verify<'a>(group: &str, bytes: &'a [u8]) -> Option<&'a [u8]> {
 /// Returns the vote in the valid slot with the higher generation.
 pub(super) fn vote(path: &Path, group: &str) -> Result<Option<TermAndVote>, Failure> {
     let bytes = read(path)?.unwrap_or_default();
-    let slots = SLOTS.map(|start| bytes.get(start..bytes.len().min(start + SLOT)).unwrap_or_default());
+    let slots =
+        SLOTS.map(|start| bytes.get(start..bytes.len().min(start + SLOT)).unwrap_or_default());
     let decode = |slot: &&[u8]| {
         let body = verify(group, slot)?.strip_prefix(b"jwvote1\n")?;
         let [generation, term, vote] = *body.as_chunks::<8>().0.first_chunk()?;
-        let vote = TermAndVote { term: Term::new(u64::from_le_bytes(term)), vote: PeerId::from_wire(vote) };
+        let vote = TermAndVote {
+            term: Term::new(u64::from_le_bytes(term)),
+            vote: PeerId::from_wire(vote),
+        };
         Some((u64::from_le_bytes(generation), vote))
     };
     let newest = slots.iter().filter_map(decode).max_by_key(|(generation, _)| *generation);
@@ -65,7 +69,9 @@ pub(super) fn vote(path: &Path, group: &str) -> Result<Option<TermAndVote>, Fail
 
 /// Returns the recovery state. A corrupt one means that everything is lost.
 pub(super) fn recovery(path: &Path, group: &str) -> Result<Option<RecoveryStatus>, Failure> {
-    let all_lost = |found: Damage| RecoveryStatus::Impaired(Impairment { lost: Loss::Everything, found: vec![found] });
+    let all_lost = |found: Damage| {
+        RecoveryStatus::Impaired(Impairment { lost: Loss::Everything, found: vec![found] })
+    };
     let decode = |bytes: Vec<u8>| {
         let body = bytes.strip_prefix(b"jwstand1").and_then(|rest| verify(group, rest));
         let status = body.and_then(|body| postcard::from_bytes(body).ok());
@@ -79,13 +85,15 @@ pub(super) fn recovery(path: &Path, group: &str) -> Result<Option<RecoveryStatus
 
 /// Returns the newest snapshot in a group's directory: the last record that it covers, and its file.
 pub(super) fn snapshot(dir: &Path) -> Result<Option<(u64, PathBuf)>, Failure> {
-    let entries = match fs::read_dir(dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>()) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        entries => entries.map_err(|error| from_io(dir, &error))?,
-    };
+    let entries =
+        match fs::read_dir(dir).and_then(|entries| entries.collect::<io::Result<Vec<_>>>()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            entries => entries.map_err(|error| from_io(dir, &error))?,
+        };
     let numbered = |entry: &fs::DirEntry| {
         let name = entry.file_name();
-        let (term, index) = name.to_str()?.strip_prefix("snapshot.")?.strip_suffix(".jws")?.split_once('.')?;
+        let (term, index) =
+            name.to_str()?.strip_prefix("snapshot.")?.strip_suffix(".jws")?.split_once('.')?;
         Some((index.parse::<u64>().ok()?, term.parse::<u64>().ok()?, entry.path()))
     };
     Ok(entries.iter().filter_map(numbered).max().map(|(index, _, path)| (index, path)))

@@ -39,9 +39,11 @@ impl Conversion {
         let mark = mark.ok_or_else(|| Failure::Damaged(broken("store mark")))?;
         // The blocks in these ranges were being deleted.
         let dropping = value(b'd')?.unwrap_or(Some(Bytes::new()));
-        let dropping = dropping.ok_or_else(|| Failure::Damaged(broken("pending block deletions")))?;
+        let dropping =
+            dropping.ok_or_else(|| Failure::Damaged(broken("pending block deletions")))?;
         let ends = dropping.as_chunks::<8>().0.as_chunks::<2>().0;
-        let removed = ends.iter().map(|[from, to]| (u64::from_be_bytes(*from), u64::from_be_bytes(*to)));
+        let removed =
+            ends.iter().map(|[from, to]| (u64::from_be_bytes(*from), u64::from_be_bytes(*to)));
         let mut removed: Vec<Run> = removed.collect();
 
         self.blocks(store, (old, new), mark.last.get())?;
@@ -53,7 +55,10 @@ impl Conversion {
         ];
         for value in values {
             let removed = std::mem::take(&mut removed);
-            self.apply(new, Change::Store { removed, cause: Cause::Deleted, added: Vec::new(), value, mark })?;
+            self.apply(
+                new,
+                Change::Store { removed, cause: Cause::Deleted, added: Vec::new(), value, mark },
+            )?;
         }
         if configured == Some(None) {
             self.apply(new, Change::Found(Damaged::Store(broken("stream configuration"))))?;
@@ -61,9 +66,15 @@ impl Conversion {
         Ok(())
     }
 
-    fn blocks(&mut self, store: &Database, (old, new): (u32, u64), last: u64) -> Result<(), Failure> {
+    fn blocks(
+        &mut self,
+        store: &Database,
+        (old, new): (u32, u64),
+        last: u64,
+    ) -> Result<(), Failure> {
         let keys = store.keys(&key(b"t", old, None))?;
-        let firsts: Vec<u64> = keys.iter().filter_map(|key| Some(u64::from_be_bytes(*key.first_chunk()?))).collect();
+        let firsts: Vec<u64> =
+            keys.iter().filter_map(|key| Some(u64::from_be_bytes(*key.first_chunk()?))).collect();
         let (mut collected, mut bytes) = (Vec::new(), 0);
         for (at, &first) in firsts.iter().enumerate() {
             let lost = match read_block(store, old, first)? {
@@ -74,8 +85,15 @@ impl Conversion {
                 }
                 Old::Corrupt(places) => Some(Block::new(Extent::LOST, Extent::LOST, &places)),
                 Old::Unknown => {
-                    let live = vec![(first, firsts.get(at + 1).map_or(last, |next| next - 1).max(first))];
-                    Some(Block { data: Extent::LOST, table: Extent::LOST, count: 0, bytes: 0, live })
+                    let live =
+                        vec![(first, firsts.get(at + 1).map_or(last, |next| next - 1).max(first))];
+                    Some(Block {
+                        data: Extent::LOST,
+                        table: Extent::LOST,
+                        count: 0,
+                        bytes: 0,
+                        live,
+                    })
                 }
             };
             if lost.is_some() || bytes >= PACK_BYTES || at + 1 == firsts.len() {
@@ -95,13 +113,15 @@ fn read_block(store: &Database, group: u32, first: u64) -> Result<Old, Failure> 
     let Some((sum, places)) = table.and_then(|table| decode_table(&table, first)) else {
         return Ok(Old::Unknown);
     };
-    let Some(removed) = store.small(&key(b"r", group, Some(first)))?.unwrap_or(Some(Bytes::new())) else {
+    let Some(removed) = store.small(&key(b"r", group, Some(first)))?.unwrap_or(Some(Bytes::new()))
+    else {
         return Ok(Old::Unknown);
     };
     let is_live = |at: usize| removed.get(at / 8).is_none_or(|byte| byte & (1 << (at % 8)) == 0);
     let live = places.into_iter().enumerate().filter(|(at, _)| is_live(*at));
     let live: Vec<Place> = live.map(|(_, place)| place).collect();
-    let data = store.large(&key(b"", group, Some(first)))?.filter(|data| crc32c::crc32c(data) == sum);
+    let data =
+        store.large(&key(b"", group, Some(first)))?.filter(|data| crc32c::crc32c(data) == sum);
     let message = |place: &Place| {
         let data = data.as_ref()?;
         let record = data.get(place.offset as usize..)?.get(..place.length as usize)?;
@@ -119,7 +139,11 @@ fn decode_table(table: &[u8], first: u64) -> Option<(u32, Vec<Place>)> {
     };
     let (head, entries) = table.as_chunks::<12>().0.split_first()?;
     let [sum, _, count] = three(head);
-    let place = |[step, offset, length]: [u32; 3]| Place { sequence: Sequence::new(first).plus(step.into()), offset, length };
+    let place = |[step, offset, length]: [u32; 3]| Place {
+        sequence: Sequence::new(first).plus(step.into()),
+        offset,
+        length,
+    };
     (entries.len() == count as usize).then(|| (sum, entries.iter().map(three).map(place).collect()))
 }
 

@@ -22,7 +22,14 @@ const B: &str = "S-b2oh2L6w";
 fn fixture() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/disk/format-2.tar.gz");
-    assert!(Program::new("tar").args(["-xzf", archive, "-C"]).arg(dir.path()).status().unwrap().success());
+    assert!(
+        Program::new("tar")
+            .args(["-xzf", archive, "-C"])
+            .arg(dir.path())
+            .status()
+            .unwrap()
+            .success()
+    );
     dir
 }
 
@@ -54,12 +61,21 @@ fn open(dir: &Path) -> [Found; 2] {
         }
         let mut from = Some(Sequence::ZERO);
         while let Some(first) = from {
-            disk.perform(Command::Read { id, group, first, last: Sequence::MAX, messages: 1000, bytes });
+            disk.perform(Command::Read {
+                id,
+                group,
+                first,
+                last: Sequence::MAX,
+                messages: 1000,
+                bytes,
+            });
             match events.recv().unwrap() {
                 Event::Read { messages, next, .. } => {
                     for message in messages {
                         let payload = format!("message {}", message.sequence);
-                        assert!(memchr::memmem::find(&message.record, payload.as_bytes()).is_some());
+                        assert!(
+                            memchr::memmem::find(&message.record, payload.as_bytes()).is_some()
+                        );
                         found.messages.push(message.sequence.get());
                     }
                     from = next;
@@ -99,7 +115,10 @@ fn a_conversion_keeps_everything_and_deletes_the_old_files() {
         let (vote, log, mark) = (vote.unwrap(), log.unwrap(), store.unwrap());
         assert_eq!((vote.term.get(), vote.vote), (1, Some(jetwake::ids::PeerId::from_name("n1"))));
         assert_eq!((log.0.get(), log.1.get()), (first, first + found.records as u64 - 1));
-        assert_eq!((mark.first.get(), mark.last.get(), mark.applied), (sequences.0, sequences.1, log.1));
+        assert_eq!(
+            (mark.first.get(), mark.last.get(), mark.applied),
+            (sequences.0, sequences.1, log.1)
+        );
         assert_eq!((standing, damage, found.lost), (RecoveryStatus::Whole, vec![], vec![]));
     }
 }
@@ -108,7 +127,11 @@ fn a_conversion_keeps_everything_and_deletes_the_old_files() {
 fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
     let (dir, expected) = (fixture(), open(fixture().path()));
     let attempt = |volume: &Simulated| {
-        convert(&DataDir::open(dir.path()).unwrap(), &(Arc::new(volume.clone()) as Arc<dyn Volume>), &[])
+        convert(
+            &DataDir::open(dir.path()).unwrap(),
+            &(Arc::new(volume.clone()) as Arc<dyn Volume>),
+            &[],
+        )
     };
     let format = || fs::read_to_string(dir.path().join("format")).unwrap();
     let small = Simulated::default();
@@ -123,7 +146,9 @@ fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
     let history = whole.files().history.take().unwrap();
     let install = |dir: &Path, files: &crate::simulated::Files, eighths| {
         fs::create_dir_all(dir.join("segments")).unwrap();
-        for (name, bytes) in files.after_power_cut(&mut jetwake::random::Random::new(1), eighths).contents() {
+        for (name, bytes) in
+            files.after_power_cut(&mut jetwake::random::Random::new(1), eighths).contents()
+        {
             fs::write(dir.join("segments").join(name), bytes).unwrap();
         }
     };
@@ -141,14 +166,16 @@ fn a_conversion_that_stops_at_any_point_is_repeated_or_completed() {
     // The last fsync is that of the directory.
     let (dir, failing) = (fixture(), Simulated::default());
     failing.files().fault = Some((history.len() - 1, Errno::IO));
-    convert(&DataDir::open(dir.path()).unwrap(), &(Arc::new(failing) as Arc<dyn Volume>), &[]).unwrap_err();
+    convert(&DataDir::open(dir.path()).unwrap(), &(Arc::new(failing) as Arc<dyn Volume>), &[])
+        .unwrap_err();
     assert_eq!(open(dir.path()), expected);
 }
 
 /// Corrupts the second of A's values whose keys start with `kind`, or the only one.
 fn corrupt(dir: &Path, (database, keyspace): (&str, &str), kind: &[u8]) {
     let database = fjall::Database::builder(dir.join(database)).open().unwrap();
-    let [small, keyspace] = ["small", keyspace].map(|name| database.keyspace(name, Default::default).unwrap());
+    let [small, keyspace] =
+        ["small", keyspace].map(|name| database.keyspace(name, Default::default).unwrap());
     let pairs = keyspace.prefix(key(kind, 0, None)).map(|found| found.into_inner().unwrap());
     let (key, value) = pairs.take(2).last().unwrap();
     let mut batch = database.batch();
@@ -169,15 +196,51 @@ fn flip(file: &Path, places: &[usize]) {
 fn corrupt_data_is_converted_as_lost() {
     type Case = (fn(&Path), fn(&Found) -> bool, bool);
     let cases: [Case; 9] = [
-        (|dir| corrupt(dir, ("log", "large"), b""), |a| matches!((&a.opened.damage[..], a.records), ([Damaged::Log(_)], 1)), true),
-        (|dir| corrupt(dir, ("store", "large"), b""), |a| matches!(a.lost[..], [(_, _, Some(count))] if count + a.messages.len() as u64 == 94), true),
-        (|dir| corrupt(dir, ("store", "small"), b"t"), |a| matches!(a.lost[..], [(_, _, None)]) && a.messages.len() > 50, true),
-        (|dir| corrupt(dir, ("store", "small"), b"m"), |a| matches!((&a.opened.damage[..], a.opened.store), ([Damaged::Store(_)], None)), true),
-        (|dir| flip(&dir.join("votes").join(A), &[20]), |a| a.opened.damage.is_empty() && a.opened.vote.is_some(), true),
-        (|dir| flip(&dir.join("votes").join(A), &[20, 4116]), |a| matches!(a.opened.damage[..], [Damaged::Vote(_)]), true),
-        (|dir| flip(&dir.join("standing").join(A), &[8]), |a| matches!(a.opened.standing, RecoveryStatus::Impaired(_)), true),
-        (|dir| flip(&dir.join("log/0.jnl"), &[2000]), |a| matches!((&a.opened.damage[..], a.messages.len()), ([Damaged::Log(_)], 94)), false),
-        (|dir| fs::remove_dir_all(dir.join("log")).unwrap(), |a| matches!(a.opened.damage[..], [Damaged::Log(_)]), false),
+        (
+            |dir| corrupt(dir, ("log", "large"), b""),
+            |a| matches!((&a.opened.damage[..], a.records), ([Damaged::Log(_)], 1)),
+            true,
+        ),
+        (
+            |dir| corrupt(dir, ("store", "large"), b""),
+            |a| matches!(a.lost[..], [(_, _, Some(count))] if count + a.messages.len() as u64 == 94),
+            true,
+        ),
+        (
+            |dir| corrupt(dir, ("store", "small"), b"t"),
+            |a| matches!(a.lost[..], [(_, _, None)]) && a.messages.len() > 50,
+            true,
+        ),
+        (
+            |dir| corrupt(dir, ("store", "small"), b"m"),
+            |a| matches!((&a.opened.damage[..], a.opened.store), ([Damaged::Store(_)], None)),
+            true,
+        ),
+        (
+            |dir| flip(&dir.join("votes").join(A), &[20]),
+            |a| a.opened.damage.is_empty() && a.opened.vote.is_some(),
+            true,
+        ),
+        (
+            |dir| flip(&dir.join("votes").join(A), &[20, 4116]),
+            |a| matches!(a.opened.damage[..], [Damaged::Vote(_)]),
+            true,
+        ),
+        (
+            |dir| flip(&dir.join("standing").join(A), &[8]),
+            |a| matches!(a.opened.standing, RecoveryStatus::Impaired(_)),
+            true,
+        ),
+        (
+            |dir| flip(&dir.join("log/0.jnl"), &[2000]),
+            |a| matches!((&a.opened.damage[..], a.messages.len()), ([Damaged::Log(_)], 94)),
+            false,
+        ),
+        (
+            |dir| fs::remove_dir_all(dir.join("log")).unwrap(),
+            |a| matches!(a.opened.damage[..], [Damaged::Log(_)]),
+            false,
+        ),
     ];
     let [_, intact] = open(fixture().path());
     for (case, (spoil, check, local)) in cases.into_iter().enumerate() {
