@@ -1,4 +1,4 @@
-//! Reads chosen messages from the store, for consumers and direct gets.
+//! Reads chosen messages from the store, for consumers, gets, mirrors and backups.
 //!
 //! The store reads ranges. A fetch covers its sequences with few of them, and collects the results.
 
@@ -25,6 +25,9 @@ pub(crate) enum Reader {
     Consumer(GroupId),
     /// A direct get or a message get.
     Get,
+    /// A mirror or source of the stream.
+    Source,
+    Backup,
 }
 
 /// The result of a fetch.
@@ -168,7 +171,7 @@ impl Stream {
             found.sort_unstable_by_key(|message| message.sequence);
             let exists = |sequence: Sequence| self.contents.index.get(sequence).is_some();
             let returned = found.iter().filter(|message| exists(message.sequence)).count();
-            if *reader != Reader::Get {
+            if !matches!(*reader, Reader::Get | Reader::Backup) {
                 found.retain(|message| exists(message.sequence));
             }
             if returned != wanted.iter().filter(|sequence| exists(**sequence)).count() {
