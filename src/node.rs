@@ -89,6 +89,25 @@ use timers::Timers;
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
 const MAX_DEADLINE_REPEATS: u32 = 8;
 
+/// Borrows the fields of a node that make up a [`Context`] for an account. Unlike a method, it
+/// leaves the other fields free.
+macro_rules! borrow_context {
+    ($node:ident, $account:expr) => {
+        $crate::context::Context {
+            now: $node.now,
+            limits: &$node.config.limits,
+            timers: &$node.config.timers,
+            random: &mut $node.random,
+            out: &mut $node.out,
+            budget: &mut $node.budget,
+            pace: &mut $node.pace,
+            batches: &$node.batches,
+            stored: $node.usage.stored($account),
+        }
+    };
+}
+use borrow_context;
+
 /// One server's replicas of all its Raft groups. See the [module documentation](self) for the
 /// contract.
 #[derive(Debug)]
@@ -204,17 +223,7 @@ impl Node {
     }
 
     fn context(&mut self) -> Context<'_> {
-        Context {
-            now: self.now,
-            limits: &self.config.limits,
-            timers: &self.config.timers,
-            random: &mut self.random,
-            out: &mut self.out,
-            budget: &mut self.budget,
-            pace: &mut self.pace,
-            batches: &self.batches,
-            stored: self.usage.stored(AccountNumber::default()),
-        }
+        borrow_context!(self, AccountNumber::default())
     }
 
     fn group_at(&self, id: GroupId) -> Option<&Group> {
@@ -449,17 +458,7 @@ impl Node {
     /// Runs a step on one group, then settles the group and updates the node's indexes of it.
     fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
-        let mut context = Context {
-            now: self.now,
-            limits: &self.config.limits,
-            timers: &self.config.timers,
-            random: &mut self.random,
-            out: &mut self.out,
-            budget: &mut self.budget,
-            pace: &mut self.pace,
-            batches: &self.batches,
-            stored: self.usage.stored(group.account),
-        };
+        let mut context = borrow_context!(self, group.account);
         let before = group.stored_bytes();
         step(group, &mut context);
         group.settle(&mut context);

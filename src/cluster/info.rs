@@ -93,9 +93,15 @@ fn peer_info(view: View<'_>, peer: &PeerStatus) -> PeerInfo {
 
 /// Counts a follower as current while it is acknowledging and only its latest writes are missing. A
 /// follower acknowledges after its fsync, so under load a quorum is often just ahead of it.
+///
+/// For a single replica, keeps only the fields that nats-server reports, which runs it without
+/// Raft. Strict clients reject the others.
 pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, in_flight: usize) {
     /// The time since the last contact after which a follower is not just writing, in nanoseconds.
     const WRITE_TIME: i64 = 250_000_000;
+    if info.replicas.is_empty() {
+        (info.raft_group, info.leader_since) = (String::new(), None);
+    }
     for replica in &mut info.replicas {
         let writing = (1..=in_flight as u64).contains(&replica.lag) && replica.active < WRITE_TIME;
         let complete = replica.peer.is_some_and(|peer| catchups.lag(peer) == 0);

@@ -32,6 +32,7 @@ use released::Released;
 pub use crate::event::ConsumerAction as Wish;
 pub use leadership::Decided;
 pub(crate) use live::LiveInfo;
+pub use released::split_snapshot;
 pub use steps::{Rules, StepError};
 
 /// Maximum inboxes of pull requests that a replica remembers.
@@ -78,7 +79,7 @@ pub enum ConsumerError {
 /// # Errors
 /// See [`ConsumerState::decode`].
 pub fn check_snapshot(data: &Bytes) -> Result<(), WireError> {
-    ConsumerState::decode(&released::split(data)?.1).map(|_| ())
+    ConsumerState::decode(&split_snapshot(data)?.1).map(|_| ())
 }
 
 impl Consumer {
@@ -187,7 +188,7 @@ impl Consumer {
     /// The snapshot cannot be decoded (see [`ConsumerState::decode`]) or holds an impossible state.
     /// The state is unchanged on error.
     pub fn install(&mut self, index: Index, data: &Bytes) -> Result<(), ConsumerError> {
-        let (acked, data) = released::split(data)?;
+        let (acked, data) = split_snapshot(data)?;
         let (state, _) = ConsumerState::decode(&data)?;
         steps::check(&state)?;
         self.released.installed(acked, state.delivered.stream);

@@ -42,7 +42,7 @@ impl Released {
         self.retention != RetentionPolicy::Limits
     }
 
-    /// Records an installed snapshot, with the list that [`split`] returned.
+    /// Records an installed snapshot, with the list that [`split_snapshot`] returned.
     pub(super) fn installed(&mut self, acked: Vec<Sequence>, delivered: Sequence) {
         self.acked.extend(acked);
         self.pass(Sequence::ZERO, delivered);
@@ -62,8 +62,12 @@ impl Released {
     }
 }
 
-/// Splits a snapshot into its acknowledged messages and the encoded state.
-pub(super) fn split(data: &Bytes) -> Result<(Vec<Sequence>, Bytes), WireError> {
+/// Splits a snapshot into the acknowledged messages that a work queue has yet to remove, and the
+/// encoded [`ConsumerState`](crate::wire::ConsumerState). The state is a suffix of `data`.
+///
+/// # Errors
+/// The list of messages is malformed.
+pub fn split_snapshot(data: &Bytes) -> Result<(Vec<Sequence>, Bytes), WireError> {
     let Some(list) = data.strip_prefix(&[WITH_ACKED]) else {
         return Ok((Vec::new(), data.clone()));
     };

@@ -222,6 +222,21 @@ fn new_streams_avoid_a_node_without_a_connection() {
 }
 
 #[test]
+fn the_info_of_a_single_replica_has_no_raft_fields() {
+    let mut servers = Servers::serving(3);
+    for (replicas, fields) in [(1, 2), (3, 5)] {
+        let stream = format!("R{replicas}");
+        let created = create(&mut servers, &config(&stream, replicas));
+        let consumer = create_consumer(&mut servers, &stream, "C");
+        for info in [created, consumer, servers.js(&format!("STREAM.INFO.{stream}"), "")] {
+            let cluster = info["cluster"].as_object().expect("an object");
+            assert!(cluster.contains_key("name") && cluster.contains_key("leader"), "{info}");
+            assert_eq!(cluster.len(), fields, "{info}");
+        }
+    }
+}
+
+#[test]
 fn a_follower_is_current_until_it_lags_by_more_than_its_latest_writes() {
     let mut servers = Servers::serving(3);
     create(&mut servers, &config("S", 3));

@@ -1,8 +1,13 @@
 //! Sends the same pulls and acks to a real JetStream and to jetwake, and compares what arrives.
 
+use std::time::Duration;
+
+use async_nats::jetstream::{self, kv};
+use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use super::leaf::{Layout, Rig};
+use super::bed::PATIENCE;
+use super::leaf::{Layout, Rig, eventually};
 use super::raw::{Raw, Received, header};
 
 /// Each case is a consumer's configuration and a script. The stream starts with six messages on
@@ -175,11 +180,59 @@ fn transcript(address: &str) -> Vec<String> {
     lines
 }
 
+/// A server with a jetwake leaf, and one with JetStream.
+async fn both() -> Option<(Rig, Rig)> {
+    let config = "jetstream { store_dir: STORE }".into();
+    Some((Rig::start(1).await?, Rig::start_with(Layout { config, ..Layout::of(0) }).await?))
+}
+
+/// Lets keys expire by their own TTL, by a purge's, and by the bucket's. Returns each key's changes.
+async fn expiries(rig: &Rig) -> Vec<String> {
+    const SECOND: Duration = Duration::from_secs(1);
+    let mut context = jetstream::new(rig.client(0).await);
+    context.set_timeout(PATIENCE);
+    let (max_age, limit_markers) = (SECOND * 2, Some(SECOND));
+    let config = kv::Config { bucket: "B".into(), max_age, limit_markers, ..Default::default() };
+    let bucket = context.create_key_value(config).await.unwrap();
+    let mut watch = bucket.watch_all().await.unwrap();
+    let mut changes = Vec::new();
+    // A watcher misses a value that is replaced before it is read.
+    let mut expect = async |count| {
+        for _ in 0..count {
+            let entry = tokio::time::timeout(PATIENCE, watch.next()).await;
+            let kv::Entry { key, operation, value, .. } = entry.unwrap().unwrap().unwrap();
+            changes.push(format!("{key} {operation:?} {value:?}"));
+        }
+    };
+    bucket.put("purged", "1".into()).await.unwrap();
+    expect(1).await;
+    bucket.purge_with_ttl("purged", SECOND).await.unwrap();
+    expect(1).await;
+    bucket.put("aged", "2".into()).await.unwrap();
+    bucket.create_with_ttl("own", "3".into(), SECOND).await.unwrap();
+    expect(4).await;
+    // The markers expire too, and leave no further ones.
+    eventually("an empty bucket", async || {
+        let state = bucket.status().await.unwrap().info.state;
+        (state.messages == 0).then_some(()).ok_or(state)
+    })
+    .await;
+    changes.push(format!("revision {}", bucket.create("own", "4".into()).await.unwrap()));
+    changes.sort();
+    changes
+}
+
+#[tokio::test]
+async fn keys_expire_and_leave_the_same_markers_as_in_nats_server() {
+    let Some((ours, theirs)) = both().await else { return };
+    let (ours, theirs) = tokio::join!(expiries(&ours), expiries(&theirs));
+    assert_eq!(ours, theirs);
+    assert!(ours.contains(&r#"aged Purge b"""#.into()), "{ours:?}");
+}
+
 #[tokio::test]
 async fn clients_receive_the_same_messages_as_from_nats_server() {
-    let Some(ours) = Rig::start(1).await else { return };
-    let config = "jetstream { store_dir: STORE }".into();
-    let theirs = Rig::start_with(Layout { config, ..Layout::of(0) }).await.expect("Go is there");
+    let Some((ours, theirs)) = both().await else { return };
     let [ours, theirs] = std::thread::scope(|scope| {
         let addresses = [&ours, &theirs].map(|rig| rig.server_address(0));
         let threads = addresses.map(|address| scope.spawn(move || transcript(&address)));

@@ -35,5 +35,6 @@ mod reads;
 mod served;
 mod serving;
 mod shadow;
+mod stalled_client;
 mod stand_in;
 mod tap;

@@ -151,6 +151,16 @@ fn the_state_that_ends_a_catchup_tells_its_record() {
     assert_eq!((&cut["ok"], &cut["error"]), (&json!(false), &json!(why)), "{cut}");
 }
 
+#[test]
+fn the_snapshot_of_a_work_queue_consumer_lists_the_acknowledged_messages() {
+    let hex = format!("fb020304{}", hex(&jetwake::wire::ConsumerState::default().to_bytes(0)));
+    let answer = answers(&[json!({ "kind": "consumer_state", "hex": hex })]).remove(0);
+    assert_eq!(answer["fields"]["acknowledged"], json!(["3", "7"]), "{answer}");
+    assert_eq!(answer["reencoded"], hex, "{answer}");
+    let cut = answers(&[json!({ "kind": "consumer_state", "hex": &hex[..6] })]).remove(0);
+    assert!(cut["error"].as_str().is_some_and(|why| why.contains("acknowledged")), "{cut}");
+}
+
 /// No vector has one, as only servers of this kind write it.
 #[test]
 fn an_entry_that_changes_a_stream_tells_how_it_is() {

@@ -36,9 +36,8 @@ use self::turn::{Shared, Source, Turn};
 use self::watch::Watch;
 use super::group::{Group, StateMachine};
 use super::timers::Timers;
-use super::{Node, Wake};
+use super::{Node, Wake, borrow_context};
 use crate::cluster::consumer_check::filters;
-use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::GroupId;
 use crate::internal::client_link::Route;
@@ -130,6 +129,11 @@ impl Node {
         shared.interest.set(subject, queue, present);
         let consumers = (subject.clone(), GroupId(0))..=(subject.clone(), GroupId(u32::MAX));
         due.extend(pushing.range(consumers).map(|(_, id)| *id));
+    }
+
+    /// Whether a client subscribes to exactly this subject.
+    pub(super) fn has_subscriber(&self, subject: &[u8]) -> bool {
+        self.delivery.shared.interest.has(subject, b"")
     }
 
     /// Handles the loss or the establishment of the connection.
@@ -318,17 +322,7 @@ impl Node {
         else {
             return false;
         };
-        let context = Context {
-            now: self.now,
-            limits: &self.config.limits,
-            timers: &self.config.timers,
-            random: &mut self.random,
-            out: &mut self.out,
-            budget: &mut self.budget,
-            pace: &mut self.pace,
-            batches: &self.batches,
-            stored: self.usage.stored(*account),
-        };
+        let context = borrow_context!(self, *account);
         let watch = dispatcher.stream.filter(|stream| !changed.contains(stream));
         let watch = watch.and_then(|stream| watches.get(&stream));
         let drained = watch.is_some_and(|watch| watch.is_drained(id));

@@ -2,8 +2,10 @@
 
 use jetwake::event::ClientEvent;
 use jetwake::time::Duration;
+use serde_json::json;
 
 use super::{Client, NEXT};
+use crate::rig::Servers;
 
 impl Client {
     /// Crashes the consumer's leader, and waits for the next one.
@@ -109,4 +111,22 @@ fn a_single_replica_is_not_inactive_while_its_connection_is_lost() {
     client.servers.wait(Duration::from_secs(10));
     client.servers.connect(leader);
     client.script("wait 900 \n info \n wait 300 \n info => {\"error\":{\"err_code\":10014}}");
+}
+
+#[test]
+fn a_client_that_never_acks_is_limited_by_the_node_and_delays_no_other_consumer() {
+    let servers = Servers::serving_with(3, |config, _| config.limits.consumer_pending = 3);
+    let mut client = Client::of(servers.once_led());
+    let config = json!({ "durable_name": "D", "ack_policy": "explicit" });
+    let request = json!({ "stream_name": "S", "config": config }).to_string();
+    client.script(&format!(
+        r#"consumer {{"max_ack_pending":-1,"max_waiting":1}}
+        api CONSUMER.CREATE.S.D {request}
+        publish a a a a a
+        pull b 1000000000 => b:1 #1 +4, b:2 #2 +3, b:3 #3 +2
+        pull c 1000000000 => c:409 Exceeded MaxWaiting
+        send $JS.API.CONSUMER.MSG.NEXT.S.D 2 => a:1 #1 +4, a:2 #2 +3
+        wait 10000
+        info => {{"num_ack_pending":3,"num_pending":2,"num_waiting":1}}"#
+    ));
 }

@@ -54,7 +54,10 @@ fn run(cases: &[(&str, &str)]) {
 
 impl Client {
     fn new() -> Self {
-        let mut servers = Servers::serving(3);
+        Self::of(Servers::serving(3))
+    }
+
+    fn of(mut servers: Servers) -> Self {
         let stream = json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 });
         let created = servers.js("STREAM.CREATE.S", &stream.to_string());
         assert_eq!(created["error"], Value::Null);

@@ -1,6 +1,7 @@
 //! Decoders for stream and consumer log entries, and for stream catchup messages.
 
 use bytes::{Bytes, BytesMut};
+use jetwake::consumer::split_snapshot;
 use jetwake::ids::Sequence;
 use jetwake::wire::{
     BatchMessage, BatchMessageView, CatchupNote, CatchupState, Comparison, ComparisonMessage,
@@ -191,14 +192,16 @@ pub(super) fn consumer_op(message: &Message) -> Outcome {
 }
 
 pub(super) fn consumer_state(message: &Message) -> Outcome {
-    let (state, base_seconds) = ConsumerState::decode(&message.bytes)?;
+    let (acked, encoded) = split_snapshot(&message.bytes)?;
+    let prefix = &message.bytes[..message.bytes.len() - encoded.len()];
+    let (state, base_seconds) = ConsumerState::decode(&encoded)?;
     let pair = |pair: SequencePair| json!([plain(pair.consumer.get()), plain(pair.stream.get())]);
     let pending = state.pending.iter().map(|(key, pending)| {
         (key.to_string(), json!([sequence(pending.sequence), signed(pending.timestamp)]))
     });
     let redelivered =
         state.redelivered.iter().map(|(key, count)| (key.to_string(), number(*count)));
-    Ok(Decoded::new(
+    let mut decoded = Decoded::new(
         [
             ("delivered", pair(state.delivered)),
             ("ack_floor", pair(state.ack_floor)),
@@ -206,8 +209,12 @@ pub(super) fn consumer_state(message: &Message) -> Outcome {
             ("redelivered", Value::Object(redelivered.collect())),
             ("base_seconds", signed(base_seconds)),
         ],
-        state.to_bytes(base_seconds),
-    ))
+        [prefix, &state.to_bytes(base_seconds)].concat().into(),
+    );
+    if !prefix.is_empty() {
+        decoded.fields.insert("acknowledged".into(), list(acked.into_iter().map(sequence)));
+    }
+    Ok(decoded)
 }
 
 pub(super) fn stream_state(message: &Message) -> Outcome {
