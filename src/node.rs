@@ -39,6 +39,7 @@ mod retention;
 mod scale_up;
 mod server_report;
 mod service;
+mod sourcing;
 mod state_machine_events;
 mod stream;
 mod timers;
@@ -145,6 +146,7 @@ pub struct Node {
     service: Service,
     delivery: Delivery,
     retention: Retention,
+    sourcing: sourcing::Sourcing,
 }
 
 /// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
@@ -189,6 +191,7 @@ impl Node {
             service: Service::default(),
             delivery: Delivery::default(),
             retention: Retention::default(),
+            sourcing: sourcing::Sourcing::default(),
             config,
         };
         #[cfg(feature = "canaries")]
@@ -371,6 +374,10 @@ impl Node {
                 self.run_retention();
                 continue;
             }
+            if self.sourcing.is_due() {
+                self.run_sourcing();
+                continue;
+            }
             if self.service_is_due() {
                 self.run_service();
                 continue;
@@ -392,12 +399,12 @@ impl Node {
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         let due = self.service_is_due() || self.delivery.is_due() || self.retention.is_due();
-        if !self.out.is_empty() || !self.unflushed.is_empty() || due {
+        if !self.out.is_empty() || !self.unflushed.is_empty() || due || self.sourcing.is_due() {
             return Some((self.now, Wake::Commands));
         }
         let groups = self.timers.first().map(|(time, _, wake)| (time, wake));
         let others = [self.service.deadline(), self.delivery.deadline(), self.retention.deadline()];
-        others.into_iter().flatten().chain(groups).min()
+        others.into_iter().flatten().chain(self.sourcing.deadline()).chain(groups).min()
     }
 
     /// The configuration that the node was created with.
@@ -480,6 +487,7 @@ impl Node {
         self.note_for_service(id);
         self.note_for_delivery(id);
         self.note_for_retention(id);
+        self.note_for_sourcing(id);
     }
 
     fn receive(
@@ -500,6 +508,7 @@ impl Node {
         }
         if self.receive_server_report(id, from, subject, payload)
             || self.receive_barrier(from, subject, payload)
+            || self.receive_for_sourcing(from, subject, payload)
         {
             return;
         }
@@ -556,6 +565,7 @@ impl Node {
         self.service_deadline_reached();
         self.delivery.deadline_reached(self.now);
         self.retention_deadline_reached();
+        self.sourcing.deadline_reached(self.now);
         let mut repeats = 0;
         while let Some((time, group, wake)) = self.timers.first()
             && time <= self.now

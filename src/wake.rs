@@ -31,4 +31,6 @@ pub enum Wake {
     Comparison,
     /// A consumer has a redelivery, a heartbeat or an expiry due.
     Delivery,
+    /// A mirror or source repeats a request, or its origin owes it a heartbeat.
+    Sourcing,
 }

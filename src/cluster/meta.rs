@@ -26,7 +26,7 @@ use super::stream_check::fixed;
 use crate::config::MetaConfig;
 use crate::ids::{ByteCount, Index, PeerId};
 use crate::limits::Limits;
-use crate::stream::check_config;
+use crate::stream::check_assigned;
 use crate::time::Time;
 use crate::wire::{
     MetaOp, MetaSnapshot, MetaStream, RaftGroup, StreamAssignment, WireError, group_in,
@@ -476,7 +476,7 @@ impl Meta {
             // Keep the old replica: it may be the only copy of the data.
             self.changes.gone.retain(|name| *name != old.group.name);
         }
-        let why = match (check_config(config), old.and_then(|old| fixed(&old.config, config))) {
+        let why = match (check_assigned(config), old.and_then(|old| fixed(&old.config, config))) {
             (Err(error), _) => format!("stopped - {error}"),
             (Ok(()), Some(field)) => format!("stopped - {field}: can not be changed yet"),
             (Ok(()), None) if replaced.is_some() => {

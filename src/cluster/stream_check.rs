@@ -7,7 +7,8 @@
 use alloc::format;
 use alloc::string::String;
 
-use crate::stream::check_config;
+use super::origin_check::{check_origins, check_republish};
+use crate::stream::check_assigned;
 use crate::subject::{collide, is_subset, is_valid_filter};
 use crate::subject_transform::{Transform, TransformError};
 use crate::wire::{
@@ -35,15 +36,17 @@ pub fn is_valid_name(name: &str) -> bool {
 ///
 /// # Errors
 /// The error that nats-server returns. Features that jetwake does not support yet are rejected
-/// separately, by [`check_config`].
+/// separately, by [`check_supported`].
 pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> {
     check_texts(config)?;
     set_limits(config, pedantic)?;
     set_ages(config, pedantic)?;
     check_features(config, pedantic)?;
     check_mirror(config)?;
+    check_origins(config)?;
     check_subjects(config)?;
     check_transform(config)?;
+    check_republish(config, pedantic)?;
     if config.placement.as_ref().is_some_and(|placement| *placement == Placement::default()) {
         config.placement = None;
     }
@@ -56,7 +59,7 @@ pub fn check(config: &mut StreamConfig, pedantic: bool) -> Result<(), ApiError> 
 /// # Errors
 /// [`ApiError::STREAM_INVALID_CONFIG`], which names the field.
 pub fn check_supported(config: &StreamConfig) -> Result<(), ApiError> {
-    check_config(config).map_err(|error| invalid(&format!("{error}")))
+    check_assigned(config).map_err(|error| invalid(&format!("{error}")))
 }
 
 /// Rejects the features that a stream with schedules cannot have. This is not part of [`check`],
@@ -70,11 +73,11 @@ pub(super) fn check_schedules(config: &StreamConfig) -> Result<(), ApiError> {
     ensure(discards_old, "message scheduling cannot use discard new")
 }
 
-fn ensure(holds: bool, why: &str) -> Result<(), ApiError> {
+pub(super) fn ensure(holds: bool, why: &str) -> Result<(), ApiError> {
     if holds { Ok(()) } else { Err(invalid(why)) }
 }
 
-fn invalid(why: &str) -> ApiError {
+pub(super) fn invalid(why: &str) -> ApiError {
     ApiError::STREAM_INVALID_CONFIG.with(&[("err", &why)])
 }
 
@@ -328,10 +331,8 @@ pub fn fixed(old: &StreamConfig, new: &StreamConfig) -> Option<&'static str> {
     [
         ("retention", work(old) != work(new)),
         ("storage", old.storage != new.storage),
-        ("mirror", old.mirror != new.mirror),
-        ("sources", old.sources != new.sources),
+        ("mirror", new.mirror.is_some() && old.mirror != new.mirror),
         ("first_seq", old.first_seq != new.first_seq),
-        ("republish", old.republish != new.republish),
         ("allow_msg_counter", old.allow_msg_counter != new.allow_msg_counter),
         ("persist_mode", old.persist_mode != new.persist_mode),
     ]

@@ -13,6 +13,7 @@ use super::assignments::StreamKey;
 use super::consumer_group::group_name;
 use super::inflight::Foresight;
 use super::levels::{keep_stream_level, note_stream_level};
+use super::origin_check::check_against_origins;
 use super::placement::{Field, Wanted, preferred, select_peers};
 use super::servers::Servers;
 use super::stream_check;
@@ -96,6 +97,7 @@ pub fn create(
     }
     stream_check::check(&mut config, request.pedantic)?;
     stream_check::check_schedules(&config)?;
+    check_against_origins(&request.key, &mut config, request.pedantic, grounds.foresight)?;
     stream_check::check_supported(&config)?;
     let existing = grounds.foresight.stream(&request.key);
     if let Some(existing) = existing {
@@ -195,6 +197,7 @@ pub fn update(
     note_stream_level(&mut config);
     stream_check::check(&mut config, request.pedantic)?;
     stream_check::check_schedules(&config)?;
+    check_against_origins(&request.key, &mut config, request.pedantic, grounds.foresight)?;
     stream_check::check_update(&existing.config, &mut config)?;
     check_overlap(&request.key, &config, grounds)?;
     check_consumers(&request.key, &existing.config, &config, grounds)?;

@@ -30,6 +30,8 @@ pub(crate) enum Route {
     DirectGet(GroupId),
     /// A consumer: pulls, acks and flow control.
     Consumer(GroupId),
+    /// A stream, which copies an external origin.
+    Source(GroupId),
 }
 
 /// A subject and a queue group.
@@ -115,7 +117,9 @@ impl ClientLink {
     pub(crate) fn routes(&self, subject: &[u8], found: &mut Vec<Route>) {
         self.routes.matching(subject, &mut |routes| {
             for (route, _) in routes {
-                if !found.contains(route) {
+                // An origin and its mirrors share one queue subscription for direct gets.
+                let gets = |route: &Route| matches!(route, Route::DirectGet(_));
+                if !found.iter().any(|other| other == route || gets(other) && gets(route)) {
                     found.push(*route);
                 }
             }

@@ -159,6 +159,7 @@ impl Node {
                     }
                 }
                 self.reassign_retention(change);
+                self.reassign_sourcing(change);
             }
             for name in changes.gone {
                 // A group with an invalid name was never opened, and is on no disk.
@@ -383,6 +384,7 @@ impl Node {
         self.timers.set(id, None);
         self.unflushed.remove(&id);
         self.note_for_delivery(id);
+        self.note_for_sourcing(id);
         self.out.push(Command::CloseGroup(id));
     }
 }

@@ -246,14 +246,16 @@ pub(super) fn stream_info(
     context: &Context<'_>,
     names: Names<'_>,
 ) -> StreamInfo {
-    StreamInfo {
+    let mut info = StreamInfo {
         config: stream.config().clone(),
         state: stream.info(),
         domain: stream.domain().into(),
         cluster: Some(cluster(raft, stream.catchup_peers(), context, names)),
         gathered: GoTime::from_time(context.wall_time()),
         ..StreamInfo::default()
-    }
+    };
+    stream.add_origins(&mut info, context.now);
+    info
 }
 
 /// Builds nats-server's consumer info. Only a leader that delivers to clients knows the undelivered

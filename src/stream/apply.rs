@@ -29,11 +29,12 @@ use super::publish::header::{self, Fields};
 use super::publish::header_edit;
 use super::publish::{refusal, refused};
 use super::staging::StagedMessage;
-use super::{Notice, Phase, Stream, check_config};
+use super::{Notice, Phase, Stream, check_assigned};
 use crate::canary::inject_bug;
 use crate::command::{Answer, Exchange, Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::context::Context;
+use crate::event::StoreMark;
 use crate::ids::{Index, RequestId, Sequence};
 use crate::subject_transform::TooLong;
 use crate::wire::{
@@ -70,6 +71,8 @@ struct Changes {
     removed: Ranges,
     /// The block that `places` refers to, if that is not the record itself.
     copied: BytesMut,
+    /// If they move a position in a source, the store's mark without them.
+    before_sourced: Option<StoreMark>,
 }
 
 impl Stream {
@@ -150,6 +153,7 @@ impl Stream {
         applied: Applied,
     ) {
         let index = applied.index;
+        self.persist_positions(context.out, changes.before_sourced.take());
         let exact = self.contents.leave_add_only_mode(index, &mut changes.removed);
         match changes.take(record) {
             None if exact => {
@@ -212,7 +216,7 @@ impl Stream {
             }
             Op::ConfigureStream => {
                 let entry = ConfigureStream::decode(&record.slice_ref(data), context.limits)?;
-                check_config(&entry.config)?;
+                check_assigned(&entry.config)?;
                 self.flush(context, changes, record);
                 self.apply_configuration(context, entry);
                 Ok(())
@@ -291,7 +295,9 @@ impl Stream {
             return Ok(());
         }
         let fields = Fields::of(message.header);
-        if let Some(error) = self.contents.wrong_last_message_id(&fields) {
+        if message.sourced {
+            self.apply_position(context, changes, record, fields.source);
+        } else if let Some(error) = self.contents.wrong_last_message_id(&fields) {
             self.contents.failed += 1;
             self.reject_applied(context, own, &message, &error);
             return Ok(());
@@ -312,6 +318,9 @@ impl Stream {
             self.contents.schedules.forget_idle(&self.contents.index, message.timestamp);
         }
         self.contents.expire(now, &mut changes.removed);
+        if context.out.clients.enabled {
+            self.republish(sequence, &message);
+        }
         if !self.contents.add(sequence, &message, &fields) {
             return Err(ApplyError::TooLarge);
         }
@@ -327,6 +336,24 @@ impl Stream {
             self.acknowledge(context, request, sequence, (&fields, message.payload));
         }
         Ok(())
+    }
+
+    /// Records the position that a sourced message names, if it names one.
+    fn apply_position(
+        &mut self,
+        context: &mut Context<'_>,
+        changes: &mut Changes,
+        record: &Bytes,
+        source: Option<&[u8]>,
+    ) {
+        let Some((source, configured)) = source.zip(self.contents.configured.as_ref()) else {
+            return;
+        };
+        self.origins.applied(&configured.config, source);
+        if changes.before_sourced.is_none() {
+            self.flush(context, changes, record);
+            changes.before_sourced = Some(self.contents.mark());
+        }
     }
 
     /// Reports whether a traced message is stored, and at which sequence.
@@ -538,6 +565,7 @@ impl Stream {
 
     /// Passes the record's changes so far to the store.
     fn flush(&mut self, context: &mut Context<'_>, changes: &mut Changes, record: &Bytes) {
+        self.persist_positions(context.out, changes.before_sourced.take());
         if let Some((change, bytes)) = changes.take(record) {
             self.contents.put(context.out, change, bytes);
         }

@@ -17,7 +17,7 @@
 //!
 //! * Replicated state: `apply` applies records to `contents`, which holds the `index`, the `dedupe`
 //!   window and the `store` queue. `staging` holds an atomic batch until it commits.
-//! * Stream features: `reconfigure`, `retention`, `schedule` and `transform`.
+//! * Stream features: `origins`, `reconfigure`, `republish`, `retention`, `schedule` and `transform`.
 //! * Leader only: `publish` validates and proposes messages, and `peer_completeness` tracks which
 //!   peers have every message.
 //! * Recovery: `restore` rebuilds the index from the store, `catchup` fetches a snapshot's
@@ -34,11 +34,13 @@ mod contents;
 pub(crate) mod duration;
 mod fetch;
 mod invariants;
+mod origins;
 mod peer_completeness;
 mod publish;
 mod read;
 mod reconfigure;
 mod repair;
+mod republish;
 mod restore;
 mod retention;
 mod schedule;
@@ -81,7 +83,9 @@ use scrub::ScrubState;
 
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
+pub(crate) use origins::{Progress, source_field, source_key};
 pub use publish::Proposal;
+pub(crate) use publish::copy::NotCopied;
 pub(crate) use publish::header::field as header_field;
 pub(crate) use reconfigure::check_described;
 pub use scrub::{Compared, Difference};
@@ -119,6 +123,8 @@ pub struct Stream {
     /// Servers that announced that they cannot read binary snapshots.
     legacy: BTreeSet<PeerId>,
     leadership: Option<Leadership>,
+    pub(crate) origins: origins::Origins,
+    republisher: republish::Republisher,
     reads: Reads,
     server: Server,
     scrub: ScrubState,
@@ -201,7 +207,7 @@ pub fn sync_subject(group: &GroupName) -> Subject {
     Subject::from(format!("$JSC.SYNC.{}", PeerId::from_name(group.as_str())))
 }
 
-/// Checks that a stream configuration is valid and that jetwake supports it.
+/// Checks that a configuration is valid for a stream that runs without the meta group.
 ///
 /// # Errors
 /// [`ConfigError`] names the field that is invalid or unsupported.
@@ -212,8 +218,14 @@ pub fn check_config(config: &StreamConfig) -> Result<(), ConfigError> {
         ("republish", config.republish.is_some()),
     ];
     if let Some((field, _)) = unsupported.iter().find(|(_, set)| *set) {
-        return Err(ConfigError { field: (*field).into(), why: "not supported yet".into() });
+        let why = "needs a stream of the meta group".into();
+        return Err(ConfigError { field: (*field).into(), why });
     }
+    check_assigned(config)
+}
+
+/// Like [`check_config`], for a stream that the meta group assigns.
+pub(crate) fn check_assigned(config: &StreamConfig) -> Result<(), ConfigError> {
     if config.discard_new_per_subject {
         let error = |field: &str, why: &str| ConfigError { field: field.into(), why: why.into() };
         if config.discard != DiscardPolicy::New {
@@ -259,7 +271,7 @@ fn check_transform(config: &StreamConfig) -> Result<(), ConfigError> {
 
 /// Fills in the defaults and settings that a configuration implies.
 fn complete(config: &mut StreamConfig) {
-    if config.subjects.is_empty() && config.mirror.is_none() {
+    if config.subjects.is_empty() && config.mirror.is_none() && config.sources.is_empty() {
         config.subjects.push(config.name.clone());
     }
     if config.subject_delete_marker_ttl > 0 {
@@ -304,6 +316,8 @@ impl Stream {
             members: Arc::from([]),
             legacy: BTreeSet::new(),
             leadership: None,
+            origins: origins::Origins::default(),
+            republisher: republish::Republisher::default(),
             reads: Reads::default(),
             server: Server::new(group),
             scrub: ScrubState::default(),

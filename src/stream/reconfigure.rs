@@ -22,6 +22,7 @@ use alloc::string::String;
 use bytes::Bytes;
 
 use super::contents::Contents;
+use super::origins::Origins;
 use super::publish::Proposal;
 use super::publish::inflight::{Leadership, Pending, PendingKind};
 use super::transform::SubjectTransform;
@@ -130,9 +131,10 @@ impl Stream {
     /// Restores the configuration that the store persisted. Call it before [`open`](Self::open). If
     /// it cannot be decoded, the next leader proposes it again.
     pub fn remember_configuration(&mut self, limits: &Limits, persisted: Option<&Bytes>) {
-        let read = |entry| ConfigureStream::decode(entry, limits).ok();
-        if let Some(configured) = persisted.and_then(read) {
+        let Some((Some(entry), positions)) = persisted.map(ConfigureStream::split) else { return };
+        if let Ok(configured) = ConfigureStream::decode(&entry, limits) {
             self.contents.configure(configured);
+            self.origins.restore(&positions);
         }
     }
 
@@ -178,7 +180,8 @@ impl Stream {
         if !old {
             // The mark is still before this entry, so it is applied again if a crash loses the
             // removals.
-            self.contents.persist_configuration(context.out, configured);
+            self.origins.configured(&configured.config, self.contents.configured.is_none());
+            self.contents.persist_configuration(context.out, configured, &self.origins);
         }
         if !old && !self.contents.only_adds() {
             let removed = self.contents.retention.enforce_all(&mut self.contents.index);
@@ -227,9 +230,14 @@ impl Contents {
         }
     }
 
-    /// Uses this configuration from now on, and persists it.
-    pub(super) fn persist_configuration(&mut self, out: &mut Outbox, configured: ConfigureStream) {
-        self.put(out, StoreChange::Configure(configured.to_bytes()), 0);
+    /// Uses this configuration from now on, and persists it with the positions in the sources.
+    pub(super) fn persist_configuration(
+        &mut self,
+        out: &mut Outbox,
+        configured: ConfigureStream,
+        origins: &Origins,
+    ) {
+        self.put(out, origins.persisted_with(&configured), 0);
         self.configure(configured);
     }
 }

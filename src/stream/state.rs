@@ -191,7 +191,8 @@ impl Stream {
 
     fn encoded_state(&self, context: &Context<'_>) -> Option<Bytes> {
         if self.supports_binary_snapshot() {
-            return Some(self.contents.state().to_bytes());
+            let sources = self.origins.states();
+            return Some(StreamState { sources, ..self.contents.state() }.to_bytes());
         }
         let index = &self.contents.index;
         if index.deleted() > context.limits.deleted {

@@ -58,9 +58,6 @@ fn a_stream_and_its_mirrors_are_ranked_by_the_askers_clusters() {
     assert_eq!(told(&assignments, &stranger), []);
 }
 
-/// Ours mirror nothing yet; other servers of the meta group may.
-///
-/// Red when a mirror is passed over because it could not run here.
 #[test]
 fn a_client_is_told_of_a_mirror_on_other_servers() {
     let mut servers = Servers::led(3);

@@ -22,6 +22,7 @@ mod rig;
 mod room;
 mod schedules;
 mod service;
+mod sourcing;
 mod stream_configs;
 mod told;
 mod upstream;

@@ -253,9 +253,9 @@ fn expect_online(servers: &mut Servers, stream: &str) {
 fn a_stream_of_a_kind_that_ours_cannot_be_is_kept_offline() {
     let mut servers = Servers::led(3);
     let mut stream = requiring(None);
-    stream.config.republish = Some(Default::default());
+    stream.config.subjects = vec!["a b".into()];
     servers.propose(stream.encode_assign());
-    expect_offline(&mut servers, STREAM, "stopped - republish: not supported yet");
+    expect_offline(&mut servers, STREAM, r#"stopped - subjects: "a b" is not a valid subject"#);
     // And one that runs, once it is changed as only a restart could take it up.
     servers.propose(stream.encode_remove());
     let mut stream = requiring(None);

@@ -213,8 +213,6 @@ fn a_refusal_has_the_type_of_its_answer_and_says_why() {
     assert_eq!(told["error"]["code"], 400);
     let why = told["error"]["description"].as_str().expect("a text");
     assert!(why.starts_with("no suitable peers for placement"), "{why}");
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","republish":{"dest":"x"}}"#);
-    assert_eq!(told["error"]["description"], "republish: not supported yet");
     let told = servers.api("STREAM.INFO.S", "");
     assert_eq!((&told["total"], &told["limit"]), (&0.into(), &0.into()), "{told}");
     let told = servers.api("STREAM.DELETE.S", "");

@@ -56,7 +56,7 @@ impl Outbox {
 
     /// Ends the subscriptions of a closed group.
     pub(super) fn forget_client_subscriptions(&mut self, group: GroupId) {
-        for route in [Route::Publish, Route::DirectGet, Route::Consumer] {
+        for route in [Route::Publish, Route::DirectGet, Route::Consumer, Route::Source] {
             self.set_client_subscriptions(route(group), Vec::new());
         }
     }

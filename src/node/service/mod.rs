@@ -181,6 +181,7 @@ impl Node {
                 Route::Publish(group) => self.handle_client_publish(group, message),
                 Route::DirectGet(group) => self.handle_direct_get(group, message),
                 Route::Consumer(group) => self.delivery_message(group, &message),
+                Route::Source(group) => self.sourcing_message(group, message),
             }
         }
         self.service.routes = routes;

@@ -35,6 +35,8 @@ pub(super) struct Reviewed {
     subjects: Vec<String>,
     /// Whether this node takes the stream's direct gets.
     direct_gets: bool,
+    /// Whether it also takes those of the stream that it mirrors.
+    mirror_gets: bool,
     /// The replica's bytes in memory and on disk.
     usage: [u64; 2],
 }
@@ -118,15 +120,20 @@ impl Node {
         let config = stream.config();
         let subjects = if group.leading.is_some() { &config.subjects[..] } else { &[] };
         let subjects = (subjects != last.subjects).then(|| subjects.to_vec());
-        let offered = config.allow_direct && self.service.options.api && !self.takes_whole_api();
+        let offered = self.service.options.api && !self.takes_whole_api();
         // A replica that only lags by the records in flight keeps serving.
         let current = || match group.health(self.now, &self.config.timers) {
             Health::Healthy => group.has(self.me),
             Health::Applying { .. } | Health::NoSpace(_) => last.direct_gets,
             _ => false,
         };
-        let direct_gets = offered && (group.leading.is_some() || current());
-        let direct = (direct_gets != last.direct_gets).then(|| config.name.clone());
+        let direct_gets = offered && config.allow_direct && (group.leading.is_some() || current());
+        let serves_origin = offered && config.mirror_direct && stream.origins.caught_up;
+        let origin = config.mirror.as_ref().filter(|_| serves_origin).map(|origin| &origin.name);
+        let mirror_gets = origin.is_some();
+        let names = direct_gets.then_some(&config.name).into_iter().chain(origin);
+        let direct = ((direct_gets, mirror_gets) != (last.direct_gets, last.mirror_gets))
+            .then(|| names.cloned().collect::<Vec<_>>());
         let bytes = stream.stored_bytes();
         let usage = if config.storage == StorageType::Memory { [bytes, 0] } else { [0, bytes] };
         if let Some(subjects) = subjects {
@@ -134,12 +141,13 @@ impl Node {
             self.out.set_client_subscriptions(Route::Publish(id), wanted.collect());
             last.subjects = subjects;
         }
-        if let Some(name) = direct {
+        if let Some(names) = direct {
             let queue = Bytes::from_static(DIRECT_GET_QUEUE);
-            let subscription = |end| (format!("{API}DIRECT.GET.{name}{end}").into(), queue.clone());
-            let wanted = if direct_gets { ["", ".>"].map(subscription).into() } else { Vec::new() };
-            self.out.set_client_subscriptions(Route::DirectGet(id), wanted);
-            last.direct_gets = direct_gets;
+            let wanted = names.iter().flat_map(|name| {
+                ["", ".>"].map(|end| (format!("{API}DIRECT.GET.{name}{end}").into(), queue.clone()))
+            });
+            self.out.set_client_subscriptions(Route::DirectGet(id), wanted.collect());
+            (last.direct_gets, last.mirror_gets) = (direct_gets, mirror_gets);
         }
         self.change_usage(core::mem::replace(&mut last.usage, usage), usage);
     }

@@ -104,6 +104,7 @@ impl Node {
         let details: Details = read_optional(&message.payload, &self.config.limits)?;
         let kind = ResponseType::StreamInfo;
         let mut info = self.stream_info_for_clients(id)?;
+        info.alternates = self.alternates(&info);
         let index = self.stream_at(id)?.index();
         let max_payload = self.out.clients.max_payload().unwrap_or_default();
         let max_payload = usize::try_from(max_payload).unwrap_or(usize::MAX);

@@ -103,6 +103,12 @@ impl Stream {
             result => result?,
         }
         let length = header.len() as u64 + payload.len() as u64;
+        self.check_space(context, length)?;
+        self.check_size(context, length)
+    }
+
+    /// Checks that the node and the account have room for a message.
+    pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
         let disk_full =
             context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
@@ -113,7 +119,7 @@ impl Stream {
         if held.saturating_add(length) > context.limits.account_bytes.get() {
             return Err(ApiError::ACCOUNT_RESOURCES_EXCEEDED);
         }
-        self.check_size(context, length)
+        Ok(())
     }
 
     pub(in crate::stream) fn check_size(
@@ -176,7 +182,12 @@ impl Stream {
         let (mut expected, mut id) = (None, Bytes::new());
         if !header.is_empty() {
             expected = self.check_expected(staged, subject, &fields)?;
-            let schedule = self.check_schedule(context, subject, &new_header, &fields)?;
+            // The origin has checked a sourced message's schedule and rollup.
+            let sourced = *origin == Origin::Stream;
+            let schedule = match sourced {
+                true => None,
+                false => self.check_schedule(context, subject, &new_header, &fields)?,
+            };
             if origin.is_client() {
                 self.check_scheduler(subject, &fields)?;
             }
@@ -185,6 +196,7 @@ impl Stream {
                     self.check_rollup(staged, subject, Some(header::ROLLUP_SUBJECT))?;
                     new_header = with_rollup;
                 }
+                None if sourced => {}
                 None => self.check_rollup(staged, subject, fields.rollup)?,
             }
             self.check_last_message_id(&fields)?;
@@ -346,7 +358,7 @@ impl Stream {
 
     /// Checks that a stream that discards new messages has capacity, counting everything in flight.
     /// Returns the message's in-flight accounting.
-    fn check_capacity(
+    pub(super) fn check_capacity(
         &self,
         staged: &Staged,
         (subject, header, payload): (&[u8], &[u8], &[u8]),

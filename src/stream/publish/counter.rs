@@ -320,6 +320,14 @@ impl Stream {
         None
     }
 
+    /// Whether a sourced message must wait for its subject's sum, which this starts to read.
+    pub(super) fn lacks_sum(&mut self, context: &mut Context<'_>, message: &Published) -> bool {
+        let Some(leadership) = &mut self.leadership else { return true };
+        let place = (&self.contents.index, leadership.transform.as_ref());
+        let waiting = Waiting::Message(RequestId::new(0), message.clone());
+        leadership.counters.fetch(context, self.group, place, &waiting)
+    }
+
     /// Takes the first waiting publish, if its sums are known.
     pub(in crate::stream) fn next_waiting(&mut self, context: &mut Context<'_>) -> Option<Waiting> {
         let leadership = self.leadership.as_mut()?;

@@ -6,6 +6,7 @@
 
 pub(super) mod batch;
 pub(super) mod checks;
+pub(super) mod copy;
 pub(super) mod counter;
 pub(super) mod header;
 pub(super) mod header_edit;

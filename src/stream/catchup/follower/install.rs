@@ -83,7 +83,8 @@ impl Stream {
         self.contents.persist_snapshot(context, position.term, settings, &snapshot);
         self.contents.schedules.end_all(&ended_schedules);
         if let Some(configured) = configured {
-            self.contents.persist_configuration(context.out, *configured);
+            self.origins.install(&snapshot.state.sources);
+            self.contents.persist_configuration(context.out, *configured, &self.origins);
         }
         let state = snapshot.state;
         self.move_first_up(context, state.first);

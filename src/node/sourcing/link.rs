@@ -1,0 +1,286 @@
+//! One origin of a stream: the position in it, and its messages that wait to be proposed.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use crate::command::Message;
+use crate::context::Context;
+use crate::event::ClientMessage;
+use crate::ids::Sequence;
+use crate::raft::Raft;
+use crate::stream::{NotCopied, Progress, Stream, source_field, source_key};
+use crate::subject::is_valid_filter;
+use crate::subject_transform::Transform;
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, GoTime, StreamSource};
+
+/// The pause before a message is offered again to a stream that was busy.
+const AFTER_BUSY: Duration = Duration::from_millis(2);
+/// The pause before a message is offered again to a stream that refused it.
+const AFTER_REFUSAL: Duration = Duration::from_millis(100);
+/// The bytes that a queued item counts in addition to its message.
+const OVERHEAD: u64 = 128;
+
+/// A step in copying an origin.
+#[derive(Debug)]
+enum Item {
+    Message(Message),
+    /// The origin has nothing else to copy up to this sequence.
+    Gap(Sequence),
+    /// The following messages come from the origin with this identity.
+    Identity(String),
+    /// The subject on which the origin waits to hear that the link got this far.
+    Confirm(Bytes),
+}
+
+/// The link from a stream's leader to one origin.
+#[derive(Debug)]
+pub(super) struct Link {
+    pub(super) source: StreamSource,
+    pub(super) key: String,
+    pub(super) is_mirror: bool,
+    /// The subjects to copy; empty for all.
+    pub(super) filters: Vec<String>,
+    transforms: Vec<Transform>,
+    /// The origin's sequence through which everything is queued, proposed or stored.
+    received: Sequence,
+    /// The identity of the origin that `received` refers to; empty if it is unknown.
+    pub(super) identity: String,
+    /// The identity of the origin of the first queued message.
+    proposing: String,
+    queue: VecDeque<Item>,
+    queued_messages: u64,
+    queued_bytes: u64,
+    /// Runs of proposed messages: the stream's last sequence after each, and its length.
+    proposed: VecDeque<(Sequence, u64)>,
+    /// The origin's messages after `received`.
+    pending: u64,
+    heard: Option<Time>,
+    /// The reason why the origin sends nothing.
+    error: Option<ApiError>,
+    /// The reason why the stream does not take the next message.
+    refusal: Option<ApiError>,
+    /// The time before which that message is not offered again.
+    pub(super) retry_at: Option<Time>,
+}
+
+impl Item {
+    fn bytes(&self) -> u64 {
+        let Self::Message(Message { subject, header, payload, .. }) = self else { return OVERHEAD };
+        OVERHEAD + (subject.len() + header.len() + payload.len()) as u64
+    }
+}
+
+impl Link {
+    /// Starts at the stream's position. None of the origin's messages may be in flight.
+    pub(super) fn new(stream: &Stream, source: &StreamSource) -> Self {
+        let (key, is_mirror) = (source_key(source), stream.config().mirror.is_some());
+        let (received, identity) = match is_mirror {
+            true => (stream.copied_through(), String::new()),
+            false => stream.origins.position(&key),
+        };
+        let transforms = source.subject_transforms.iter();
+        let mut filters: Vec<String> = transforms.clone().map(|one| one.src.clone()).collect();
+        if filters.is_empty() {
+            filters.push(source.filter_subject.clone());
+        }
+        if filters.iter().any(|filter| matches!(filter.as_str(), "" | ">")) {
+            filters.clear();
+        }
+        // The meta leader has refused invalid transforms.
+        let transforms = transforms.filter_map(|one| Transform::new(&one.src, &one.dest).ok()?);
+        Self {
+            source: source.clone(),
+            key,
+            is_mirror,
+            filters,
+            transforms: transforms.collect(),
+            received,
+            proposing: identity.clone(),
+            identity,
+            queue: VecDeque::new(),
+            queued_messages: 0,
+            queued_bytes: 0,
+            proposed: VecDeque::new(),
+            pending: 0,
+            heard: None,
+            error: None,
+            refusal: None,
+            retry_at: None,
+        }
+    }
+
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        self.source == other.source && self.is_mirror == other.is_mirror
+    }
+
+    /// The first sequence that the link still needs, and the time that its first message must have.
+    pub(super) fn start(&self) -> (Sequence, Option<GoTime>) {
+        let StreamSource { opt_start_seq, opt_start_time, .. } = self.source;
+        let time = opt_start_time.filter(|_| self.received == Sequence::ZERO && opt_start_seq == 0);
+        (self.received.next().max(Sequence::new(opt_start_seq)), time)
+    }
+
+    pub(super) const fn received(&self) -> Sequence {
+        self.received
+    }
+
+    pub(super) const fn queued_bytes(&self) -> u64 {
+        self.queued_bytes
+    }
+
+    /// Whether the link needs more messages.
+    pub(super) fn is_drained(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Whether a filter is invalid, which is then reported.
+    pub(super) fn has_bad_filter(&mut self) -> bool {
+        let bad = self.filters.iter().find(|filter| !is_valid_filter(filter.as_bytes()));
+        let why = bad.map(|filter| format!("filter_subject {filter:?} is not a valid subject"));
+        why.map(|why| self.fail(&why)).is_some()
+    }
+
+    /// Records the origin's identity. A source starts over if the origin was created anew, and then
+    /// this returns true. A mirror cannot, because it has used those sequences.
+    pub(super) fn identify(&mut self, identity: &str) -> bool {
+        if self.identity == identity {
+            return false;
+        }
+        let recreated = !self.is_mirror && !self.identity.is_empty() && !identity.is_empty();
+        if recreated {
+            self.received = Sequence::ZERO;
+        }
+        self.identity = identity.into();
+        self.push(Item::Identity(identity.into()));
+        recreated
+    }
+
+    /// Queues the origin's next message, unless the link has it already.
+    pub(super) fn receive(&mut self, message: Message) {
+        if message.sequence > self.received {
+            self.received = message.sequence;
+            self.queued_messages += 1;
+            self.push(Item::Message(message));
+        }
+    }
+
+    /// Moves past sequences that the origin has deleted, or that precede the start.
+    pub(super) fn skip(&mut self, through: Sequence) {
+        if through > self.received {
+            self.received = through;
+            if self.is_mirror {
+                self.push(Item::Gap(through));
+            }
+        }
+    }
+
+    /// Publishes to a subject once everything queued so far is proposed.
+    pub(super) fn confirm(&mut self, subject: Bytes) {
+        self.push(Item::Confirm(subject));
+    }
+
+    fn push(&mut self, item: Item) {
+        self.queued_bytes += item.bytes();
+        self.queue.push_back(item);
+    }
+
+    /// Records a contact with the origin, and the number of its remaining messages if it told that.
+    pub(super) fn hear(&mut self, now: Time, pending: Option<u64>) {
+        (self.heard, self.error) = (Some(now), None);
+        self.pending = pending.unwrap_or(self.pending);
+    }
+
+    /// Reports an error of the origin's API.
+    pub(super) fn fail_with(&mut self, error: ApiError) {
+        self.error = Some(error);
+    }
+
+    /// Reports why the origin cannot be read.
+    pub(super) fn fail(&mut self, why: &str) {
+        let error = match self.is_mirror {
+            true => ApiError::MIRROR_CONSUMER_SETUP_FAILED,
+            false => ApiError::SOURCE_CONSUMER_SETUP_FAILED,
+        };
+        self.fail_with(error.with(&[("err", &why)]));
+    }
+
+    /// Whether [`propose`](Self::propose) has something to offer.
+    pub(super) fn has_work(&self, now: Time) -> bool {
+        !self.queue.is_empty() && self.retry_at.is_none_or(|time| time <= now)
+    }
+
+    /// Proposes queued messages while the stream has room. A refused message stays first.
+    pub(super) fn propose(&mut self, stream: &mut Stream, raft: &mut Raft, cx: &mut Context<'_>) {
+        let before = self.queued_messages;
+        while self.has_work(cx.now)
+            && stream.has_room_for_copies(cx.limits)
+            && let Some(item) = self.queue.front()
+        {
+            let result = match item {
+                Item::Message(message) => self.propose_message(message, stream, raft, cx),
+                Item::Gap(through) => stream.copy_gap(cx, raft, *through),
+                Item::Identity(identity) => {
+                    self.proposing.clone_from(identity);
+                    Ok(())
+                }
+                Item::Confirm(subject) => {
+                    // The outbox counts a failure, and the origin repeats its request.
+                    let message = ClientMessage { subject: subject.clone(), ..Default::default() };
+                    let _ = cx.out.publish_to_clients(message);
+                    Ok(())
+                }
+            };
+            match result {
+                Ok(()) => {
+                    self.queued_bytes -= item.bytes();
+                    self.queued_messages -= u64::from(matches!(item, Item::Message(_)));
+                    self.queue.pop_front();
+                    self.refusal = None;
+                }
+                Err(NotCopied::Busy) => self.retry_at = Some(cx.now + AFTER_BUSY),
+                Err(NotCopied::Refused(error)) => {
+                    (self.refusal, self.retry_at) = (Some(error), Some(cx.now + AFTER_REFUSAL));
+                }
+            }
+        }
+        if before > self.queued_messages {
+            self.proposed.push_back((stream.copied_through(), before - self.queued_messages));
+        }
+    }
+
+    fn propose_message(
+        &self,
+        original: &Message,
+        stream: &mut Stream,
+        raft: &mut Raft,
+        context: &mut Context<'_>,
+    ) -> Result<(), NotCopied> {
+        let Message { sequence, subject, .. } = original;
+        let mut changes = self.transforms.iter().map(|one| one.apply(subject, sequence.get()));
+        let changed = changes.find_map(Result::transpose).transpose();
+        let changed = changed.map_err(|error| ApiError::STREAM_GENERAL.with(&[("err", &error)]))?;
+        let changed = changed.map(|to| Message { subject: to.into(), ..original.clone() });
+        let message = changed.as_ref().unwrap_or(original);
+        if self.is_mirror {
+            return stream.copy_mirrored(context, raft, message);
+        }
+        let field = source_field(&self.key, *sequence, subject, &self.proposing);
+        stream.copy_sourced(context, raft, message, &field)
+    }
+
+    /// The state for stream info, given the stream's last stored sequence.
+    pub(super) fn progress(&mut self, last: Sequence) -> Progress {
+        while self.proposed.pop_front_if(|(through, _)| *through <= last).is_some() {}
+        let proposed: u64 = self.proposed.iter().map(|(_, count)| count).sum();
+        Progress {
+            lag: self.pending.saturating_add(self.queued_messages + proposed),
+            heard: self.heard,
+            error: self.refusal.clone().or_else(|| self.error.clone()),
+        }
+    }
+}

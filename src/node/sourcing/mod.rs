@@ -1,0 +1,310 @@
+//! Mirrors, sources and republishing.
+//!
+//! The leader of a stream has one [`Link`] to each of its origins, which queues the origin's
+//! messages and proposes them in order. A link lives within one leadership and starts from the
+//! stream's committed position, so nothing that it holds needs to survive it.
+//!
+//! * `link` is the part that all origins share.
+//! * `pull` fetches from an origin in this cluster, where `serve` responds. `exchange` has their
+//!   messages.
+//! * `external` consumes an origin in another JetStream, over the leaf connection.
+
+mod exchange;
+mod external;
+mod link;
+mod pull;
+mod serve;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use self::external::External;
+use self::link::Link;
+use self::pull::Pull;
+use self::serve::Session;
+use super::group::{Group, StateMachine};
+use super::timers::Timers;
+use super::{Node, Wake};
+use crate::cluster::alternates::stream_alternates;
+use crate::cluster::assignments::Change;
+use crate::event::ClientMessage;
+use crate::ids::{GroupId, PeerId, Term};
+use crate::internal::client_link::Route;
+use crate::stream::Stream;
+use crate::subject::Subject;
+use crate::time::Time;
+use crate::wire::{ClientInfo, StreamAlternate, StreamInfo, StreamSource};
+
+/// A mirror serves its origin's direct gets once it lags by fewer messages. Upstream:
+/// `dgetCaughtUpThresh`.
+const CAUGHT_UP: u64 = 10;
+
+/// The state of mirrors and sources on one node.
+#[derive(Debug, Default)]
+pub(super) struct Sourcing {
+    /// The subject of this node's exchanges, once any stream of the cluster has an origin.
+    subject: Option<Subject>,
+    /// The streams with origins that this node leads.
+    copiers: BTreeMap<GroupId, Copier>,
+    /// For each local origin, the links that it serves, by their node and id.
+    sessions: BTreeMap<GroupId, BTreeMap<(PeerId, u64), Session>>,
+    due: BTreeSet<GroupId>,
+    timers: Timers,
+}
+
+/// The links of one leadership.
+#[derive(Debug, Default)]
+struct Copier {
+    term: Term,
+    /// The stream's revision when the links were last compared with its configuration.
+    revision: Option<(u64, u64)>,
+    /// Whether the desired configuration is in the log. Nothing is copied until it is.
+    configured: bool,
+    links: Vec<(Link, Transport)>,
+    /// The link that proposes first in the next step.
+    turn: usize,
+    /// The subscriptions of the external links.
+    inboxes: Vec<Bytes>,
+}
+
+/// The way in which a link gets its messages.
+#[derive(Debug)]
+enum Transport {
+    Pull(Pull),
+    External(External),
+}
+
+impl Sourcing {
+    /// Whether [`Node::run_sourcing`] has work.
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+        self.timers.first().map(|(time, _, wake)| (time, wake))
+    }
+
+    /// Marks the streams whose deadline has passed as due.
+    pub(super) fn deadline_reached(&mut self, now: Time) {
+        while let Some((_, id, _)) = self.timers.first().filter(|(time, ..)| *time <= now) {
+            self.timers.set(id, None);
+            self.due.insert(id);
+        }
+    }
+}
+
+impl Copier {
+    /// Keeps the links whose origin is unchanged, and starts the others.
+    fn reconfigure(&mut self, stream: &Stream, domain: &str) {
+        let config = stream.config();
+        self.revision = Some(stream.revision());
+        self.configured = stream.logged_config() == Some(config);
+        if !self.configured {
+            return;
+        }
+        let old = core::mem::take(&mut self.links).into_iter();
+        let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
+        // What a leaf publishes does not come back to its own cluster.
+        let own = format!("$JS.{domain}.API");
+        let start = |source: &StreamSource| {
+            let link = Link::new(stream, source);
+            let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
+            kept.unwrap_or_else(|| match &source.external {
+                Some(external) if external.api != own && !external.api.is_empty() => {
+                    (link, Transport::External(External::new(external.clone())))
+                }
+                _ => (link, Transport::Pull(Pull::default())),
+            })
+        };
+        self.links = config.mirror.iter().chain(&config.sources).map(start).collect();
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let deadlines =
+            self.links.iter().filter(|_| self.configured).flat_map(|(link, transport)| {
+                let own = match transport {
+                    Transport::Pull(pull) => pull.deadline(link),
+                    Transport::External(external) => external.deadline(link),
+                };
+                [link.retry_at, own]
+            });
+        deadlines.flatten().min()
+    }
+}
+
+fn stream_of(group: &Group) -> Option<&Stream> {
+    match &group.machine {
+        StateMachine::Stream(stream) => Some(stream),
+        _ => None,
+    }
+}
+
+impl Node {
+    fn stream_mut(&mut self, id: GroupId) -> Option<&mut Stream> {
+        match &mut self.groups.get_mut(id.0 as usize)?.as_mut()?.machine {
+            StateMachine::Stream(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
+    /// Notes that a group had an event, or was closed.
+    pub(super) fn note_for_sourcing(&mut self, id: GroupId) {
+        let Sourcing { copiers, sessions, .. } = &self.sourcing;
+        if copiers.contains_key(&id)
+            || sessions.contains_key(&id)
+            || self.group_at(id).and_then(stream_of).is_some_and(Stream::copies)
+        {
+            self.sourcing.due.insert(id);
+        }
+    }
+
+    /// Starts to take exchanges when the first stream with an origin is assigned, wherever it runs.
+    pub(super) fn reassign_sourcing(&mut self, change: &Change) {
+        if let Change::StreamAssigned(key) | Change::StreamUpdated(key) = change
+            && let (None, Some(meta)) = (&self.sourcing.subject, self.meta)
+            && let Some(assigned) = self.assignments().and_then(|all| all.stream(key))
+            && let config = &assigned.assignment.config
+            && (config.mirror.is_some() || !config.sources.is_empty())
+        {
+            let subject = exchange::subject(self.me);
+            self.out.subscribe(meta, subject.clone());
+            self.sourcing.subject = Some(subject);
+        }
+    }
+
+    /// A stream and its mirrors, as NATS clients get them in its info.
+    pub(super) fn alternates(&self, info: &StreamInfo) -> Vec<StreamAlternate> {
+        let Some(all) = self.assignments().filter(|_| self.sourcing.subject.is_some()) else {
+            return Vec::new();
+        };
+        let (account, cluster) = (ClientInfo::GLOBAL_ACCOUNT.into(), self.cluster.clone());
+        let client = ClientInfo { account, cluster, ..ClientInfo::default() };
+        stream_alternates(all, &client, &info.config.name, &info.domain)
+    }
+
+    /// Handles a message from an external origin.
+    pub(super) fn sourcing_message(&mut self, id: GroupId, message: ClientMessage) {
+        let Some(copier) = self.sourcing.copiers.get_mut(&id) else { return };
+        let found = copier.links.iter_mut().find_map(|(link, transport)| match transport {
+            Transport::External(it) if it.inbox() == Some(&message.subject) => Some((link, it)),
+            _ => None,
+        });
+        if let Some((link, external)) = found {
+            external.handle(link, self.now, &self.config.limits, message);
+            self.sourcing.due.insert(id);
+        }
+    }
+
+    /// Runs a step for each stream that is due. It runs when the driver polls, so the messages of a
+    /// batch of events share log records.
+    pub(super) fn run_sourcing(&mut self) {
+        for id in core::mem::take(&mut self.sourcing.due) {
+            let copier = self.step_copier(id);
+            let sessions = self.step_sessions(id);
+            let deadline = copier.into_iter().chain(sessions).min();
+            self.sourcing.timers.set(id, deadline.map(|time| (time, Wake::Sourcing)));
+            for message in self.stream_mut(id).map(Stream::take_republished).unwrap_or_default() {
+                self.publish_everywhere(message);
+            }
+        }
+        self.settle();
+    }
+
+    /// Advances the links of a stream, if this node leads it. Returns their deadline.
+    fn step_copier(&mut self, id: GroupId) -> Option<Time> {
+        let (now, old) = (self.now, self.sourcing.copiers.remove(&id));
+        let group = self.group_at(id)?;
+        let (stream, key) = (stream_of(group)?, self.assigned.stream_of(id)?);
+        let has_origins = stream.config().mirror.is_some() || !stream.config().sources.is_empty();
+        let term = group.leading.filter(|_| has_origins && stream.is_current());
+        if old.as_ref().is_some_and(|old| Some(old.term) != term) {
+            self.stop_copier(id);
+            return self.step_copier(id);
+        }
+        let (term, account) = (term?, key.account.clone());
+        let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
+        if copier.revision != Some(stream.revision()) {
+            copier.reconfigure(stream, &self.config.domain);
+        }
+        if copier.configured {
+            let has_work = copier.links.iter().any(|(link, _)| link.has_work(now));
+            if has_work && stream.has_room_for_copies(&self.config.limits) {
+                self.propose_copies(id, &mut copier);
+            }
+            self.request_copies(id, &account, &mut copier);
+            self.report_progress(id, &mut copier);
+        }
+        let deadline = copier.deadline();
+        self.sourcing.copiers.insert(id, copier);
+        deadline
+    }
+
+    fn stop_copier(&mut self, id: GroupId) {
+        self.out.set_client_subscriptions(Route::Source(id), Vec::new());
+        if let Some(stream) = self.stream_mut(id) {
+            (stream.origins.progress, stream.origins.caught_up) = (Vec::new(), false);
+        }
+        self.note_for_service(id);
+    }
+
+    fn propose_copies(&mut self, id: GroupId, copier: &mut Copier) {
+        copier.turn = (copier.turn + 1) % copier.links.len().max(1);
+        let (later, first) = copier.links.split_at_mut(copier.turn);
+        self.with(id, |group, context| {
+            if let StateMachine::Stream(stream) = &mut group.machine {
+                for (link, _) in first.iter_mut().chain(later) {
+                    link.propose(stream, &mut group.raft, context);
+                }
+            }
+        });
+    }
+
+    /// Sends the requests that are due.
+    fn request_copies(&mut self, id: GroupId, account: &str, copier: &mut Copier) {
+        let (count, mut requests) = (copier.links.len(), Vec::new());
+        for (link, transport) in &mut copier.links {
+            link.retry_at.take_if(|time| *time <= self.now);
+            match transport {
+                Transport::Pull(pull) => self.step_pull((id, account, count), link, pull),
+                Transport::External(external) => {
+                    let (clients, random) = (&self.out.clients, &mut self.random);
+                    requests.extend(external.step(link, self.now, clients, random));
+                }
+            }
+        }
+        let inboxes = copier.links.iter().filter_map(|(_, transport)| match transport {
+            Transport::External(external) => external.inbox(),
+            Transport::Pull(_) => None,
+        });
+        if !inboxes.clone().eq(&copier.inboxes) {
+            copier.inboxes = inboxes.cloned().collect();
+            let wanted = copier.inboxes.iter().map(|inbox| (inbox.clone(), Bytes::new()));
+            self.out.set_client_subscriptions(Route::Source(id), wanted.collect());
+        }
+        for request in requests {
+            // The outbox counts a failure, and the link times out.
+            let _ = self.out.publish_to_clients(request);
+        }
+    }
+
+    fn report_progress(&mut self, id: GroupId, copier: &mut Copier) {
+        let Some(stream) = self.stream_mut(id) else { return };
+        let (last, is_mirror) = (stream.index().last(), stream.config().mirror.is_some());
+        let origins = &mut stream.origins;
+        origins.progress.clear();
+        origins.progress.extend(copier.links.iter_mut().map(|(link, _)| link.progress(last)));
+        let close = origins.progress.iter().all(|it| it.heard.is_some() && it.lag < CAUGHT_UP);
+        if is_mirror && close && !core::mem::replace(&mut origins.caught_up, true) {
+            self.note_for_service(id);
+        }
+    }
+}
+
+/// Distinguishes streams of the same name. Upstream: `identity` of `streamAssignment`.
+fn identity(created: crate::wire::GoTime) -> String {
+    format!("{}", PeerId::from_name(&format!("{created}")))
+}

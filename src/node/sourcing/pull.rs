@@ -1,0 +1,164 @@
+//! Fetches the messages of an origin in this cluster.
+//!
+//! A link has one request open, and sends the next as soon as it has proposed a batch. So the origin
+//! reads while the stream replicates. A current local replica of the origin serves the request if
+//! there is one, and otherwise the origin's leader does.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::exchange::{Batch, Exchange, Request, Ticket};
+use super::link::Link;
+use super::serve::HOLD;
+use super::{Transport, identity};
+use crate::cluster::assignments::StreamKey;
+use crate::command::Message;
+use crate::ids::{GroupId, PeerId};
+use crate::node::Node;
+use crate::raft::Health;
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, GoTime};
+
+/// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
+const RETRY: Duration = Duration::from_millis(250);
+const MAX_DOUBLINGS: u32 = 3;
+/// The bytes that the batches of all links of a stream add up to.
+const BATCHES: u64 = 8 << 20;
+/// The bytes of a batch, however many links there are.
+const MIN_BATCH: u64 = 16 << 10;
+
+/// The state of a link's requests.
+#[derive(Debug, Default)]
+pub(super) struct Pull {
+    /// Distinguishes the link from all others, earlier ones included; zero before the first request.
+    id: u64,
+    /// The node that sent the last response, unless a request has failed since.
+    server: Option<PeerId>,
+    /// The time of the next request.
+    due: Time,
+    /// The requests since the last response.
+    unanswered: u32,
+}
+
+impl Pull {
+    pub(super) fn deadline(&self, link: &Link) -> Option<Time> {
+        link.is_drained().then_some(self.due)
+    }
+}
+
+impl Node {
+    /// The identity and the servers of an origin.
+    fn locate(&self, key: &StreamKey) -> Result<(String, Vec<PeerId>), ApiError> {
+        if let Some(assigned) = self.assignments().and_then(|all| all.stream(key)) {
+            if assigned.offline().is_some() {
+                return Err(ApiError::STREAM_OFFLINE);
+            }
+            let assignment = &assigned.assignment;
+            return Ok((identity(assignment.created), assignment.group.peers.clone()));
+        }
+        match self.service.configured_streams().iter().any(|one| one.name == key.name) {
+            true => Ok((String::new(), self.peers.keys().copied().collect())),
+            false => Err(ApiError::STREAM_NOT_FOUND),
+        }
+    }
+
+    /// Sends a link's request if it is due. The stream has `links` of them.
+    pub(super) fn step_pull(
+        &mut self,
+        (group, account, links): (GroupId, &str, usize),
+        link: &mut Link,
+        pull: &mut Pull,
+    ) {
+        if pull.deadline(link).is_none_or(|due| due > self.now) {
+            return;
+        }
+        pull.due = self.now + RETRY;
+        let key = StreamKey { account: account.into(), name: link.source.name.clone() };
+        let (identity, mut peers) = match self.locate(&key) {
+            Ok(_) if link.has_bad_filter() => return,
+            Ok(found) => found,
+            Err(error) => return link.fail_with(error),
+        };
+        if identity != link.identity {
+            // Outdated assignments could lead back to an origin that was deleted.
+            let meta = self.meta.and_then(|meta| self.health(meta, self.now));
+            if !link.identity.is_empty() && meta != Some(Health::Healthy) {
+                return;
+            }
+            link.identify(&identity);
+            (pull.id, pull.server) = (0, None);
+            self.sourcing.due.insert(group);
+        }
+        if pull.id == 0 {
+            pull.id = self.random.bits() | 1;
+        }
+        if pull.unanswered > 0 {
+            pull.server = None;
+        }
+        if pull.unanswered > MAX_DOUBLINGS {
+            link.fail(&format!("no leader of stream {:?} responds", key.name));
+        }
+        let (from, time) = link.start();
+        let beyond = |time| if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
+        let request = Request {
+            ticket: Ticket { group: group.0, link: pull.id, from },
+            account: key.account,
+            stream: key.name,
+            identity,
+            start_time: time.map(|time| time.unix_nanos().unwrap_or(beyond(time))),
+            filters: link.filters.clone(),
+            max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
+        };
+        let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));
+        pull.due = self.now + if pull.server.is_some() { HOLD * 2 } else { patience };
+        pull.unanswered = pull.unanswered.saturating_add(1);
+        // A local replica that has failed to respond does not keep the others from being asked.
+        if self.open_session(self.me, request.clone()) && pull.unanswered == 1 {
+            return;
+        }
+        if let Some(server) = pull.server.filter(|server| *server != self.me) {
+            peers = alloc::vec![server];
+        }
+        let (request, me) = (Exchange::Request(request), self.me);
+        for peer in peers.into_iter().filter(|peer| *peer != me) {
+            self.send_copy_exchange(peer, &request, &[]);
+        }
+    }
+
+    /// The link that waits for the response to this request. Its stream becomes due.
+    fn awaiting(&mut self, ticket: Ticket) -> Option<(&mut Link, &mut Pull)> {
+        let group = GroupId(ticket.group);
+        let mut links = self.sourcing.copiers.get_mut(&group)?.links.iter_mut();
+        self.sourcing.due.insert(group);
+        links.find_map(|(link, transport)| match transport {
+            Transport::Pull(pull) if (pull.id, link.start().0) == (ticket.link, ticket.from) => {
+                Some((link, pull))
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) fn handle_batch(&mut self, sender: PeerId, batch: Batch, messages: Vec<Message>) {
+        let now = self.now;
+        let Some((link, pull)) = self.awaiting(batch.ticket) else { return };
+        (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
+        messages.into_iter().for_each(|message| link.receive(message));
+        link.skip(batch.through);
+        link.hear(now, Some(batch.pending));
+        let (last, own) = (batch.last, link.received());
+        if link.is_mirror && last < own {
+            link.fail(&format!("the origin ends at sequence {last}, but the mirror at {own}"));
+        }
+    }
+
+    pub(super) fn handle_unavailable(&mut self, ticket: Ticket, why: Option<String>) {
+        let now = self.now;
+        let Some((link, pull)) = self.awaiting(ticket) else { return };
+        (pull.server, pull.due) = (None, now + RETRY / 5);
+        if let Some(why) = why {
+            pull.due = now + RETRY;
+            link.fail(&why);
+        }
+    }
+}

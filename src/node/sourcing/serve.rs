@@ -1,0 +1,208 @@
+//! Responds to the links that copy a local stream. A session only saves work: it keeps a link's
+//! cursor, and holds its request until there is something to send.
+
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::exchange::{Batch, Exchange, Request};
+use super::{identity, stream_of};
+use crate::cluster::assignments::StreamKey;
+use crate::command::Message;
+use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
+use crate::node::Node;
+use crate::node::group::StateMachine;
+use crate::raft::Health;
+use crate::stream::index::{Cursor, Filters, StreamIndex};
+use crate::stream::{Fetched, Reader};
+use crate::time::{Duration, Time};
+
+/// The time for which a request waits for messages. An empty batch then serves as a heartbeat.
+pub(super) const HOLD: Duration = Duration::from_secs(1);
+/// The time without a request after which a session is dropped.
+const IDLE: Duration = Duration::from_secs(5);
+/// Maximum sessions of one origin. Further links are not served until some end.
+const MAX_SESSIONS: usize = 16_384;
+
+/// The state of serving one link.
+#[derive(Debug)]
+pub(super) struct Session {
+    request: Request,
+    /// Its position is the first sequence that the request wants and that the origin may have.
+    cursor: Cursor,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The request is answered by this time, with or without messages.
+    Waiting(Time),
+    Reading(LoadId),
+    /// The request is answered, and the session ends at this time.
+    Idle(Time),
+}
+
+impl Session {
+    /// The response to the request, which covers the sequences up to `through`.
+    fn batch(&mut self, index: &StreamIndex, through: Sequence, now: Time) -> Exchange {
+        if through >= self.cursor.position() {
+            self.cursor.advance(index, through);
+        }
+        self.state = State::Idle(now + IDLE);
+        let (ticket, pending) = (self.request.ticket, self.cursor.pending(index));
+        Exchange::Batch(Batch { ticket, through, last: index.last(), pending })
+    }
+}
+
+impl Node {
+    /// The index of a replica that may serve a node's request. A follower serves only this node,
+    /// while it is current and is known to have reached the start.
+    fn servable(&self, id: GroupId, to: PeerId, request: &Request) -> Option<&StreamIndex> {
+        let group = self.group_at(id)?;
+        let index = stream_of(group).filter(|stream| stream.is_current())?.index();
+        let follows = || {
+            let health = group.health(self.now, &self.config.timers);
+            matches!(health, Health::Healthy | Health::Applying { .. })
+                && group.has(self.me)
+                && request.ticket.from <= index.last().next()
+                && request.start_time.is_none()
+        };
+        (group.leading.is_some() || to == self.me && follows()).then_some(index)
+    }
+
+    /// The local replica of the origin that a request names.
+    fn origin(&self, request: &Request) -> Option<GroupId> {
+        let key = StreamKey { account: request.account.clone(), name: request.stream.clone() };
+        if request.identity.is_empty() {
+            let mut names = self.config.groups.iter().map(|group| &group.name);
+            let holds = |name: &GroupName| {
+                let stream = self.group(name).and_then(|id| self.group_at(id)).and_then(stream_of);
+                stream.is_some_and(|stream| stream.config().name == key.name)
+            };
+            return self.group(names.find(|name| holds(name))?);
+        }
+        let group = self.group_at(self.assigned_stream(&key)?)?;
+        (identity(group.info.topic.created) == request.identity).then_some(group.id)
+    }
+
+    /// Takes a link's request, and returns whether this node will respond.
+    pub(super) fn open_session(&mut self, sender: PeerId, request: Request) -> bool {
+        let Some(id) = self.origin(&request) else { return false };
+        let (key, from) = ((sender, request.ticket.link), request.ticket.from);
+        let Some(index) = self.servable(id, sender, &request) else {
+            let known = self.sourcing.sessions.get_mut(&id).and_then(|all| all.remove(&key));
+            if known.is_some() && sender != self.me {
+                self.respond_to_link(
+                    sender,
+                    Exchange::Unavailable(request.ticket, None),
+                    Vec::new(),
+                );
+            }
+            return false;
+        };
+        let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
+        let from = from.max(by_time.unwrap_or_default()).max(index.first());
+        let sessions = self.sourcing.sessions.entry(id).or_default();
+        let old = sessions.remove(&key);
+        if sessions.len() >= MAX_SESSIONS {
+            return false;
+        }
+        // A new link gets its first response at once, and a repeated request keeps its place.
+        let state = match &old {
+            Some(Session { state: State::Idle(_), .. }) => State::Waiting(self.now + HOLD),
+            Some(old) if old.request.ticket == request.ticket => old.state,
+            _ => State::Waiting(self.now),
+        };
+        let (cursor, state) = match old.filter(|old| old.cursor.position() == from) {
+            Some(old) => (old.cursor, state),
+            None => (Cursor::new(Filters::new(&request.filters), from), State::Waiting(self.now)),
+        };
+        sessions.insert(key, Session { request, cursor, state });
+        self.sourcing.due.insert(id);
+        true
+    }
+
+    fn respond_to_link(&mut self, to: PeerId, exchange: Exchange, messages: Vec<Message>) {
+        match to == self.me {
+            true => self.handle_copy_exchange(to, exchange, messages),
+            false => self.send_copy_exchange(to, &exchange, &messages),
+        }
+    }
+
+    /// Advances the sessions of an origin, and returns their deadline.
+    pub(super) fn step_sessions(&mut self, id: GroupId) -> Option<Time> {
+        let mut sessions = self.sourcing.sessions.remove(&id).unwrap_or_default();
+        let mut fetched: Vec<Fetched> = core::iter::from_fn(|| {
+            self.stream_mut(id)?.take_fetched(|reader| reader == Reader::Source)
+        })
+        .collect();
+        sessions.retain(|(peer, _), session| self.step_session(id, *peer, session, &mut fetched));
+        let deadlines = sessions.values().filter_map(|session| match session.state {
+            State::Waiting(time) | State::Idle(time) => Some(time),
+            State::Reading(_) => None,
+        });
+        let deadline = deadlines.min();
+        if !sessions.is_empty() {
+            self.sourcing.sessions.insert(id, sessions);
+        }
+        deadline
+    }
+
+    /// Returns whether the session goes on.
+    fn step_session(
+        &mut self,
+        id: GroupId,
+        peer: PeerId,
+        session: &mut Session,
+        fetched: &mut Vec<Fetched>,
+    ) -> bool {
+        let (now, ticket, limits) = (self.now, session.request.ticket, &self.config.limits);
+        let (exchange, messages) = match (session.state, self.servable(id, peer, &session.request))
+        {
+            (State::Idle(until), _) => return now < until,
+            (_, None) => (Exchange::Unavailable(ticket, None), Vec::new()),
+            (State::Reading(load), Some(index)) => {
+                let Some(at) = fetched.iter().position(|one| one.id == load) else { return true };
+                let Fetched { through, messages, .. } = fetched.swap_remove(at);
+                match messages {
+                    Ok(messages) => (session.batch(index, through, now), messages),
+                    Err(error) => (
+                        Exchange::Unavailable(ticket, Some(error.description.to_string())),
+                        Vec::new(),
+                    ),
+                }
+            }
+            (State::Waiting(until), Some(index)) => {
+                let from = session.cursor.position();
+                let wanted = session.cursor.peek(index, from, limits.read_messages.max(1));
+                if !wanted.is_empty() {
+                    // A batch for another node is about as large as an append entry.
+                    let remote = limits.append_entry_bytes.get().min(limits.peer_message.get() / 2);
+                    let max = session.request.max_bytes.min(if peer == self.me {
+                        u64::MAX
+                    } else {
+                        remote
+                    });
+                    self.with(id, |group, context| {
+                        if let StateMachine::Stream(stream) = &mut group.machine {
+                            let load = stream.fetch(context, Reader::Source, &wanted, max);
+                            session.state = State::Reading(load);
+                        }
+                    });
+                    // The fetch may have finished at once.
+                    self.sourcing.due.insert(id);
+                    return true;
+                }
+                if now < until {
+                    return true;
+                }
+                // As in nats-server, a filtered mirror ends at its last match.
+                let all = session.request.filters.is_empty();
+                let through = if all { index.last() } else { from.previous().min(index.last()) };
+                (session.batch(index, through, now), Vec::new())
+            }
+        };
+        let goes_on = matches!(exchange, Exchange::Batch(_));
+        self.respond_to_link(peer, exchange, messages);
+        goes_on
+    }
+}

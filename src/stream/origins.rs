@@ -1,0 +1,202 @@
+//! What a stream knows of the streams that it copies: its committed position in each source, and
+//! the progress that stream info reports.
+//!
+//! The positions follow from the log, since each sourced message names its origin and its sequence
+//! there. They outlast the messages: a snapshot has them, and the store has them after the stream's
+//! configuration. A mirror's position is its own last sequence.
+//!
+//! Upstream: `composeIName`, `genSourceHeader`, `streamAndSeq` and `sourceInfo` in
+//! `server/stream.go`.
+
+use alloc::borrow::ToOwned;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::Stream;
+use super::publish::header;
+use crate::command::StoreChange;
+use crate::event::StoreMark;
+use crate::ids::{PeerId, Sequence};
+use crate::outbox::Outbox;
+use crate::time::Time;
+use crate::wire::{
+    ApiError, ConfigureStream, SourceState, SourceStates, StreamConfig, StreamInfo, StreamSource,
+    StreamSourceInfo, SubjectTransform,
+};
+
+/// Maximum positions that a stream keeps for sources that are not in its configuration. They let a
+/// source that is added again, or added to a former mirror, resume.
+const MAX_UNCONFIGURED: usize = 1024;
+
+/// The name that distinguishes a source from a stream's others: the origin, the filters and the
+/// destinations, separated by spaces.
+pub(crate) fn source_key(source: &StreamSource) -> String {
+    let clean = |text: &str| match text {
+        "" => String::from(">"),
+        _ => text.replace([' ', '\r', '\n'], ""),
+    };
+    let list = |part: fn(&SubjectTransform) -> &str, otherwise: &str| {
+        let all: Vec<_> = source.subject_transforms.iter().map(|one| clean(part(one))).collect();
+        if all.is_empty() { clean(otherwise) } else { all.join("\x0c") }
+    };
+    let external = source.external.as_ref().map(|it| format!(":{}", PeerId::from_name(&it.api)));
+    let (filters, destinations) =
+        (list(|it| &it.src, &source.filter_subject), list(|it| &it.dest, ""));
+    format!("{}{} {filters} {destinations}", source.name, external.unwrap_or_default())
+}
+
+/// The value of `Nats-Stream-Source`: `<origin> <sequence> <filters> <destinations> <subject>
+/// [<identity>]`.
+pub(crate) fn source_field(
+    key: &str,
+    sequence: Sequence,
+    subject: &[u8],
+    identity: &str,
+) -> Vec<u8> {
+    let (origin, rest) = key.split_once(' ').unwrap_or((key, ""));
+    let mut field = Vec::with_capacity(key.len() + subject.len() + identity.len() + 24);
+    for part in [origin, &sequence.to_string(), rest] {
+        field.extend_from_slice(part.as_bytes());
+        field.push(b' ');
+    }
+    let token = |byte: &u8| if matches!(byte, b' ' | b'\r' | b'\n') { b'_' } else { *byte };
+    field.extend(subject.iter().map(token));
+    if !identity.is_empty() {
+        field.push(b' ');
+        field.extend(identity.as_bytes().iter().map(token));
+    }
+    field
+}
+
+/// The state of copying from one origin.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Progress {
+    /// The origin's messages that are not stored here yet.
+    pub(crate) lag: u64,
+    /// The time of the last contact.
+    pub(crate) heard: Option<Time>,
+    pub(crate) error: Option<ApiError>,
+}
+
+/// A stream's knowledge of its origins.
+#[derive(Debug, Default)]
+pub(crate) struct Origins {
+    /// By [`source_key`], the last stored sequence and the identity of the origin that had it.
+    positions: BTreeMap<Vec<u8>, (Sequence, Vec<u8>)>,
+    /// On the leader, the progress of the mirror or of each source, in the configuration's order.
+    pub(crate) progress: Vec<Progress>,
+    /// Whether this replica leads a mirror that has come close to its origin.
+    pub(crate) caught_up: bool,
+}
+
+impl Origins {
+    /// The last committed sequence of a source, and the identity of its origin if that is known.
+    pub(crate) fn position(&self, key: &str) -> (Sequence, String) {
+        let found = self.positions.get(key.as_bytes());
+        found
+            .map(|(at, identity)| (*at, String::from_utf8_lossy(identity).into()))
+            .unwrap_or_default()
+    }
+
+    /// Records the `Nats-Stream-Source` of an applied message.
+    pub(super) fn applied(&mut self, config: &StreamConfig, field: &[u8]) {
+        let mut parts = field.split(|byte| *byte == b' ');
+        let [Some(origin), Some(sequence), Some(filters), Some(destinations), _, identity] =
+            [(); 6].map(|()| parts.next())
+        else {
+            return;
+        };
+        let (key, sequence) =
+            ([origin, filters, destinations].join(&b' '), header::number(sequence));
+        let has_room = self.positions.len() < config.sources.len() + 2 * MAX_UNCONFIGURED;
+        if sequence != u64::MAX && (has_room || self.positions.contains_key(&key)) {
+            let position = self.positions.entry(key).or_default();
+            position.0 = Sequence::new(sequence);
+            identity.unwrap_or_default().clone_into(&mut position.1);
+        }
+    }
+
+    /// Follows a configuration entry, which may be the `first` in the log.
+    pub(super) fn configured(&mut self, config: &StreamConfig, first: bool) {
+        if first {
+            self.positions.clear();
+        } else if self.positions.len() > MAX_UNCONFIGURED {
+            let keys: BTreeSet<Vec<u8>> =
+                config.sources.iter().map(|it| source_key(it).into()).collect();
+            self.positions.retain(|key, _| keys.contains(key));
+        }
+    }
+
+    /// The positions as a snapshot has them.
+    pub(super) fn states(&self) -> SourceStates {
+        let all = self.positions.iter();
+        all.map(|(name, (sequence, identity))| SourceState { name, sequence: *sequence, identity })
+            .collect()
+    }
+
+    /// Replaces the positions with those of a snapshot.
+    pub(super) fn install(&mut self, states: &SourceStates) {
+        let position = |it: SourceState<'_>| (it.name.into(), (it.sequence, it.identity.into()));
+        self.positions = states.iter().map(position).collect();
+    }
+
+    /// The store change that persists a configuration and the positions, which are in postcard.
+    pub(super) fn persisted_with(&self, configured: &ConfigureStream) -> StoreChange {
+        let entry = configured.to_bytes();
+        if self.positions.is_empty() {
+            return StoreChange::Configure(entry);
+        }
+        let positions = postcard::to_allocvec(&self.positions).unwrap_or_default();
+        StoreChange::Configure([&entry[..], &positions].concat().into())
+    }
+
+    /// Restores the positions that follow a persisted configuration.
+    pub(super) fn restore(&mut self, persisted: &Bytes) {
+        self.positions = postcard::from_bytes(persisted).unwrap_or_default();
+    }
+}
+
+impl Stream {
+    /// Whether the stream is a mirror, has sources, or republishes.
+    pub(crate) fn copies(&self) -> bool {
+        let StreamConfig { mirror, sources, republish, .. } = &self.config;
+        mirror.is_some() || !sources.is_empty() || republish.is_some() || self.republisher.is_due()
+    }
+
+    /// A value that changes whenever the desired or the logged configuration may have.
+    pub(crate) const fn revision(&self) -> (u64, u64) {
+        (self.updates, self.contents.configuration_changes)
+    }
+
+    /// Persists the positions, ahead of the messages that moved them. `mark` describes the store
+    /// without those messages, so after a crash in between they are applied again.
+    pub(super) fn persist_positions(&mut self, out: &mut Outbox, mark: Option<StoreMark>) {
+        if let (Some(mark), Some(configured)) = (mark, &self.contents.configured) {
+            self.contents.store.change(out, self.origins.persisted_with(configured), mark, 0);
+        }
+    }
+
+    /// Adds the state of the mirror and the sources to the stream's info.
+    pub(crate) fn add_origins(&self, info: &mut StreamInfo, now: Time) {
+        let mut progress = self.origins.progress.iter().cloned();
+        let mut describe = |source: &StreamSource| {
+            let Progress { lag, heard, error } = progress.next().unwrap_or_default();
+            let nanos = |at| i64::try_from(now.since(at).as_nanos()).unwrap_or(i64::MAX);
+            StreamSourceInfo {
+                name: source.name.clone(),
+                external: source.external.clone(),
+                lag,
+                active: heard.map_or(-1, nanos),
+                error,
+                filter_subject: source.filter_subject.clone(),
+                subject_transforms: source.subject_transforms.clone(),
+            }
+        };
+        info.mirror = self.config.mirror.as_ref().map(&mut describe);
+        info.sources = self.config.sources.iter().map(describe).collect();
+    }
+}

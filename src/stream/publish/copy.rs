@@ -1,0 +1,257 @@
+//! Proposes messages that another stream has already accepted.
+//!
+//! Upstream: `processInboundMirrorMsg`, `skipMsgs` and `processInboundSourceMsg` in
+//! `server/stream.go`. A message that is not proposed changes nothing, so the caller can offer it
+//! again.
+
+use alloc::vec::Vec;
+
+use bytes::{Bytes, BytesMut};
+
+use super::batch::{Origin, Published};
+use super::checks::{Refusal, Staged};
+use super::inflight::{Flight, Pending, PendingKind};
+use super::{COMPRESS_ABOVE, LAST_FIRST, header, header_edit, prepare};
+use crate::command::Message;
+use crate::context::Context;
+use crate::ids::Sequence;
+use crate::limits::Limits;
+use crate::raft::Raft;
+use crate::stream::Stream;
+use crate::stream::index::message_size;
+use crate::wire::{ApiError, DeleteRange, DiscardPolicy, EntryKind, StreamMessageView};
+
+/// Copying pauses while this many bytes of messages are proposed and not yet applied.
+const WINDOW: u64 = 8 << 20;
+
+/// The reason why a copy was not proposed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum NotCopied {
+    /// The replica does not lead, or must first finish other work.
+    Busy,
+    /// The stream cannot store the message, at least for now.
+    Refused(ApiError),
+}
+
+impl From<ApiError> for NotCopied {
+    fn from(error: ApiError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl Stream {
+    /// The last sequence that this leader has proposed.
+    pub(crate) fn copied_through(&self) -> Sequence {
+        let proposed = self.leadership.as_ref().map_or(0, |leadership| {
+            leadership.sequence.get().saturating_sub(leadership.failing(&self.contents))
+        });
+        self.contents.index.last().max(Sequence::new(proposed))
+    }
+
+    /// Whether this replica leads, and its proposals in flight leave room for copies. Half of each
+    /// limit is left to publishers.
+    pub(crate) fn has_room_for_copies(&self, limits: &Limits) -> bool {
+        self.leadership.as_ref().is_some_and(|leadership| {
+            leadership.unconfigured.is_none()
+                && leadership.bytes() <= WINDOW.min(limits.proposals_waiting.get() / 2)
+                && leadership.pending.len() <= limits.publishes_in_flight / 2
+        })
+    }
+
+    /// Proposes a delete range that moves the last sequence up to `through`, unless it is there.
+    pub(crate) fn copy_gap(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        through: Sequence,
+    ) -> Result<(), NotCopied> {
+        self.check_leading(context).map_err(|_| NotCopied::Busy)?;
+        self.catch_up_with_purges();
+        let last = self.copied_through();
+        if through <= last {
+            return Ok(());
+        }
+        if through >= LAST_FIRST {
+            let why = alloc::format!("sequence {through} exceeds the limit of {LAST_FIRST}");
+            return Err(ApiError::STREAM_GENERAL.with(&[("err", &why)]).into());
+        }
+        let range = DeleteRange::new(last.next(), through.since(last)).to_bytes();
+        submit(context, raft, range.len(), &|buffer| buffer.extend_from_slice(&range))?;
+        if let Some(leadership) = &mut self.leadership {
+            leadership.reached(through.plus(leadership.failing(&self.contents)));
+        }
+        Ok(())
+    }
+
+    /// Proposes a message with its own sequence and time, after the gap before it. Ignores a
+    /// sequence that the stream has passed. The stream's configuration refuses nothing.
+    pub(crate) fn copy(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        message: &Message,
+    ) -> Result<(), NotCopied> {
+        let Message { sequence, time, subject, header, payload } = message;
+        self.copy_gap(context, raft, sequence.previous())?;
+        if *sequence <= self.copied_through() {
+            return Ok(());
+        }
+        self.check_copy(context, subject, header, payload)?;
+        let size = message_size(self.config.storage, subject, header, payload);
+        let leadership = self.leadership.as_mut().ok_or(NotCopied::Busy)?;
+        let flight = Flight {
+            sequence: leadership.sequence,
+            subject: leadership.hasher.hash(subject),
+            bytes: size.map_or(0, u64::from),
+            expected: None,
+            adds: true,
+        };
+        let view = StreamMessageView {
+            subject,
+            header,
+            payload,
+            sequence: flight.sequence,
+            timestamp: time.as_timestamp(),
+            sourced: true,
+            ..StreamMessageView::default()
+        };
+        if flight.bytes <= COMPRESS_ABOVE {
+            let encode = |buffer: &mut Vec<u8>| {
+                view.encode(buffer).expect("no field of such a small message is too long");
+            };
+            submit(context, raft, view.encoded_len(), &encode)?;
+        } else {
+            let mut data = BytesMut::with_capacity(view.encoded_len());
+            view.encode_allow_compress(&mut data)
+                .map_err(|_| ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)?;
+            submit(context, raft, data.len(), &|buffer| buffer.extend_from_slice(&data))?;
+        }
+        leadership.add_in_flight(&flight);
+        leadership.sequence = flight.sequence.next();
+        let id = header::field(header, header::MESSAGE_ID);
+        leadership.last_message_id = Some(id.map(|id| header.slice_ref(id)).unwrap_or_default());
+        leadership.pending.push_back(Pending { request: None, kind: PendingKind::Message(flight) });
+        Ok(())
+    }
+
+    /// Like [`copy`](Self::copy), within the limits of a mirror's configuration.
+    pub(crate) fn copy_mirrored(
+        &mut self,
+        context: &Context<'_>,
+        raft: &mut Raft,
+        message: &Message,
+    ) -> Result<(), NotCopied> {
+        let stripped;
+        let mut message = message;
+        if !message.header.is_empty() {
+            let header = header_edit::remove_lines(&message.header, is_condition);
+            stripped = Message { header, ..message.clone() };
+            message = &stripped;
+        }
+        let Message { subject, header, payload, .. } = message;
+        self.check_configured(header, payload)?;
+        if self.config.discard == DiscardPolicy::New {
+            self.check_leading(context).map_err(|_| NotCopied::Busy)?;
+            let stored = self.stored_subject(&Staged::default(), subject)?;
+            let rollup = header::field(header, header::ROLLUP).is_some();
+            self.check_capacity(&Staged::default(), (&stored, header, payload), None, rollup)?;
+        }
+        self.copy(context, raft, message)
+    }
+
+    /// Proposes a message of a source as the next one, with `source` as its `Nats-Stream-Source`.
+    /// Skips a duplicate of a message id.
+    pub(crate) fn copy_sourced(
+        &mut self,
+        context: &mut Context<'_>,
+        raft: &mut Raft,
+        message: &Message,
+        source: &[u8],
+    ) -> Result<(), NotCopied> {
+        self.check_leading(context).map_err(|_| NotCopied::Busy)?;
+        self.catch_up_with_purges();
+        let (subject, payload) = (message.subject.clone(), message.payload.clone());
+        let header = with_source(&message.header, source);
+        self.check_configured(&header, &payload)?;
+        self.check_copy(context, &subject, &header, &payload)?;
+        let message = Published { subject, header, payload, origin: Origin::Stream };
+        if self.config.allow_msg_counter && self.lacks_sum(context, &message) {
+            return Err(NotCopied::Busy);
+        }
+        let checked = self.check_header(context, &Staged::default(), &message);
+        if self.config.allow_msg_counter {
+            let stored = self.stored_subject(&Staged::default(), &message.subject)?;
+            self.forget_sums(&[stored]);
+        }
+        let proposal = match checked {
+            Ok(checked) => prepare(context, None, message, checked)?,
+            Err(Refusal::Error(e)) if !e.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT) => {
+                return Err(e.into());
+            }
+            Err(_) => return Ok(()),
+        };
+        submit(context, raft, proposal.encoded_len(0), &|buffer| proposal.encode(0, buffer))?;
+        self.proposed(proposal);
+        Ok(())
+    }
+
+    fn check_configured(&self, header: &[u8], payload: &[u8]) -> Result<(), ApiError> {
+        let max = usize::try_from(self.config.max_msg_size).ok().filter(|max| *max > 0);
+        if self.config.sealed {
+            Err(ApiError::STREAM_SEALED)
+        } else if max.is_some_and(|max| header.len() + payload.len() > max) {
+            Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Checks the node's limits. The header may use the room that they leave for the subject, so
+    /// that a message of the maximum size can still be sourced.
+    fn check_copy(
+        &self,
+        context: &Context<'_>,
+        subject: &[u8],
+        header: &[u8],
+        payload: &[u8],
+    ) -> Result<(), ApiError> {
+        let (field, length) = (usize::from(u16::MAX), (header.len() + payload.len()) as u64);
+        if subject.is_empty() || subject.len() > field {
+            return Err(ApiError::BAD_REQUEST);
+        }
+        if header.len() > field {
+            return Err(ApiError::STREAM_HEADER_EXCEEDS_MAXIMUM);
+        }
+        if length > context.limits.message.get().saturating_add((field - subject.len()) as u64) {
+            return Err(ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM);
+        }
+        self.check_space(context, length)
+    }
+}
+
+/// Whether a header field is a condition of the original publish, which a copy does not keep.
+fn is_condition(name: &[u8]) -> bool {
+    name.starts_with(b"Nats-Expected-") || name.starts_with(b"Nats-Batch-")
+}
+
+/// The header of a sourced message. It is terminated properly even if the original was not, because
+/// every replica must find the new field.
+fn with_source(original: &Bytes, source: &[u8]) -> Bytes {
+    let is_gone = |name: &[u8]| is_condition(name) || name == header::SOURCE.as_bytes();
+    let mut kept = header_edit::remove_lines(original, is_gone);
+    if !kept.is_empty() && !kept.ends_with(b"\r\n\r\n") {
+        kept = [kept.trim_ascii_end(), b"\r\n\r\n"].concat().into();
+    }
+    header_edit::append(&kept, header::SOURCE, source)
+}
+
+fn submit(
+    context: &Context<'_>,
+    raft: &mut Raft,
+    length: usize,
+    encode: &dyn Fn(&mut Vec<u8>),
+) -> Result<(), NotCopied> {
+    raft.check_room(context, length as u64)
+        .and_then(|()| raft.propose_into_room(context, (EntryKind::Normal, false), length, encode))
+        .map_err(|_| NotCopied::Busy)
+}
