@@ -249,6 +249,23 @@ pub enum Command {
     /// Operate on the NATS connection for clients. Only with
     /// [`Options::clients`](crate::options::Options::clients).
     Client(ClientCommand),
+    /// Like [`Read`](Self::Read), but the node needs no payloads. Complete it in the same way, or
+    /// with [`Event::Summaries`](crate::event::Event::Summaries). Only with
+    /// [`Options::read_summaries`](crate::options::Options::read_summaries).
+    ReadSummaries {
+        /// The id to pass back with the result.
+        id: LoadId,
+        /// The group.
+        group: GroupId,
+        /// The first sequence.
+        first: Sequence,
+        /// The last sequence.
+        last: Sequence,
+        /// Stop after this many summaries or messages.
+        messages: usize,
+        /// Stop after this many bytes, but return at least one summary or message.
+        bytes: ByteCount,
+    },
 }
 
 /// A snapshot file of a group.

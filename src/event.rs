@@ -22,7 +22,7 @@ mod server;
 pub use client::{ClientEvent, ClientMessage};
 pub use disk::{
     Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
-    SnapshotFound, StoreMark, StoredMessage, TermAndVote,
+    SnapshotFound, StoreMark, StoredMessage, StoredSummary, TermAndVote,
 };
 pub use request::{ConsumerAction, Query, Request};
 pub use server::{Resources, Server};
@@ -265,6 +265,26 @@ pub enum Event {
     /// holds erased messages, or the space of removed ones. The node takes the snapshot as soon as
     /// it can.
     CompactLog(GroupId),
+    /// Completes [`Command::ReadSummaries`](crate::command::Command::ReadSummaries).
+    Summaries {
+        /// The id of the command.
+        load: LoadId,
+        /// The summaries of the covered range, in sequence order.
+        summaries: Vec<StoredSummary>,
+        /// As in [`Read`](Self::Read).
+        next: Option<Sequence>,
+    },
+    /// The disk found corrupt data that no command had asked for. The node repairs it.
+    Corrupt {
+        /// The group.
+        group: GroupId,
+        /// The part and its location.
+        damaged: Damaged,
+    },
+    /// The disk has used up most of the room that was left at [`DiskFull`](Self::DiskFull) (`true`),
+    /// or no longer has (`false`). Meanwhile this node's followers leave new messages to the other
+    /// members of their streams.
+    DiskExhausted(bool),
 }
 
 /// An event from the state machine of a plain group. Send these in the order in which they

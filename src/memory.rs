@@ -144,7 +144,8 @@ impl MemoryDisk {
                     Ok(Event::SnapshotLoaded { load: id, part })
                 })
             }
-            Command::Read { id, group, first, last, messages, bytes } => {
+            Command::Read { id, group, first, last, messages, bytes }
+            | Command::ReadSummaries { id, group, first, last, messages, bytes } => {
                 self.load(id, group, |data| {
                     let (messages, next) = data.store.current().read(first, last, messages, bytes);
                     Ok(Event::Read { load: id, messages, next })

@@ -20,6 +20,7 @@ mod assigned;
 mod consumer;
 mod contract;
 mod delivery;
+mod disk_repair;
 mod evacuation;
 mod group;
 mod groups;
@@ -248,6 +249,11 @@ impl Node {
             Event::Received { from, subject, reply, payload } => {
                 self.receive(from, &subject, reply, &payload);
             }
+            Event::Connected(peer) if self.pace.options.quick_rejoin => {
+                for group in self.groups().collect::<Vec<_>>() {
+                    self.with(group, |group, cx| group.raft.greet(cx, peer));
+                }
+            }
             Event::Connected(_) | Event::Disconnected(_) => {}
             Event::Announced { peer, binary_snapshots } => self.announced(peer, binary_snapshots),
             Event::Request { id, group, request } => self.request(id, group, request),
@@ -301,6 +307,15 @@ impl Node {
                 self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
             }
             Event::DiskFull(full) => self.pace.disk_full = full,
+            Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::Corrupt { group, damaged } => {
+                self.with(group, |group, cx| group.handle_corruption(cx, damaged));
+            }
+            Event::Summaries { load, summaries, next } => self.with_load(load, |group, cx| {
+                if let StateMachine::Stream(stream) = &mut group.machine {
+                    stream.handle_summaries(cx, load, &summaries, next);
+                }
+            }),
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }

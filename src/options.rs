@@ -33,6 +33,16 @@ pub struct Options {
     /// Whether the node emits [`StoreChange::Erase`](crate::command::StoreChange::Erase) for a
     /// message that is deleted without `no_erase`. Default: false.
     pub erase_messages: bool,
+    /// Whether a stream starts with [`Command::ReadSummaries`](crate::command::Command::ReadSummaries)
+    /// instead of reading every message. Default: false.
+    pub read_summaries: bool,
+    /// Whether a member that cannot load a corrupt record or snapshot repairs it while it runs,
+    /// instead of halting until the next start. Default: false.
+    pub repair_logs: bool,
+    /// Whether a member that has started gets a heartbeat at once, instead of at the next interval:
+    /// it announces itself, and leaders react to [`Event::Connected`](crate::event::Event::Connected).
+    /// Default: false.
+    pub quick_rejoin: bool,
 }
 
 impl Default for Options {
@@ -44,6 +54,9 @@ impl Default for Options {
             clients: None,
             server: None,
             erase_messages: false,
+            read_summaries: false,
+            repair_logs: false,
+            quick_rejoin: false,
         }
     }
 }

@@ -265,3 +265,20 @@ pub struct StoredMessage {
     /// The encoded message, starting with the op byte, exactly as it was stored.
     pub record: Bytes,
 }
+
+/// The summary of a block of messages, as read from the store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredSummary {
+    /// The output of [`summarize`](crate::wire::summarize) when the block was stored.
+    pub summary: Bytes,
+    /// The messages that were requested and are not removed: ascending, inclusive ranges.
+    pub live: Vec<(Sequence, Sequence)>,
+}
+
+impl StoredSummary {
+    /// Creates the value from its fields.
+    pub const fn new(summary: Bytes, live: Vec<(Sequence, Sequence)>) -> Self {
+        Self { summary, live }
+    }
+}

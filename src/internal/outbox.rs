@@ -234,7 +234,7 @@ impl Outbox {
         self.last_load
     }
 
-    fn next_load(&mut self, group: GroupId) -> LoadId {
+    pub(crate) fn next_load(&mut self, group: GroupId) -> LoadId {
         self.last_load = self.last_load.next();
         self.loads.insert(self.last_load, group);
         self.last_load

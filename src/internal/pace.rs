@@ -17,6 +17,8 @@ pub struct Pace {
     pub(crate) options: Options,
     /// See [`Event::DiskFull`](crate::event::Event::DiskFull).
     pub(crate) disk_full: bool,
+    /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).
+    pub(crate) disk_exhausted: bool,
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
 }

@@ -74,9 +74,9 @@ impl Node {
                 self.check_load(load, Some(Load(load)))?;
                 if records.is_empty() { Err(Misuse::EmptyLoad(load)) } else { Ok(()) }
             }
-            Event::Read { load, .. } | Event::MessagesLost { load, .. } => {
-                self.check_load(load, Some(Read(load)))
-            }
+            Event::Read { load, .. }
+            | Event::Summaries { load, .. }
+            | Event::MessagesLost { load, .. } => self.check_load(load, Some(Read(load))),
             Event::SnapshotLoaded { load, .. } => self.check_load(load, Some(LoadSnapshot(load))),
             Event::LoadFailed { load, .. } => self.check_load(load, None),
             Event::Applied { group, through }

@@ -29,7 +29,7 @@ use crate::stream::{Stream, decode_snapshot};
 use crate::subject::{Kind, Subject};
 use crate::time::Time;
 use crate::usage::AccountNumber;
-use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, WireError};
+use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, StorageType, WireError};
 
 /// A Raft instance and its state machine.
 #[derive(Debug)]
@@ -144,6 +144,10 @@ impl Group {
             StateMachine::Stream(_) => raft.keeps_messages_apart(),
             StateMachine::Meta(_) => raft.names_what_may_go(),
             StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
+        }
+        if matches!(&machine, StateMachine::Stream(it) if it.config().storage == StorageType::File)
+        {
+            raft.stores_messages_on_disk();
         }
         let snapshot_at = context.limits.log_before_snapshot.get();
         Self {
@@ -420,6 +424,9 @@ impl Group {
         self.answer_snapshots(context);
         self.admit_joining(context);
         self.changes.settle(context, &self.raft);
+        if self.repair_disk(context) {
+            self.settle(context);
+        }
     }
 
     fn install(&mut self, context: &mut Context<'_>) {
@@ -485,6 +492,7 @@ impl Group {
             stream.set_others(self.raft.others_ever());
             stream.set_members(context, self.raft.others());
             stream.set_leader(context, self.raft.leader());
+            stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
         }
         let leading = self.raft.leadership();
         if leading == self.leading {
@@ -508,7 +516,7 @@ impl Group {
         if self.compaction_requested
             && let StateMachine::Stream(stream) = &mut self.machine
             && stream.is_current()
-            && self.raft.may_snapshot(false).is_ok()
+            && self.raft.may_snapshot(true).is_ok()
         {
             // If this attempt fails, the disk asks again when the log has changed.
             self.compaction_requested = false;
@@ -526,15 +534,19 @@ impl Group {
         if bytes < self.snapshot_at || self.raft.may_snapshot(bytes / 2 >= step).is_err() {
             return;
         }
-        let made = match &mut self.machine {
+        // A rejected snapshot costs as much, and an immediate retry would be rejected too.
+        if self.begin_snapshot(context) {
+            self.snapshot_at = bytes.saturating_add(step);
+        }
+    }
+
+    /// Returns whether the state machine began a snapshot, or was asked for one.
+    pub(super) fn begin_snapshot(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.machine {
             StateMachine::Plain(_) => self.ask_for_snapshot(context),
             StateMachine::Stream(stream) => stream.snapshot(context),
             StateMachine::Consumer(_) => self.snapshot_consumer(context),
             StateMachine::Meta(_) => self.snapshot_meta(context),
-        };
-        // A rejected snapshot costs as much, and an immediate retry would be rejected too.
-        if made {
-            self.snapshot_at = bytes.saturating_add(step);
         }
     }
 

@@ -68,7 +68,7 @@ impl Ledger {
             Command::Load { id, group, .. } => {
                 self.loads.insert(id, awaited(group, AwaitedCommand::Load(id)));
             }
-            Command::Read { id, group, .. } => {
+            Command::Read { id, group, .. } | Command::ReadSummaries { id, group, .. } => {
                 self.loads.insert(id, awaited(group, AwaitedCommand::Read(id)));
             }
             Command::LoadSnapshot { id, group, .. } => {
@@ -123,6 +123,7 @@ impl Ledger {
             }
             Event::Loaded { load, .. }
             | Event::Read { load, .. }
+            | Event::Summaries { load, .. }
             | Event::MessagesLost { load, .. }
             | Event::SnapshotLoaded { load, .. }
             | Event::LoadFailed { load, .. } => drop(self.loads.remove(&load)),

@@ -47,7 +47,7 @@ impl Raft {
 
     /// Transfers leadership to the most up-to-date follower. The transfer record is sent but not
     /// written: like any record of a leader that crashes, the others may or may not keep it.
-    fn transfer_before_halt(&mut self, context: &mut Context<'_>) {
+    pub(super) fn transfer_before_halt(&mut self, context: &mut Context<'_>) {
         let Some(target) = self.transfer_target(context, None) else { return };
         let last = self.log.last();
         let transfer =

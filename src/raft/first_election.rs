@@ -41,17 +41,41 @@ impl Raft {
         if self.preferred {
             return self.campaign_if_alone();
         }
+        self.announce(context);
+    }
+
+    /// Announces a member that has restarted, so that its leader need not wait for the next
+    /// heartbeat. Only jetwake nodes understand that.
+    pub(super) fn rejoin(&self, context: &mut Context<'_>) {
+        let is_ours = self.assigned || self.self_managed;
+        let has_run = self.hard_state.term > Term::ZERO && !self.others.is_empty();
+        if context.pace.options.quick_rejoin && is_ours && has_run {
+            self.announce(context);
+        }
+    }
+
+    /// Sends a heartbeat if this member leads a group that includes `peer`.
+    pub(crate) fn greet(&mut self, context: &mut Context<'_>, peer: PeerId) {
+        if matches!(self.state, State::Leader(_)) && self.others.contains(&peer) {
+            self.send_heartbeat(context);
+        }
+    }
+
+    fn announce(&self, context: &mut Context<'_>) {
         context.out.push(Command::Send {
             to: Destination::Peers(self.others.clone()),
             subject: self.subjects.votes.clone(),
             reply: None,
-            payload: self.vote_request().to_bytes(),
+            payload: VoteRequest { term: Term::ZERO, ..self.vote_request() }.to_bytes(),
         });
     }
 
     /// Repeats what a member may have missed before it announced itself.
     pub(super) fn member_announced(&mut self, context: &mut Context<'_>, peer: PeerId) {
         if !self.assigned || self.term != Term::new(1) || !self.others.contains(&peer) {
+            if context.pace.options.quick_rejoin {
+                self.greet(context, peer);
+            }
             return;
         }
         match self.state {

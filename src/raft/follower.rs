@@ -154,6 +154,7 @@ impl Raft {
             self.become_follower(context, Some(leader));
         }
         self.note_leader_contact(context, leader, reply);
+        self.room.leader_commit = self.room.leader_commit.max(entry.commit);
         self.take_live(context, entry, payload.clone());
         self.request_leader_end(context);
         self.end_catchup_if_joined(context);
@@ -201,7 +202,7 @@ impl Raft {
     /// Stores a live entry, or buffers it and requests the records before it.
     fn take_live(&mut self, context: &mut Context<'_>, entry: AppendEntry, record: Bytes) {
         match self.match_log(&entry) {
-            LogMatch::Matches if self.has_capacity(context, &entry) => {
+            LogMatch::Matches if self.has_capacity(context, &entry, true) => {
                 self.cancelled = None;
                 if self.take(context, &entry, record, true) {
                     self.take_held(context);
@@ -336,14 +337,18 @@ impl Raft {
     /// Stores the buffered live entries whose gap has closed.
     fn take_held(&mut self, context: &mut Context<'_>) {
         loop {
-            let State::Follower(follower) = &mut self.state else { return };
-            let Some(catchup) = &mut follower.catchup else { return };
+            let State::Follower(Follower { catchup: Some(catchup), .. }) = &self.state else {
+                return;
+            };
             let Some((entry, _)) = catchup.held.front() else { return };
             if entry.previous_index > self.log.last().index
-                || !has_capacity(&self.log, context.limits, entry)
+                || !self.has_capacity(context, entry, true)
             {
                 return;
             }
+            let State::Follower(Follower { catchup: Some(catchup), .. }) = &mut self.state else {
+                return;
+            };
             let Some((entry, record)) = catchup.held.pop_front() else { return };
             catchup.held_bytes -= record.len() as u64;
             match self.match_log(&entry) {
@@ -435,7 +440,8 @@ impl Raft {
         context: &mut Context<'_>,
         beyond: Option<(AppendEntry, Bytes)>,
     ) {
-        let behind = self.disk_is_behind(context.limits);
+        let waits = !core::mem::take(&mut self.room.probes) && self.waits_for_room(context);
+        let behind = waits || self.disk_is_behind(context.limits);
         let State::Follower(follower) = &mut self.state else { return };
         let before = follower.catchup.take();
         if let Some(active) = &before {
@@ -485,8 +491,8 @@ impl Raft {
     }
 
     /// Whether this member's disk keeps up well enough to accept one more record.
-    fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry) -> bool {
-        has_capacity(&self.log, context.limits, entry)
+    fn has_capacity(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
+        has_capacity(&self.log, context.limits, entry) && !self.declines(context, entry, live)
     }
 
     /// Whether the unwritten records fill at least half their limit, or the store must be synced
@@ -499,7 +505,7 @@ impl Raft {
     pub(super) fn resume_after_disk_wait(&mut self, context: &mut Context<'_>) {
         let waits = matches!(&self.state, State::Follower(Follower { catchup: Some(active), .. })
             if active.phase == Phase::OwnDisk);
-        if !waits || self.disk_is_behind(context.limits) {
+        if !waits || self.disk_is_behind(context.limits) || self.waits_for_room(context) {
             return;
         }
         self.take_held(context);
@@ -566,7 +572,7 @@ impl Raft {
             self.receive_snapshot(context, &entry)?;
         } else {
             match self.match_log(&entry) {
-                LogMatch::Matches if self.has_capacity(context, &entry) => {
+                LogMatch::Matches if self.has_capacity(context, &entry, false) => {
                     self.take(context, &entry, payload.clone(), false);
                     self.note_leader_end(&entry);
                 }
@@ -618,7 +624,7 @@ impl Raft {
     /// Acknowledges the records up to `through`, unless a leader's snapshot is being installed.
     pub(super) fn send_ack(&mut self, context: &mut Context<'_>, through: Position) {
         let Position { index, term } = through;
-        let receiving = self.receiving_snapshot();
+        let (receiving, mark) = (self.receiving_snapshot(), self.ack_mark(context));
         let State::Follower(follower) = &mut self.state else { return };
         let (false, Some(leader)) = (receiving, follower.leader) else { return };
         let Some(reply) = follower.reply.clone() else { return };
@@ -631,7 +637,7 @@ impl Raft {
         let ack = AppendResponse { term, index, peer: self.me, success: true };
         let to = follower.acks_to.clone().unwrap_or_else(|| Arc::from([leader]));
         let (to, payload) = (Destination::Peers(to), ack.to_bytes());
-        let command = Command::Send { to, subject: reply, reply: None, payload };
+        let command = Command::Send { to, subject: reply, reply: mark, payload };
         self.deferred_sends.send_after(self.term_written, command, context.out);
     }
 
@@ -677,6 +683,10 @@ impl Raft {
         let due = follower.catchup.as_ref().filter(|catchup| context.now >= catchup.until);
         let Some(phase) = due.map(|active| active.phase) else { return };
         match phase {
+            Phase::OwnDisk if self.waits_for_room(context) => {
+                self.room.probes = true;
+                self.request_catchup(context, None);
+            }
             Phase::OwnDisk => self.wait_for_own_disk(context),
             Phase::Requested { stalls } => {
                 self.retry_stalled_catchup(context, stalls.saturating_add(1))

@@ -95,6 +95,8 @@ pub(super) struct Progress {
     pub(super) session: Option<CatchupSession>,
     /// The last record sent in a catchup, and the size of the window in bytes at that time.
     pub(super) last_session: (Index, u64),
+    /// Whether the follower's last ack said that its disk is nearly full.
+    pub(super) disk_full: bool,
 }
 
 /// The reason why a proposal was rejected. A rejected proposal has no effect.
@@ -479,6 +481,9 @@ impl Raft {
                 progress.matched = progress.matched.max(index);
             }
         });
+        if response.success {
+            progress.disk_full = super::room::is_marked(reply.as_ref());
+        }
         if let (false, Some(inbox)) = (response.success, reply) {
             self.start_session(context, peer, index, inbox);
             return Ok(());

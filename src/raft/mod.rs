@@ -10,12 +10,13 @@
 //! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `read_index`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
-//! * Startup and failures: `startup`, `recovery`, `fail_stop`, `drop_reason`.
+//! * Startup and failures: `startup`, `recovery`, `corruption`, `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `awaited`, `invariants`.
 
 mod apply_progress;
 mod awaited;
 mod catchup;
+mod corruption;
 mod deferred_sends;
 mod drop_reason;
 mod election;
@@ -34,6 +35,7 @@ mod quorum;
 mod read_index;
 mod recovery;
 mod removed_replicas;
+mod room;
 mod snapshot;
 mod startup;
 mod status;
@@ -157,6 +159,9 @@ pub struct Raft {
     intact_since: Option<IntactSince>,
     /// The damage found at startup.
     found: Vec<Damage>,
+    /// The record that a snapshot must cover to replace corrupt data.
+    corrupt_through: Option<Index>,
+    room: room::Room,
     state: State,
     /// A copy of `Limits::canary`, for methods that take no limits.
     #[cfg(feature = "canaries")]
@@ -252,6 +257,8 @@ impl Raft {
             recovery: RecoveryState::Intact,
             intact_since: None,
             found: Vec::new(),
+            corrupt_through: None,
+            room: room::Room::default(),
             state: State::Startup(Startup::default()),
             #[cfg(feature = "canaries")]
             canary: context.limits.canary,

@@ -444,6 +444,7 @@ impl Raft {
             self.campaign_early_if_preferred(context);
             self.join_first_election(context);
         }
+        self.rejoin(context);
         self.begin_recovery(context);
     }
 

@@ -6,7 +6,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::dedupe::Dedupe;
-use super::index::{Ranges, StreamIndex, message_size};
+use super::index::{Ranges, StreamIndex, message_size, stored_size};
 use super::publish::header::{self, Fields};
 use super::retention::limits::RetentionLimits;
 use super::retention::markers;
@@ -20,7 +20,9 @@ use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
 use crate::outbox::Outbox;
 use crate::subject::Subject;
-use crate::wire::{ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView};
+use crate::wire::{
+    ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView, Summarized,
+};
 
 /// How far a stream has applied its log: complete records, plus some entries of the next.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -69,6 +71,10 @@ pub(super) struct Contents {
     /// that change, the replica restarts in add-only mode.
     pub(super) settling: Option<StoreId>,
     pub(super) store: StoreQueue,
+    /// Whether the store has corrupt messages, and no rescan has begun for them.
+    pub(super) rescan_requested: bool,
+    /// Whether this leader refuses publishes, because too many followers' disks are full.
+    pub(super) quorum_lacks_room: bool,
     /// Whether the store's mark is up to date.
     marked: bool,
 }
@@ -101,6 +107,8 @@ impl Contents {
             until: None,
             settling: None,
             store: StoreQueue::new(group),
+            rescan_requested: false,
+            quorum_lacks_room: false,
             marked: true,
         }
     }
@@ -149,6 +157,39 @@ impl Contents {
         if !self.index.append(sequence, subject, size, timestamp) {
             return false;
         }
+        self.added(sequence, message, fields);
+        true
+    }
+
+    /// Like [`add`](Self::add), for a message of a summary. `subject` remembers the index's number
+    /// for its subject, and is valid while nothing is removed.
+    pub(super) fn add_summarized(
+        &mut self,
+        message: &Summarized<'_>,
+        fields: &Fields<'_>,
+        subject: &mut Option<u32>,
+    ) -> bool {
+        let Summarized { sequence, timestamp, length, header, .. } = *message;
+        let length = length.saturating_add(message.subject.len() as u64);
+        let size = stored_size(self.retention.storage, length, header.is_some());
+        let Some(size) = size else { return false };
+        if !self.index.append_with(sequence, (message.subject, subject), size, timestamp) {
+            return false;
+        }
+        let (subject, header) = (message.subject, header.unwrap_or_default());
+        self.added(
+            sequence,
+            &StreamMessageView { subject, header, timestamp, ..Default::default() },
+            fields,
+        );
+        true
+    }
+
+    /// Tracks a message that the index has taken. At a start, `message` has no payload, and its
+    /// header only the lines that a summary keeps.
+    #[inline]
+    fn added(&mut self, sequence: Sequence, message: &StreamMessageView<'_>, fields: &Fields<'_>) {
+        let timestamp = message.timestamp;
         self.last_time = timestamp;
         self.lifetimes.added(sequence, timestamp, fields.ttl);
         if markers::is_marker(fields) {
@@ -162,7 +203,6 @@ impl Contents {
             self.dedupe.store(id, sequence, timestamp);
             last.extend_from_slice(id);
         }
-        true
     }
 
     /// Moves the last sequence past deleted messages that this replica may never have seen.

@@ -1,4 +1,5 @@
 //! Rebuilds a stream's index from its store, in reads of limited size, before anything is applied.
+//! A start reads only the messages' summaries, if the driver has them. A rescan reads the messages.
 //!
 //! The store's mark is written atomically with the data it describes. So any sequence between its
 //! first and last that the store does not have was deleted. Messages that the store has but cannot
@@ -11,13 +12,13 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use crate::command::{RepairRange, StoreChange};
+use crate::command::{Command, RepairRange, StoreChange};
 use crate::context::Context;
-use crate::event::{StoreMark, StoredMessage};
+use crate::event::{StoreMark, StoredMessage, StoredSummary};
 use crate::ids::{LoadId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
-use crate::wire::{CatchupState, StreamMessageView};
+use crate::wire::{CatchupState, StreamMessageView, SummaryReader};
 
 use super::index::StreamIndex;
 use super::publish::header::Fields;
@@ -189,9 +190,15 @@ impl Stream {
             return self.repair_range(context, run.as_lost());
         }
         let last = next_suspect.map_or(restore.mark.last, |run| run.first.previous());
-        let limits = context.limits;
-        let range = (first, last);
-        restore.load = context.out.read(self.group, range, limits.read_messages, limits.load);
+        let (group, messages, bytes) =
+            (self.group, context.limits.read_messages, context.limits.load);
+        if context.pace.options.read_summaries && restore.held.is_none() {
+            let id = context.out.next_load(group);
+            context.out.push(Command::ReadSummaries { id, group, first, last, messages, bytes });
+            restore.load = id;
+        } else {
+            restore.load = context.out.read(group, (first, last), messages, bytes);
+        }
     }
 
     /// Continues the restore after everything before `next` is indexed.
@@ -233,6 +240,56 @@ impl Stream {
             Ok(()) => self.restore_on(context, next),
             Err(why) => self.stop(context, why),
         }
+    }
+
+    /// Like [`restored`](Self::restored), for summaries.
+    pub(crate) fn handle_summaries(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        summaries: &[StoredSummary],
+        next: Option<Sequence>,
+    ) {
+        let last = match &self.phase {
+            Phase::Restoring(restore) if restore.reads(load) => restore.mark.last,
+            _ => return,
+        };
+        if summaries.iter().try_for_each(|summary| self.index_summary(summary, last)).is_none() {
+            let after = self.contents.index.last();
+            let why = format!("the store returned an invalid summary after message {after}");
+            return self.stop(context, why);
+        }
+        self.contents.dedupe.expire(context.wall_time().as_timestamp());
+        self.restore_on(context, next);
+    }
+
+    /// Adds the live messages of a summary to the index. Returns `None` if one cannot be decoded, is
+    /// out of order, or comes after `last`.
+    fn index_summary(&mut self, stored: &StoredSummary, last: Sequence) -> Option<()> {
+        let (mut reader, mut subjects) = (SummaryReader::new(&stored.summary), Vec::new());
+        let (mut live, no_fields) = (&stored.live[..], Fields::default());
+        while !reader.is_done() {
+            let message = reader.read()?;
+            while live.first().is_some_and(|(_, end)| *end < message.sequence) {
+                live = &live[1..];
+            }
+            if live.first().is_none_or(|(start, _)| message.sequence < *start) {
+                continue;
+            }
+            if subjects.len() <= message.subject_number {
+                subjects.resize(message.subject_number + 1, None);
+            }
+            let subject = subjects.get_mut(message.subject_number)?;
+            let added = message.sequence <= last
+                && match message.header {
+                    None => self.contents.add_summarized(&message, &no_fields, subject),
+                    Some(header) => {
+                        self.contents.add_summarized(&message, &Fields::of(header), subject)
+                    }
+                };
+            added.then_some(())?;
+        }
+        Some(())
     }
 
     /// Adds stored messages to the index.

@@ -109,6 +109,8 @@ pub use ext::range_digest::RangeDigest;
 #[doc(hidden)]
 pub use ext::snapshot_transfer::TransferMessage as TransferSays;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};
+pub use ext::summary::summarize;
+pub(crate) use ext::summary::{Summarized, SummaryReader};
 pub use meta::account_usage::{AccountUsage, TierUsage};
 pub use meta::api_level;
 pub use meta::api_level::{API_LEVEL, Unsupported};

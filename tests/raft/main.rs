@@ -2,6 +2,7 @@
 
 mod catchup;
 mod damage;
+mod disk_faults;
 #[path = "../golden/mod.rs"]
 mod golden;
 mod group;

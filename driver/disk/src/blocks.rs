@@ -1,16 +1,18 @@
 //! The index of a stream's messages: blocks, and the sequences that are still live in each.
 //!
 //! A block's data is usually the log record that carried its messages. Its table, which locates
-//! each message in the data, stays on disk. Removing messages changes only this index.
+//! and summarizes each message, stays on disk. Removing messages changes only this index.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use jetwake::command::Place;
 use jetwake::ids::Sequence;
+use jetwake::wire::summarize;
 use serde::{Deserialize, Serialize};
 
 use crate::segment::Extent;
+use crate::state::encode;
 
 /// An inclusive range of sequences.
 pub(crate) type Run = (u64, u64);
@@ -145,9 +147,19 @@ impl Blocks {
     }
 }
 
-/// Encodes a block's table. Each message has the difference between its sequence and the previous
-/// one's, the distance of its first byte from the previous one's end, and its length.
-pub(crate) fn encode_table(places: &[Place]) -> Bytes {
+/// Encodes the table of the messages at `places` in `data`. It starts with their summary, which is
+/// empty if one of them cannot be decoded. Then each message has the difference between its sequence
+/// and the previous one's, the distance of its first byte from the previous one's end, and its length.
+pub(crate) fn encode_table(data: &[u8], places: &[Place]) -> Bytes {
+    let message =
+        |place: &Place| (place.sequence, &data[place.offset as usize..][..place.length as usize]);
+    let mut summary = Vec::with_capacity(64 + 8 * places.len());
+    if !summarize(places.iter().map(message), &mut summary) {
+        summary.clear();
+    }
+    let mut table = Vec::with_capacity(summary.len() + 16 + 4 * places.len());
+    table = encode(&summary.len(), table);
+    table.extend_from_slice(&summary);
     let (mut sequence, mut end) = (0, 0);
     let entry = |place: &Place| {
         let entry = (place.sequence.get() - sequence, place.offset.wrapping_sub(end), place.length);
@@ -155,12 +167,18 @@ pub(crate) fn encode_table(places: &[Place]) -> Bytes {
         entry
     };
     let entries: Vec<(u64, u32, u32)> = places.iter().map(entry).collect();
-    crate::state::encode(&entries, Vec::with_capacity(16 + 4 * entries.len())).into()
+    encode(&entries, table).into()
+}
+
+/// The summary in a table, if it has one.
+pub(crate) fn decode_summary(table: &Bytes) -> Option<Bytes> {
+    let (summary, _) = postcard::take_from_bytes::<&[u8]>(table).ok()?;
+    (!summary.is_empty()).then(|| table.slice_ref(summary))
 }
 
 /// Decodes the table of a block with `length` bytes of data.
 pub(crate) fn decode_table(table: &[u8], length: usize) -> Option<Vec<Place>> {
-    let entries: Vec<(u64, u32, u32)> = postcard::from_bytes(table).ok()?;
+    let (_, entries): (&[u8], Vec<(u64, u32, u32)>) = postcard::from_bytes(table).ok()?;
     let (mut sequence, mut end) = (0_u64, 0_u32);
     let place = |(step, gap, bytes): (u64, u32, u32)| {
         let offset = end.wrapping_add(gap);

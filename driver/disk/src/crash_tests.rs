@@ -397,6 +397,24 @@ fn half_of_the_space_returns_when_one_of_two_equal_streams_is_deleted() {
 }
 
 #[test]
+fn a_snapshot_is_requested_after_a_partial_purge_and_for_long_logs() {
+    let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+    let mut requested = |workload: &Workload, from| {
+        let mut events = run(&mut rig, workload, from);
+        events.extend(rig.settle());
+        workload.ids.map(|id| events.contains(&Event::CompactLog(id)))
+    };
+    (0..20).for_each(|at| workload.publish(at % 2, (10, 200), true, Vec::new()));
+    assert_eq!(requested(&workload, 0), [false; 3]);
+    let before = workload.steps.len();
+    workload.change(0, StoreChange::Remove(vec![(Sequence::new(1), Sequence::new(10))]));
+    assert_eq!(requested(&workload, before), [true, false, false]);
+    let before = workload.steps.len();
+    (0..20).for_each(|_| workload.publish(2, (10, 200), true, Vec::new()));
+    assert_eq!(requested(&workload, before), [false, false, true]);
+}
+
+#[test]
 fn small_blocks_are_merged() {
     let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
     for _ in 0..200 {

@@ -10,20 +10,22 @@ mod reads;
 mod reclaim;
 mod space;
 mod start;
+mod verify;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use jetwake::command::Command;
+use jetwake::command::{Command, StoreChange};
 use jetwake::event::{Event, Failure};
-use jetwake::ids::{GroupId, GroupName, StoreId, WriteId};
+use jetwake::ids::{GroupId, GroupName, Sequence, StoreId, WriteId};
 use jetwake::memory::MemoryDisk;
 use jetwake::wire::StorageType;
 use tokio::time::Instant;
 
 use self::reclaim::Reclaim;
 use self::space::Room;
+use self::verify::Verifier;
 use crate::failure::{WriteError, damage};
 use crate::reader::{Job, Reader, Wanted};
 use crate::segment::Position;
@@ -97,6 +99,8 @@ struct Open {
     store_failed: Option<Failure>,
     /// The log's last index at the last survey, and whether the node was asked to compact it since.
     surveyed: (u64, bool),
+    /// An estimate of the bytes that were purged or deleted since the node was last asked.
+    removed: u64,
 }
 
 /// The commands that are performed but not reported.
@@ -132,6 +136,7 @@ pub(crate) struct Engine {
     indexed: Indexed,
     room: Room,
     reclaim: Reclaim,
+    verifier: Verifier,
     /// The encoding of the last change, kept for its allocation.
     encoded: Vec<u8>,
 }
@@ -170,6 +175,7 @@ impl Engine {
             | Command::Store { group, .. }
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
+            | Command::ReadSummaries { group, .. }
                 if self.memory.is_open(group) =>
             {
                 self.in_memory(command)
@@ -200,6 +206,13 @@ impl Engine {
                 }
             }
             Command::Store { id, group, change, mark } => {
+                match &change {
+                    StoreChange::Remove(ranges) => self.count_removal(group, ranges),
+                    StoreChange::Clear => {
+                        self.count_removal(group, &[(Sequence::ZERO, Sequence::MAX)])
+                    }
+                    _ => {}
+                }
                 let number = self.writable(group, |open| &open.store_failed);
                 match number.and_then(|number| self.store(number, change, mark)) {
                     Ok(()) => self.waiting.stored = Some(id),
@@ -220,11 +233,13 @@ impl Engine {
                 let job = self.plan_snapshot(id, group, file, offset, bytes.get());
                 self.submit(id, job);
             }
-            Command::Read { id, group, first, last, messages, bytes } => {
+            Command::Read { id, group, first, last, messages, bytes }
+            | Command::ReadSummaries { id, group, first, last, messages, bytes } => {
                 self.report_stored();
                 let wanted =
                     Wanted { run: (first.get(), last.get()), messages, bytes: bytes.get() };
-                let job = self.plan_read(id, group, wanted);
+                let summaries = matches!(command, Command::ReadSummaries { .. });
+                let job = self.plan_read(id, group, wanted, summaries);
                 self.submit(id, job);
             }
             // `Disk::perform` queues no other commands.

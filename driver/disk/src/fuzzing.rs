@@ -65,10 +65,12 @@ pub fn read_files(input: &[u8]) {
         });
         let (first, last) = (Sequence::ZERO, Sequence::MAX);
         engine.execute(Command::Read { id, group, first, last, messages: usize::MAX, bytes });
+        engine.execute(Command::ReadSummaries { id, group, first, last, messages: 9, bytes });
     }
     for _ in 0..8 {
         engine.tick();
         engine.work();
+        engine.verify();
         queued.try_iter().for_each(|job| drop(reader.perform(job)));
     }
 }

@@ -189,11 +189,12 @@ impl Disk {
     /// group's index in `groups` is its [`GroupId`](jetwake::ids::GroupId).
     ///
     /// This reads the index, not the records and messages, which are verified whenever they are
-    /// read. A directory of the previous format is converted first, which copies all its data.
+    /// read, and slowly in the background. A directory of the previous format is converted first, which copies all its data.
     ///
     /// The disk threads call `report` with each later event. It must not block. It may use an
     /// unbounded queue, because each command produces at most one event. The disk also
-    /// reports [`Event::DiskFull`] and [`Event::CompactLog`] on its own.
+    /// reports [`Event::DiskFull`], [`Event::DiskExhausted`], [`Event::CompactLog`] and
+    /// [`Event::Corrupt`] on its own.
     ///
     /// The group and other users lose all permissions on the directory and its contents. Data of
     /// groups that are not in `groups` is kept. A
@@ -264,6 +265,7 @@ impl Disk {
             | Command::Store { .. }
             | Command::SyncStore { .. }
             | Command::Read { .. }
+            | Command::ReadSummaries { .. }
             | Command::OpenGroup { .. }
             | Command::CloseGroup(_)
             | Command::EraseGroup(_) => self.writer.submit(command),
@@ -283,6 +285,7 @@ impl Disk {
             Command::Write { id, group, .. } => Event::WriteFailed { group, write: id, failure },
             Command::Load { id, .. }
             | Command::LoadSnapshot { id, .. }
+            | Command::ReadSummaries { id, .. }
             | Command::Read { id, .. } => Event::LoadFailed { load: id, failure },
             Command::Store { group, .. } | Command::SyncStore { group, .. } => {
                 Event::StoreFailed { group, failure }
@@ -323,6 +326,7 @@ fn run(mut engine: Engine, queue: &Receiver<Command>) {
         engine.work();
         if Instant::now() >= next_tick {
             engine.tick();
+            engine.verify();
             next_tick = Instant::now() + TICK;
         }
     }

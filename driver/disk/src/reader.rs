@@ -10,10 +10,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use jetwake::command::Place;
-use jetwake::event::{Event, Failure, LostMessages, StoredMessage};
-use jetwake::ids::{LoadId, Sequence};
+use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessage, StoredSummary};
+use jetwake::ids::{GroupId, LoadId, Sequence};
 
-use crate::blocks::{Block, Run, decode_table};
+use crate::blocks::{Block, Run, decode_summary, decode_table};
 use crate::failure::{damage, from_io, is_corrupt};
 use crate::segment::{self, Extent, Seed};
 use crate::volume::{File, Volume, write_zeros};
@@ -47,20 +47,34 @@ impl Wanted {
     pub(crate) const ALL: Self = Self { run: (0, u64::MAX), messages: usize::MAX, bytes: u64::MAX };
 }
 
+/// Data of one group to verify, each piece with the number that `describe` names it by.
+pub(crate) struct Verification {
+    pub(crate) id: GroupId,
+    pub(crate) group: String,
+    pub(crate) sources: Vec<(u64, Source)>,
+    pub(crate) describe: fn(&str, u64) -> String,
+    pub(crate) kind: fn(Damage) -> Damaged,
+    /// Shows the engine that the job is not done.
+    pub(crate) _queued: Arc<()>,
+}
+
 /// Work for the reader. `group` is the group's name, for messages.
 pub(crate) enum Job {
     /// Load consecutive records, starting with the index `first`.
     Records { id: LoadId, group: String, first: u64, records: Vec<Source> },
     /// Load `length` bytes of these chunks, after the first `skip`.
     Snapshot { id: LoadId, group: String, chunks: Vec<Source>, skip: usize, length: usize },
-    /// Read messages. `next` is the first wanted sequence after these blocks.
+    /// Read messages, or their summaries. `next` is the first wanted sequence after these blocks.
     Messages {
         id: LoadId,
         group: String,
         wanted: Wanted,
         blocks: Vec<BlockSource>,
         next: Option<u64>,
+        summaries: bool,
     },
+    /// Report the first corrupt piece, if there is one.
+    Verify(Verification),
     /// Delete a segment, after overwriting `shred` bytes of it.
     Delete { segment: u32, shred: u64 },
 }
@@ -98,7 +112,20 @@ impl Reader {
                 });
                 (id, part.map(|part| Event::SnapshotLoaded { load: id, part }))
             }
-            Job::Messages { id, group, wanted, blocks, next } => {
+            Job::Verify(Verification { id, group, sources, describe, kind, .. }) => {
+                return sources.iter().find_map(|(number, source)| {
+                    match self.read(source, &|| describe(&group, *number)) {
+                        Err(Failure::Damaged(damage)) => {
+                            Some(Event::Corrupt { group: id, damaged: kind(damage) })
+                        }
+                        _ => None,
+                    }
+                });
+            }
+            Job::Messages { id, group, wanted, blocks, next, summaries } => {
+                if summaries && let Some(event) = self.summaries(id, wanted.run, &blocks, next) {
+                    return Some(event);
+                }
                 (id, self.read_blocks(id, &group, wanted, &blocks, next))
             }
             Job::Delete { segment, shred } => {
@@ -135,6 +162,28 @@ impl Reader {
         let read = |chunk| self.read(chunk, &|| format!("snapshot of {group}"));
         let mut chunks = chunks.iter().map(read).collect::<Result<Vec<_>, _>>()?;
         Ok(if chunks.len() == 1 { chunks.remove(0) } else { chunks.concat().into() })
+    }
+
+    /// Returns the summaries before the first block that has none, or an unreadable one. If that is
+    /// the first block, the caller reads its messages instead, and so reports any loss.
+    fn summaries(
+        &mut self,
+        load: LoadId,
+        (from, to): Run,
+        blocks: &[BlockSource],
+        next: Option<u64>,
+    ) -> Option<Event> {
+        let read = |BlockSource { block, table, .. }: &BlockSource| {
+            let summary = decode_summary(&self.read(table, &String::new).ok()?)?;
+            let runs = block.live.iter().map(|(first, last)| (from.max(*first), to.min(*last)));
+            let runs = runs.filter(|(first, last)| first <= last);
+            let live = runs.map(|(first, last)| (Sequence::new(first), Sequence::new(last)));
+            Some(StoredSummary::new(summary, live.collect()))
+        };
+        let summaries: Vec<_> = blocks.iter().map_while(read).collect();
+        let next = blocks.get(summaries.len()).map(|source| source.block.first()).or(next);
+        let next = next.map(Sequence::new);
+        (!summaries.is_empty()).then_some(Event::Summaries { load, summaries, next })
     }
 
     fn read_blocks(

@@ -349,7 +349,9 @@ impl Group {
         }
         for run in removed {
             if cause != Cause::Deleted {
-                self.copies.extend(self.blocks.overlapping(*run).map(|block| block.data.segment));
+                // A table holds subjects and header fields.
+                let segments = |block: &Block| [block.data.segment, block.table.segment];
+                self.copies.extend(self.blocks.overlapping(*run).flat_map(segments));
             }
             self.blocks.remove(*run);
         }

@@ -3,6 +3,7 @@
 
 use std::fs;
 use std::io::Write;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -62,13 +63,13 @@ fn segments(dir: &Path) -> Vec<PathBuf> {
 fn flip_in(dir: &Path, message: &str) {
     let start = &message.as_bytes()[..16];
     for file in segments(dir) {
-        let mut bytes = fs::read(&file).expect("the file");
+        let bytes = fs::read(&file).expect("the file");
+        let file = fs::File::options().write(true).open(file).expect("the file");
         for at in 0..bytes.len() {
             if bytes[at] == start[0] && bytes[at..].starts_with(start) {
-                bytes[at] ^= 0x10;
+                file.write_all_at(&[start[0] ^ 0x10], at as u64).expect("the file");
             }
         }
-        fs::write(file, bytes).expect("the file");
     }
 }
 
@@ -110,11 +111,11 @@ fn a_node_gets_back_what_its_disk_lost() {
         publish(&cluster, stored..stored + 20);
         stored += 20;
         cluster.run(node);
-        let told = eventually(what, || {
+        eventually(what, || {
             let told = cluster.output(&["info", "ORDERS"], Some(node)).ok()?;
-            told.contains(" healthy").then_some(told)
+            // Corrupt payloads are found only after the start.
+            (told.contains(" healthy") && told.contains(says)).then_some(())
         });
-        assert!(told.contains(says), "{what}: {told}");
         // It counts again: with another one stopped, nothing is stored without it.
         let other = (node + 1) % NAMES.len();
         cluster.stop(other);
@@ -129,4 +130,32 @@ fn a_node_gets_back_what_its_disk_lost() {
             });
         }
     }
+}
+
+#[test]
+fn a_running_leader_repairs_a_record_that_a_follower_needs() {
+    let mut cluster = Cluster::stopped();
+    for (node, name) in NAMES.into_iter().enumerate() {
+        let file = cluster.path(&format!("{name}.toml"));
+        // `[limits]` is the last table.
+        fs::write(&file, fs::read_to_string(&file).unwrap() + "log_cache = 1\n").unwrap();
+        cluster.run_logged(node, &[]);
+    }
+    publish(&cluster, 0..5);
+    let behind = (eventually("a leader", || cluster.leader()) + 1) % NAMES.len();
+    cluster.stop(behind);
+    publish(&cluster, 5..10);
+    publish(&cluster, 10..15);
+    let leader = eventually("a leader", || cluster.leader().filter(|leader| *leader != behind));
+    flip_in(&cluster.path(&format!("data-{}", NAMES[leader])), &line(7));
+    cluster.run(behind);
+    let expected: Vec<_> = (0..15).map(line).collect();
+    for node in 0..NAMES.len() {
+        eventually("every message", || (cluster.payloads(node) == expected).then_some(()));
+    }
+    let log = cluster.log(leader);
+    assert!(log.contains("0000000001.seg at byte") && log.contains("wrong checksum"), "{log}");
+    // It counts towards a quorum without a restart.
+    cluster.stop(behind);
+    publish(&cluster, 15..20);
 }

@@ -13,3 +13,4 @@ mod ports;
 mod rig;
 mod safety;
 mod settings;
+mod upgrade;

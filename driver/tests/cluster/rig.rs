@@ -22,6 +22,8 @@ pub(crate) struct Cluster {
     pub(crate) addresses: Vec<String>,
     pub(crate) ports: Ports,
     pub(crate) nodes: Vec<Option<Child>>,
+    /// The program that nodes are started with, if it is not this build.
+    pub(crate) program: Option<std::ffi::OsString>,
 }
 
 impl Drop for Cluster {
@@ -44,7 +46,7 @@ impl Cluster {
         let dir = tempfile::tempdir().expect("a temporary folder");
         let ports = Ports::claim();
         let (names, addresses, nodes) = (Vec::new(), Vec::new(), Vec::new());
-        let mut cluster = Self { dir, names, addresses, ports, nodes };
+        let mut cluster = Self { dir, names, addresses, ports, nodes, program: None };
         NAMES.into_iter().for_each(|name| cluster.name(name));
         for node in 0..NAMES.len() {
             cluster.write_settings(node, "");
@@ -109,7 +111,10 @@ impl Cluster {
     }
 
     fn spawn(&mut self, node: usize, level: &str, flags: &[&str], to: Stdio) {
-        let mut child = jetwake()
+        let mut child = self
+            .program
+            .as_ref()
+            .map_or_else(jetwake, Command::new)
             .args(["node", "--until-stdin-closes", "--log", level, "--config"])
             .arg(self.path(&format!("{}.toml", self.names[node])))
             .args(flags)

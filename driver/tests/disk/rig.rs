@@ -33,7 +33,10 @@ impl Rig {
     pub(crate) fn with(folder: &Path, groups: &[GroupName]) -> Self {
         let (sender, events) = channel();
         let (disk, opened) = Disk::open(folder, groups, move |event| {
-            let _ = sender.send(event);
+            // These depend on the time that a test takes.
+            if !matches!(event, Event::Corrupt { .. } | Event::CompactLog(_)) {
+                let _ = sender.send(event);
+            }
         })
         .unwrap();
         Self { disk, opened, events, number: 0 }

@@ -8,11 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::command::{Answer, Command};
 use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{Event, Request};
+use jetwake::event::{Damaged, Event, Request};
 use jetwake::ids::{RequestId, Sequence};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::options::Options;
+use jetwake::status::Health;
 use jetwake::time::Time;
 use jetwake::wire::StreamConfig;
 use jetwake_driver::disk::{Disk, usage};
@@ -27,17 +28,28 @@ struct Member {
     events: Receiver<Event>,
     requests: u64,
     answer: Option<String>,
+    /// The messages that the disk has returned, and the corruption that it has reported by itself.
+    read: usize,
+    corrupt: Vec<Damaged>,
 }
 
 impl Member {
     /// Starts the only member of the stream, and waits until it has stored a message.
     fn start(dir: &Path) -> Self {
+        let mut member = Self::open(dir, true);
+        member.run_until(|member| !member.publish("first").contains("error"));
+        member
+    }
+
+    /// Starts the member, and waits until it leads.
+    fn open(dir: &Path, read_summaries: bool) -> Self {
         let (report, events) = channel();
         let name = names().remove(0);
         let (disk, mut opened) =
             Disk::open(dir, std::slice::from_ref(&name), move |event| drop(report.send(event)))
                 .unwrap();
-        let kind = GroupKind::Stream(StreamConfig::new("S", ["s".to_owned()]));
+        let config = StreamConfig::new("S", ["s".to_owned(), "s.*".to_owned()]);
+        let kind = GroupKind::Stream(StreamConfig { allow_msg_ttl: true, ..config });
         let groups = vec![GroupConfig { name, members: vec!["n1".into()], kind }];
         let (limits, timers) = (Limits::default(), Timers::default());
         let node = Node::new(Config {
@@ -49,16 +61,23 @@ impl Member {
             groups,
         })
         .unwrap();
-        let mut member = Self { node, now: Time::ZERO, disk, events, requests: 0, answer: None };
+        let (now, corrupt) = (Time::ZERO + Duration::from_secs(1), Vec::new());
+        let mut member =
+            Self { node, now, disk, events, requests: 0, answer: None, read: 0, corrupt };
         let mut options = Options::default();
-        options.erase_messages = true;
+        (options.erase_messages, options.read_summaries) = (true, read_summaries);
         member.handle(Event::Options(Box::new(options)));
         member.handle(Event::Opened { group: A, disk: opened.remove(0) });
-        member.run_until(|member| !member.publish("first").contains("error"));
+        member.run_until(|member| member.node.health(A, member.now) == Some(Health::Healthy));
         member
     }
 
     fn handle(&mut self, event: Event) {
+        match &event {
+            Event::Read { messages, .. } => self.read += messages.len(),
+            Event::Corrupt { damaged, .. } => self.corrupt.push(damaged.clone()),
+            _ => {}
+        }
         self.node.handle(self.now, event);
         while let Some(command) = self.node.poll() {
             if let Some(Command::Answer { answer: Answer::Json(json), .. }) =
@@ -111,12 +130,13 @@ fn a_delete_without_no_erase_removes_the_message_from_every_file() {
         files.any(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
     };
     let mut member = Member::start(dir.path());
-    member.publish("the secret");
+    let (subject, header) = ("s.hidden".into(), Bytes::new());
+    member.ask(Request::Publish { subject, header, payload: "the secret".into() });
     member.publish("the survivor");
     assert!(on_disk("the secret"));
     let answer = member.ask(Request::Delete { sequence: Sequence::new(2), no_erase: false });
     assert!(answer.contains("\"success\":true"), "{answer}");
-    member.run_until(|_| !on_disk("the secret"));
+    member.run_until(|_| !on_disk("the secret") && !on_disk("s.hidden"));
     drop(member);
     assert!(on_disk("the survivor") && !on_disk("the secret"));
     let info = Member::start(dir.path()).ask(Request::Info);
@@ -151,4 +171,62 @@ fn a_full_disk_stops_publishes_but_not_purges() {
     assert!(member.purge().contains("\"purged\":1"));
     member.handle(Event::DiskFull(false));
     assert!(member.publish("stored").contains("\"seq\":2"));
+}
+
+#[test]
+fn a_start_from_summaries_reads_no_message_and_has_the_same_state() {
+    let dir = tempfile::tempdir().unwrap();
+    let publish = |member: &mut Member, subject: &str, fields: &str, length: usize| {
+        let header =
+            if fields.is_empty() { String::new() } else { format!("NATS/1.0\r\n{fields}\r\n\r\n") };
+        let (subject, payload) = (subject.to_owned().into(), vec![b'p'; length].into());
+        member.ask(Request::Publish { subject, header: header.into(), payload })
+    };
+    let mut member = Member::start(dir.path());
+    for (subject, fields, length) in [
+        ("s.a", "Nats-Msg-Id: one", 10),
+        ("s.b", "Other: field", 20_000),
+        ("s.c", "", 0),
+        ("s.a", "A: b\r\nNats-TTL: 1h", 5),
+        ("s.b", "Nats-Msg-Id: last", 7),
+    ] {
+        assert!(!publish(&mut member, subject, fields, length).contains("error"));
+    }
+    member.ask(Request::Delete { sequence: Sequence::new(4), no_erase: true });
+    drop(member);
+    let state = |member: &mut Member| {
+        let mut info: serde_json::Value = serde_json::from_str(&member.ask(Request::Info)).unwrap();
+        info["state"].take()
+    };
+    let mut member = Member::open(dir.path(), false);
+    let expected = state(&mut member);
+    assert_eq!((member.read, expected["messages"].as_u64()), (5, Some(5)));
+    drop(member);
+
+    let mut member = Member::open(dir.path(), true);
+    assert_eq!((state(&mut member), member.read), (expected, 0));
+    assert!(publish(&mut member, "s.a", "Nats-Msg-Id: one", 1).contains("\"duplicate\""));
+    member.now = member.now + Duration::from_hours(2);
+    let answer = publish(&mut member, "s.a", "Nats-Expected-Last-Msg-Id: last", 1);
+    assert!(answer.contains("\"seq\":7"), "{answer}");
+    assert_eq!(state(&mut member)["messages"], 5, "one was added, and one has expired");
+}
+
+#[test]
+fn the_disk_reports_corruption_that_nobody_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut member = Member::start(dir.path());
+    member.publish("the victim");
+    member.ask(Request::Snapshot);
+    drop(member);
+    let file = segments(dir.path()).remove(0);
+    let mut bytes = fs::read(&file).unwrap();
+    let at = bytes.windows(10).position(|window| window == b"the victim").unwrap();
+    bytes[at] ^= 1;
+    fs::write(&file, bytes).unwrap();
+    let mut member = Member::open(dir.path(), true);
+    member.run_until(|member| !member.corrupt.is_empty());
+    let [Damaged::Store(damage)] = &member.corrupt[..] else { panic!("{:?}", member.corrupt) };
+    assert!(Path::new(&damage.file) == file && damage.what.contains("sequence 2"), "{damage}");
+    assert!(member.publish("it goes on").contains("\"seq\":3"));
 }

@@ -482,3 +482,24 @@ fn certificates_are_made_once_and_keys_are_private() {
         assert_eq!(refused.status.code(), Some(2), "{bad:?}: {}", stderr(&refused));
     }
 }
+
+#[test]
+fn sigterm_interrupts_a_start() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    // Reading this pipe blocks the start for ever.
+    assert!(Command::new("mkfifo").arg(dir.path().join("format")).status().unwrap().success());
+    let mut node = jetwake(&["node", "--name", "n1", "--listen", "127.0.0.1:0", "--stream", "S=s"]);
+    node.args(["--insecure-plaintext", "--dir"]).arg(dir.path()).stdout(Stdio::piped());
+    let mut child = node.spawn().expect("the program starts");
+    let stdout = BufReader::new(child.stdout.take().expect("stdout is piped"));
+    let mut node = Node { child, stdout, address: String::new() };
+    let wait = |what: &str, done: &mut dyn FnMut() -> bool| {
+        let pause = |_: &i32| std::thread::sleep(Duration::from_millis(10));
+        assert!((0..6000).inspect(pause).any(|_| done()), "{what}");
+    };
+    wait("the start begins", &mut || dir.path().join("lock").exists());
+    let pid = rustix::process::Pid::from_child(&node.child);
+    rustix::process::kill_process(pid, rustix::process::Signal::TERM).expect("a signal");
+    wait("the node exits", &mut || node.child.try_wait().unwrap().is_some());
+    node.ends_well();
+}

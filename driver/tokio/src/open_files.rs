@@ -8,7 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::disk::MAX_OPEN_TABLES;
 use crate::transport::MAX_HANDSHAKES;
 
-/// Descriptors for tables being flushed or compacted, journals, and the rest of the process.
+/// Descriptors for the conversion of an old data directory, and the rest of the process.
 const OTHERS: usize = 256;
 
 /// Raises the soft limit to the hard limit if possible, and returns the limit in effect.

@@ -438,6 +438,7 @@ impl<S: Storage> Runtime<S> {
                 | Command::LoadSnapshot { .. }
                 | Command::Store { .. }
                 | Command::SyncStore { .. }
+                | Command::ReadSummaries { .. }
                 | Command::Read { .. } => self.storage.perform(command),
                 Command::OpenGroup { .. } | Command::CloseGroup(_) | Command::EraseGroup(_) => {
                     self.note_group(&command);

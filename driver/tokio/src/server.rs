@@ -24,11 +24,11 @@ use std::sync::Arc;
 #[cfg(feature = "nats")]
 use jetwake::config::Config;
 use jetwake::config::ConfigError;
-use jetwake::event::Event;
+use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupName, PeerId};
 use jetwake::node::Node;
 use thiserror::Error;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::LOG;
 use crate::clock::Clock;
@@ -93,9 +93,12 @@ pub struct Server {
 }
 
 impl Server {
-    /// Opens the data directory, starts listening, and passes the stored state to the core. This
-    /// reads the entire log and blocks meanwhile, which can take a while. If `trace` is set, the
-    /// run is recorded in that file.
+    /// Opens the data directory, starts listening, and passes the stored state to the core. If
+    /// `trace` is set, the run is recorded in that file.
+    ///
+    /// Converting a directory of the previous format can take long. Dropping the future abandons
+    /// the start, and the process may then exit. If it does not, the directory stays locked until
+    /// the conversion ends.
     ///
     /// # Errors
     /// [`StartError`] names the field, file or address that prevents the start.
@@ -157,7 +160,7 @@ impl Server {
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let start_monitor = |address| Monitor::start(address, &settings.dir);
         let monitor = server.http.as_deref().map(start_monitor).transpose()?;
-        let (disk, opened) = Disk::open(&settings.dir, &names, report)?;
+        let (disk, opened) = open_disk(&settings.dir, names, report).await?;
         if let Some(monitor) = &monitor {
             let Fsyncs { log, store } = monitor.fsyncs().clone();
             disk.observe_fsyncs(
@@ -223,6 +226,20 @@ impl Server {
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
     }
+}
+
+/// Opens the disk on a thread that nothing waits for, unlike those of `spawn_blocking`. The disk
+/// survives an exit at any point.
+async fn open_disk(
+    dir: &Path,
+    names: Vec<GroupName>,
+    report: impl Fn(Event) + Send + Sync + 'static,
+) -> Result<(Disk, Vec<Opened>), DiskError> {
+    let ((done, opened), path) = (oneshot::channel(), dir.to_owned());
+    let open = move || drop(done.send(Disk::open(&path, &names, report)));
+    let failed = |error| DiskError::Io { file: dir.to_owned(), error };
+    std::thread::Builder::new().name("disk-open".into()).spawn(open).map_err(failed)?;
+    opened.await.map_err(|_| failed(std::io::Error::other("a disk thread exited unexpectedly")))?
 }
 
 /// Applies new peers and certificates to a running [`Server`].

@@ -456,7 +456,8 @@ impl Raft {
     }
 
     /// Handles a failed load, which may mean that acknowledged records are lost. During startup, a
-    /// damaged record ends the log. Later, the member halts and recovers when its server restarts.
+    /// damaged record ends the log. Later, the member repairs it if it can, or else halts and
+    /// recovers when its server restarts.
     pub fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,
@@ -472,6 +473,11 @@ impl Raft {
         if self.loads.get(&load) == Some(&Load::Readback) {
             self.loads.remove(&load);
             return self.verification_failed(context, format!("{failure}"));
+        }
+        if let (true, Failure::Damaged(damage)) = (context.pace.options.repair_logs, failure)
+            && self.repair_failed_load(context, load, damage.clone())
+        {
+            return;
         }
         if self.owns_load(load) {
             self.halt(context, format!("the log cannot be read: {failure}"));

@@ -133,12 +133,17 @@ pub fn message_size(
     payload: &[u8],
 ) -> Option<u32> {
     let fields = subject.len() as u64 + header.len() as u64 + payload.len() as u64;
-    let more = match (storage, header.is_empty()) {
+    stored_size(storage, fields, !header.is_empty())
+}
+
+/// Like [`message_size`], from the total length of the subject, the header and the payload.
+pub(super) fn stored_size(storage: StorageType, fields: u64, has_header: bool) -> Option<u32> {
+    let more = match (storage, has_header) {
         (StorageType::Memory, _) => 16,
-        (_, true) => 30,
-        (_, false) => 34,
+        (_, false) => 30,
+        (_, true) => 34,
     };
-    u32::try_from(fields + more).ok()
+    u32::try_from(fields.saturating_add(more)).ok()
 }
 
 /// The number of a sequence's chunk, and its offset in it.
@@ -305,13 +310,26 @@ impl StreamIndex {
     /// after the last, or if `size` is zero.
     #[must_use]
     pub fn append(&mut self, sequence: Sequence, subject: &[u8], size: u32, time: i64) -> bool {
+        self.append_with(sequence, (subject, &mut None), size, time)
+    }
+
+    /// Like [`append`](Self::append), with the subject's number from an earlier call, if nothing
+    /// was removed since. That saves the lookup.
+    #[must_use]
+    pub(super) fn append_with(
+        &mut self,
+        sequence: Sequence,
+        (subject, number): (&[u8], &mut Option<u32>),
+        size: u32,
+        time: i64,
+    ) -> bool {
         let sequence = sequence.get();
         if sequence <= self.last || size == 0 {
             return false;
         }
         self.skip_to(Sequence::new(sequence - 1));
         self.grow_to(sequence);
-        let number = self.subjects.intern(subject);
+        let number = *number.get_or_insert_with(|| self.subjects.intern(subject));
         let before = self.link_after(number, sequence);
         self.tail.push([time.cast_unsigned(), number.into(), size.into(), before, 0]);
         if self.messages == 0 {

@@ -77,9 +77,15 @@ impl Rows {
         if self.len == 0 {
             self.base = values;
         }
+        let encoded: Values = core::array::from_fn(|column| self.encode(column, values[column]));
+        let start = self.len * self.stride();
         self.grow(1);
-        for (column, value) in values.into_iter().enumerate() {
-            self.write(self.len - 1, column, value);
+        // Each word also overwrites the bytes after its value, which later columns or the padding own.
+        for (offset, word) in self.offsets.into_iter().zip(encoded) {
+            let bytes = self.bytes.get_mut(start + usize::from(offset)..);
+            if let Some(bytes) = bytes.and_then(<[u8]>::first_chunk_mut) {
+                *bytes = word.to_le_bytes();
+            }
         }
     }
 
@@ -121,12 +127,19 @@ impl Rows {
         (number * self.stride() + usize::from(start), mask)
     }
 
-    fn write(&mut self, number: usize, column: usize, value: u64) {
+    /// The stored form of a value. Widens its column if necessary.
+    #[inline]
+    fn encode(&mut self, column: usize, value: u64) -> u64 {
         let difference = value.wrapping_sub(self.base[column]);
         let zigzag = difference << 1 ^ (difference >> 63).wrapping_neg();
-        if zigzag > self.locate(number, column).1 {
+        if zigzag > self.locate(0, column).1 {
             self.widen(column, 8 - (zigzag.leading_zeros() / 8) as u8);
         }
+        zigzag
+    }
+
+    fn write(&mut self, number: usize, column: usize, value: u64) {
+        let zigzag = self.encode(column, value);
         let (at, mask) = self.locate(number, column);
         if let Some(word) = self.bytes.get_mut(at..).and_then(<[u8]>::first_chunk_mut) {
             *word = (u64::from_le_bytes(*word) & !mask | zigzag).to_le_bytes();

@@ -88,6 +88,11 @@ pub(in crate::stream) struct Checked {
 }
 
 impl Stream {
+    /// Sets whether this leader refuses publishes, because too many followers' disks are full.
+    pub(crate) const fn set_quorum_lacks_room(&mut self, lacks: bool) {
+        self.contents.quorum_lacks_room = lacks;
+    }
+
     /// The checks that apply to every message, in a batch or not, regardless of its header fields.
     pub(in crate::stream) fn check_message(
         &self,
@@ -110,8 +115,8 @@ impl Stream {
     /// Checks that the node and the account have room for a message.
     pub(super) fn check_space(&self, context: &Context<'_>, length: u64) -> Result<(), ApiError> {
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
-        let disk_full =
-            context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
+        let disk_full = self.contents.quorum_lacks_room
+            || context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
         if disk_full || context.stored.node >= context.limits.stored_bytes.get() {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }

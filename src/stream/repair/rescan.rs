@@ -110,20 +110,35 @@ impl Stream {
         self.read_again(context, SuspectRanges::default(), why)
     }
 
+    /// Notes that the store has corrupt messages. A rescan that is in progress finds them itself.
+    pub(crate) fn request_rescan(&mut self) {
+        let rescans = matches!(&self.phase, Phase::Restoring(restore) if restore.held.is_some());
+        self.contents.rescan_requested |= !rescans;
+    }
+
+    /// Starts the requested rescan, if the replica is ready for it. Returns whether it started.
+    pub(crate) fn rescan_if_requested(&mut self, context: &mut Context<'_>) -> bool {
+        self.contents.rescan_requested && self.may_rescan() && self.rescan_lost(context)
+    }
+
+    fn may_rescan(&self) -> bool {
+        let at_boundary = self.contents.staged.is_none() && self.contents.applied.entries == 0;
+        // During a restore or catchup the index is incomplete, so the mark would omit messages.
+        // Only current members count, since former ones may never return.
+        self.is_current() && at_boundary && !self.members.is_empty()
+    }
+
     fn read_again(
         &mut self,
         context: &mut Context<'_>,
         suspect: SuspectRanges,
         why: String,
     ) -> bool {
-        // During a restore or catchup the index is incomplete, so the mark would omit messages.
-        let current = self.is_current();
-        let contents = &mut self.contents;
-        let at_boundary = contents.staged.is_none() && contents.applied.entries == 0;
-        // Only current members count, since former ones may never return.
-        if !current || !at_boundary || self.members.is_empty() {
+        if !self.may_rescan() {
             return false;
         }
+        let contents = &mut self.contents;
+        contents.rescan_requested = false;
         let mark = contents.mark();
         let first = suspect.next().map_or(mark.first, |run| run.first.min(mark.first));
         let mut restore = Restore::new(mark, contents.until.take(), suspect);

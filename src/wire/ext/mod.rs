@@ -6,3 +6,4 @@ pub(super) mod configure_stream;
 mod envelope;
 pub(super) mod range_digest;
 pub(super) mod snapshot_transfer;
+pub(super) mod summary;

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use crate::adopt::{self, AdoptTarget, Role};
-use crate::server::Server;
 use crate::settings::{RawSettings, ServerConfig, Settings, Span};
 use crate::transport::PeerTransport;
 use crate::transport::nats::{NatsAccess, ServedStream, Service};
@@ -174,7 +173,7 @@ pub(super) fn run(mut arguments: AdoptArguments) -> Result<(), Failure> {
         let stop = stop_signal(until_stdin_closes)?;
         let mut config = ServerConfig::from(settings);
         config.http = arguments.http;
-        let server = Server::start_with(&config, None).await?;
+        let Some(server) = super::node::start(&config, None).await? else { return Ok(()) };
         tokio::spawn(reload_on(hangup, server.reloader(), move || Ok(config.clone())));
         announce(&server)?;
         let (mut returned, reads_binary) = (Ok(()), server.announcer());

@@ -236,7 +236,7 @@ pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
     let config = sources.load().map_err(|error| failure(&sources, error))?;
     block_on(async {
         let (stop, hangup) = (stop_signal(until_stdin_closes)?, signal(SignalKind::hangup())?);
-        let server = Server::start_with(&config, trace.as_deref()).await?;
+        let Some(server) = start(&config, trace.as_deref()).await? else { return Ok(()) };
         tokio::spawn(reload_on(hangup, server.reloader(), move || sources.load()));
         let settings = &config.settings;
         tracing::info!(name = settings.name, dir = %settings.dir.display(), "ready");
@@ -244,6 +244,18 @@ pub(super) fn run(mut arguments: NodeArguments) -> Result<(), Failure> {
         server.run(stop).await?;
         Ok(())
     })
+}
+
+/// Starts a server. Returns `None` if SIGINT or SIGTERM arrives first.
+pub(super) async fn start(
+    config: &ServerConfig,
+    trace: Option<&Path>,
+) -> Result<Option<Server>, Failure> {
+    let interrupted = stop_signal(false)?;
+    tokio::select! {
+        server = Server::start_with(config, trace) => Ok(Some(server?)),
+        () = interrupted => Ok(None),
+    }
 }
 
 /// Expands a leading `~` that the shell left in a flag, as in `--dir=~/data`.

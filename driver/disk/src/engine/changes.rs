@@ -132,7 +132,20 @@ impl Engine {
         let applied = [mark.applied, mark.applied.next()];
         let mut records = applied.iter().filter_map(|index| Some(group.record(index.get())?.data));
         if let Some(record) = records.find(|record| record.holds(data, self.state.seed)) {
-            return Ok(vec![Block::new(record, self.writer.put(encode_table(places)), places)]);
+            return Ok(vec![Block::new(
+                record,
+                self.writer.put(encode_table(data, places)),
+                places,
+            )]);
+        }
+        // A catchup's block holds nothing else, and needs no copy.
+        let length: u64 = places.iter().map(|place| u64::from(place.length)).sum();
+        let is_packed = |pair: &[Place]| pair[0].offset + pair[0].length == pair[1].offset;
+        if length == data.len() as u64
+            && length <= 2 * self.sizes.block
+            && places.windows(2).all(is_packed)
+        {
+            return Ok(vec![self.put_block(data.clone(), places)]);
         }
         let message = |place: &Place| {
             let record = data.slice(place.offset as usize..(place.offset + place.length) as usize);
@@ -161,10 +174,13 @@ impl Engine {
             (packed, messages) = messages.split_at(places.len());
             let mut data = Vec::with_capacity(length);
             packed.iter().for_each(|message| data.extend_from_slice(&message.record));
-            let (data, table) =
-                (self.writer.put(data.into()), self.writer.put(encode_table(&places)));
-            blocks.push(Block::new(data, table, &places));
+            blocks.push(self.put_block(data.into(), &places));
         }
         blocks
+    }
+
+    fn put_block(&mut self, data: Bytes, places: &[Place]) -> Block {
+        let table = encode_table(&data, places);
+        Block::new(self.writer.put(data), self.writer.put(table), places)
     }
 }

@@ -33,7 +33,8 @@ impl Engine {
         if self.state.groups[&number].parts.is_some() {
             let _ = self.apply(number, Change::DropParts);
         }
-        let mut open = Open { number, log_failed: None, store_failed: None, surveyed: (0, false) };
+        let mut open =
+            Open { number, log_failed: None, store_failed: None, surveyed: (0, false), removed: 0 };
         let group = &self.state.groups[&number];
         let (before, last) = (group.before, group.last());
         let mut opened = Opened {
@@ -146,6 +147,7 @@ impl Engine {
         id: LoadId,
         group: GroupId,
         wanted: Wanted,
+        summaries: bool,
     ) -> Result<Job, Failure> {
         let group = &self.state.groups[&self.number(group)?];
         let (mut blocks, mut next, mut messages, mut bytes) = (Vec::new(), None, 0_u64, 0_u64);
@@ -155,11 +157,14 @@ impl Engine {
                 break;
             }
             let live = block.live_from(wanted.run.0);
-            messages = messages.saturating_add(live);
-            bytes = bytes.saturating_add(block.bytes_of(live));
+            let (count, length) = match summaries {
+                true => (1, block.table.length.into()),
+                false => (live, block.bytes_of(live)),
+            };
+            (messages, bytes) = (messages.saturating_add(count), bytes.saturating_add(length));
             blocks.push(self.block_source(block));
         }
-        Ok(Job::Messages { id, group: group.name.clone(), wanted, blocks, next })
+        Ok(Job::Messages { id, group: group.name.clone(), wanted, blocks, next, summaries })
     }
 
     pub(super) fn block_source(&self, block: &Block) -> BlockSource {

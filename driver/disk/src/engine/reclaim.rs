@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use jetwake::event::Event;
+use jetwake::ids::{GroupId, Sequence};
 
 use super::Engine;
 use crate::blocks::{Block, Run};
@@ -30,6 +31,10 @@ const BLOCK_COST: (u64, u64) = (200, 40);
 const SMALL_PER_BLOCK: u64 = 32;
 /// Merging starts when a segment has this many such neighbours for each full block that fits in it.
 const NEIGHBOURS_PER_BLOCK: u64 = 4;
+/// The size of all streams' logs, in segments, above which the longer ones are compacted.
+const MAX_LOG_SEGMENTS: u64 = 16;
+/// The same in records.
+const MAX_LOG_RECORDS: u64 = 500_000;
 
 #[derive(Default)]
 pub(super) struct Reclaim {
@@ -107,6 +112,15 @@ impl Engine {
     /// removed ones. The node would otherwise wait until the log has grown, which it may never do.
     fn request_compactions(&mut self) {
         let min_bytes = if self.room.full { self.sizes.block } else { self.sizes.segment / 4 };
+        // Each record takes memory, and a start reads them all.
+        let groups = self.open.values().filter_map(|open| self.state.groups.get(&open.number));
+        let (mut streams, mut all_bytes, mut all_records) = (0, 0, 0);
+        for group in groups.filter(|group| group.mark.is_some() && !group.log.is_empty()) {
+            streams += 1;
+            all_bytes += group.log_bytes();
+            all_records += group.log.len() as u64;
+        }
+        let is_long = |own: u64, all: u64, max: u64| all > max && own >= all / streams;
         for (id, open) in &mut self.open {
             let Some(group) = self.state.groups.get(&open.number) else { continue };
             let idle = open.surveyed.0 == group.last();
@@ -117,13 +131,28 @@ impl Engine {
                 continue;
             }
             let (bytes, erased) = (group.log_bytes(), group.erased_at.is_some());
-            let wasteful =
-                bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
-            if erased || wasteful && idle {
-                open.surveyed.1 = true;
+            // A follower with a full disk learns of a purge only from a snapshot.
+            let wasteful = bytes > 0 && open.removed >= min_bytes
+                || bytes >= min_bytes && (self.room.full || bytes > 2 * group.message_bytes());
+            let long = is_long(bytes, all_bytes, MAX_LOG_SEGMENTS * self.sizes.segment)
+                || is_long(group.log.len() as u64, all_records, MAX_LOG_RECORDS);
+            if erased || long || wasteful && idle {
+                (open.surveyed.1, open.removed) = (true, 0);
                 (self.out.report)(Event::CompactLog(*id));
             }
             self.reclaim.due |= wasteful && !idle;
+        }
+    }
+
+    /// Adds the messages that are about to be removed to the group's count.
+    pub(super) fn count_removal(&mut self, id: GroupId, ranges: &[(Sequence, Sequence)]) {
+        let Some(open) = self.open.get_mut(&id) else { return };
+        let Some(group) = self.state.groups.get(&open.number) else { return };
+        for (first, last) in ranges.iter().map(|(first, last)| (first.get(), last.get())) {
+            for block in group.blocks.overlapping((first, last)) {
+                let span = last.min(block.last()).saturating_sub(first.max(block.first()));
+                open.removed = open.removed.saturating_add(block.bytes_of(span.saturating_add(1)));
+            }
         }
     }
 
@@ -343,7 +372,10 @@ impl Engine {
         for block in group.blocks.overlapping((first, u64::MAX)) {
             let merges = self.reclaim.merged.contains(&block.data.segment) && self.is_small(block);
             let packed = u64::MAX - wanted.bytes;
-            if !self.must_move(block.data) && !merges
+            // A copy of the table would keep the subjects of erased messages.
+            let shreds =
+                self.must_move(block.table) && self.state.to_shred.contains(&block.table.segment);
+            if !self.must_move(block.data) && !merges && !shreds
                 || last.is_some() && packed + block.live_bytes() > self.sizes.block
             {
                 break;

@@ -1,8 +1,9 @@
 //! Keeps a node alive on a full disk.
 //!
 //! 1. When little space is left, the node is told, and refuses publishes. Other writes go on.
-//! 2. If a write fails for lack of space all the same, the engine deletes reserve files.
-//! 3. If that does not help, writes wait in memory until there is room. Reads go on.
+//! 2. When a quarter of that is left, the node is told again, and its followers take no messages.
+//! 3. If a write fails for lack of space all the same, the engine deletes reserve files.
+//! 4. If that does not help, writes wait in memory until there is room. Reads go on.
 
 use jetwake::event::{Event, Failure};
 
@@ -19,6 +20,8 @@ pub(super) struct Room {
     pub(super) reserved: usize,
     /// Whether the node was told that the disk is full.
     pub(super) full: bool,
+    /// Whether the node was told that the disk is exhausted.
+    exhausted: bool,
     /// The failure of the write that waits for room.
     stalled: Option<Failure>,
     /// The bytes written when the free space was last checked.
@@ -39,6 +42,7 @@ impl Engine {
     /// Deletes a reserve file. Returns whether that freed any space.
     pub(super) fn release_reserve(&mut self) -> bool {
         self.set_full(true);
+        self.set_exhausted(true);
         let Some(last) = self.room.reserved.checked_sub(1) else { return false };
         self.room.reserved = last;
         self.volume.remove(RESERVE[last]).is_ok()
@@ -85,6 +89,20 @@ impl Engine {
         }
         // A quota does not show in the free space, but prevents the reserve.
         self.set_full(available < needed || self.room.reserved < RESERVE.len());
+        // Once it is exhausted, it stays so until it is no longer full: a follower could not fetch
+        // the messages of a snapshot before that.
+        self.set_exhausted(self.room.full && (self.room.exhausted || available < needed / 4));
+    }
+
+    fn set_exhausted(&mut self, exhausted: bool) {
+        if std::mem::replace(&mut self.room.exhausted, exhausted) == exhausted {
+            return;
+        }
+        if exhausted {
+            let dir = self.volume.path().display();
+            tracing::error!(target: LOG, "{dir}: the disk is full; this server's replicas fall behind until streams are purged or space is added");
+        }
+        (self.out.report)(Event::DiskExhausted(exhausted));
     }
 
     fn set_full(&mut self, full: bool) {

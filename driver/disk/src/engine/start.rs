@@ -8,7 +8,7 @@ use jetwake::ids::GroupName;
 use jetwake::memory::MemoryDisk;
 
 use super::space::{RESERVE, Room};
-use super::{Engine, Indexed, Outputs, Reclaim, Sizes, Waiting};
+use super::{Engine, Indexed, Outputs, Reclaim, Sizes, Verifier, Waiting};
 use crate::failure::{damage, into_error};
 use crate::index::{self, Index};
 use crate::reader::Reader;
@@ -128,6 +128,7 @@ impl Engine {
             indexed,
             room,
             reclaim: Reclaim::default(),
+            verifier: Verifier::default(),
             encoded: Vec::new(),
         };
         engine.reclaim.changed();

@@ -45,7 +45,12 @@ struct Found {
 fn open(dir: &Path) -> [Found; 2] {
     let (report, events) = channel();
     let names = [A, B].map(|name| GroupName::new(name).unwrap());
-    let (disk, opened) = Disk::open(dir, &names, move |event| drop(report.send(event))).unwrap();
+    let report = move |event| {
+        if !matches!(event, Event::Corrupt { .. }) {
+            drop(report.send(event));
+        }
+    };
+    let (disk, opened) = Disk::open(dir, &names, report).unwrap();
     let (id, bytes) = (LoadId::new(1), ByteCount::new(u64::MAX));
     [0, 1].map(|at| {
         let (group, opened) = (GroupId(at), opened[at as usize].clone());

@@ -109,6 +109,9 @@ impl ServerConfig {
     fn options(&self) -> Options {
         let mut options = Options::default();
         options.erase_messages = true;
+        options.read_summaries = true;
+        options.repair_logs = true;
+        options.quick_rejoin = true;
         options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
         #[cfg(feature = "nats")]
         {

@@ -1,0 +1,25 @@
+//! Starts the repairs that a group's corrupt data needs, as soon as its state allows them.
+
+use super::group::{Group, StateMachine};
+use crate::context::Context;
+use crate::event::Damaged;
+
+impl Group {
+    /// See [`Event::Corrupt`](crate::event::Event::Corrupt).
+    pub(super) fn handle_corruption(&mut self, context: &mut Context<'_>, damaged: Damaged) {
+        if let (StateMachine::Stream(stream), Damaged::Store(_)) = (&mut self.machine, &damaged) {
+            stream.request_rescan();
+        }
+        self.raft.handle_corruption(context, damaged);
+    }
+
+    /// Returns whether the stream began a rescan, after which the group must settle again.
+    pub(super) fn repair_disk(&mut self, context: &mut Context<'_>) -> bool {
+        if self.raft.needs_snapshot() && self.begin_snapshot(context) {
+            self.raft.began_snapshot();
+        }
+        let StateMachine::Stream(stream) = &mut self.machine else { return false };
+        // A rescan would abandon the stream's snapshot.
+        !self.raft.is_opening() && !stream.snapshotting() && stream.rescan_if_requested(context)
+    }
+}

@@ -1,0 +1,101 @@
+//! Repair of corrupt log records and snapshots while the member runs.
+//!
+//! * A snapshot that is also in memory is written again.
+//! * Data that the state machine already has is replaced by a new snapshot.
+//! * Records that the state machine still needs are discarded, and recovered from the leader as
+//!   after a start (see `recovery`).
+
+use alloc::vec;
+
+use super::catchup::leader::Load;
+use super::recovery::LostState;
+use super::snapshot::{Body, Snapshot};
+use super::{Context, Raft, State};
+use crate::command::LogChange;
+use crate::event::{Damage, Damaged};
+use crate::ids::LoadId;
+use crate::wire::RaftSnapshot;
+
+impl Raft {
+    /// Reports corrupt data. If it belongs to the log or the snapshot, starts to replace it.
+    pub(crate) fn handle_corruption(&mut self, context: &mut Context<'_>, damaged: Damaged) {
+        // A start reads the log and the snapshot itself.
+        if self.stands_aside() || self.is_opening() && !matches!(damaged, Damaged::Store(_)) {
+            return;
+        }
+        match (&damaged, self.newest_snapshot()) {
+            (
+                Damaged::Snapshot(_),
+                Some(Snapshot { position, peer_state, body: Body::InMemory(data) }),
+            ) => {
+                let (index, term) = (position.index, position.term);
+                let (peer_state, data) = (peer_state.clone(), data.clone());
+                let file = RaftSnapshot { last_term: term, last_index: index, peer_state, data };
+                let file = file.to_bytes(&self.name);
+                context.out.write(self.group, LogChange::Snapshot { index, term, file });
+            }
+            // A new snapshot must cover at least one more record.
+            (Damaged::Snapshot(_) | Damaged::Log(_), _) => {
+                self.corrupt_through = Some(self.log.last().index.max(self.log.first()));
+            }
+            _ => {}
+        }
+        self.found.retain(|found| found != damaged.damage());
+        self.note_damage(context, damaged);
+    }
+
+    /// Whether a snapshot of the applied state would replace corrupt data.
+    pub(crate) fn needs_snapshot(&self) -> bool {
+        self.corrupt_through.is_some_and(|index| index <= self.machine_applied())
+            && self.may_snapshot(true).is_ok()
+    }
+
+    /// Notes that such a snapshot has begun. If it fails, the disk reports the data again.
+    pub(crate) const fn began_snapshot(&mut self) {
+        self.corrupt_through = None;
+    }
+
+    /// Handles a load that found corrupt data. Returns false if only a restart can repair it,
+    /// because the state machine itself needs the snapshot, or builds the next one from the log.
+    pub(super) fn repair_failed_load(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        damage: Damage,
+    ) -> bool {
+        let damaged = match self.loads.get(&load) {
+            Some(Load::Machine(first)) if !self.others.is_empty() => {
+                let needed = *first == self.dispatched.next();
+                self.loads.remove(&load);
+                self.applying = None;
+                if needed {
+                    self.discard_unapplied(context, damage);
+                }
+                return true;
+            }
+            Some(Load::Catchup(_)) => Damaged::Log(damage),
+            Some(Load::CatchupSnapshot(_) | Load::CatchupChunk { .. }) => Damaged::Snapshot(damage),
+            _ => return false,
+        };
+        self.loads.remove(&load);
+        self.handle_corruption(context, damaged);
+        // Another member can serve the follower now. This fails if this one no longer leads.
+        let _ = self.step_down(context, None);
+        true
+    }
+
+    /// Ends the log at the last dispatched record. The later ones may have been acknowledged.
+    fn discard_unapplied(&mut self, context: &mut Context<'_>, damage: Damage) {
+        self.transfer_before_halt(context);
+        self.deferred_sends.clear();
+        self.loads.retain(|_, load| !matches!(load, Load::Catchup(_)));
+        self.impair(context, LostState::Records, vec![damage]);
+        self.intact_since = None;
+        if let State::Follower(_) = self.state {
+            self.end_catchup(context.out);
+        }
+        self.become_follower(context, None);
+        self.commit = self.dispatched;
+        self.truncate(context, self.dispatched);
+    }
+}

@@ -1,0 +1,70 @@
+//! A stream's follower whose disk is nearly full.
+//!
+//! It marks its acks, so that the leader refuses publishes that no quorum has room for. If the
+//! others have room, the group goes on, and this member stops taking messages before it uses up the
+//! space that its other groups need. It then repeats its catchup request from time to time: after a
+//! purge the leader responds with a snapshot, which frees the space.
+
+use super::{Context, Raft, State};
+use crate::ids::{Index, PeerId};
+use crate::subject::Subject;
+use crate::wire::{AppendEntry, EntryKind, Op};
+
+/// The reply subject of a marked ack. Nobody sends to it, and other implementations ignore it.
+const DISK_FULL: &str = "$NRG.FULL";
+
+#[derive(Debug, Default)]
+pub(super) struct Room {
+    /// Whether the group is a stream with file storage.
+    applies: bool,
+    /// The highest commit index in a leader's live entries.
+    pub(super) leader_commit: Index,
+    /// Whether the next catchup request is sent although there is no room.
+    pub(super) probes: bool,
+}
+
+/// Whether an ack with this reply subject comes from a member whose disk is nearly full.
+pub(super) fn is_marked(reply: Option<&Subject>) -> bool {
+    reply.is_some_and(|reply| reply.as_bytes() == DISK_FULL.as_bytes())
+}
+
+impl Raft {
+    /// Declares that the group's records hold messages that stay on disk.
+    pub(crate) const fn stores_messages_on_disk(&mut self) {
+        self.room.applies = true;
+    }
+
+    /// The reply subject for this member's acks.
+    pub(super) fn ack_mark(&self, context: &Context<'_>) -> Option<Subject> {
+        (context.pace.disk_full && self.room.applies).then(|| Subject::from_static(DISK_FULL))
+    }
+
+    /// Whether this leader could commit only with the help of followers whose disks are nearly full.
+    pub(crate) fn quorum_lacks_room(&self, context: &Context<'_>) -> bool {
+        let State::Leader(leader) = &self.state else { return false };
+        let is_full = |peer: &PeerId| leader.peers.get(peer).is_some_and(|it| it.disk_full);
+        let has_room = |peer: &&PeerId| !is_full(peer) && self.is_peer_reachable(context, **peer);
+        self.others.iter().any(is_full)
+            && 1 + self.others.iter().filter(has_room).count() < self.members().quorum()
+    }
+
+    pub(super) fn waits_for_room(&self, context: &Context<'_>) -> bool {
+        context.pace.disk_exhausted && self.room.applies
+    }
+
+    /// Whether this member leaves a record to the others for lack of room. It takes one from a
+    /// catchup that is still uncommitted, because a purge may be queued behind it.
+    pub(super) fn declines(&self, context: &Context<'_>, entry: &AppendEntry, live: bool) -> bool {
+        let is_message = |(kind, data): (EntryKind, &[u8])| {
+            kind == EntryKind::Normal
+                && matches!(
+                    Op::of(data),
+                    Ok(Op::Message | Op::CompressedMessage | Op::Batch | Op::BatchCommit)
+                )
+        };
+        self.waits_for_room(context)
+            && entry.previous_index == self.log.last().index
+            && (live || entry.previous_index < self.room.leader_commit)
+            && entry.entries.views().any(is_message)
+    }
+}
