@@ -110,7 +110,7 @@ impl Stream {
 }
 
 /// Runs a client command, and returns its output or its error.
-async fn jetwake(arguments: &[&str], nodes: &str) -> Result<String, String> {
+pub(crate) async fn jetwake(arguments: &[&str], nodes: &str) -> Result<String, String> {
     let mut command = Command::new(env!("CARGO_BIN_EXE_jetwake"));
     command.args(arguments).args(["--insecure-plaintext", "--node", nodes]);
     let output = tokio::process::Command::from(command).output().await.expect("the program runs");
@@ -118,7 +118,7 @@ async fn jetwake(arguments: &[&str], nodes: &str) -> Result<String, String> {
     if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
 }
 
-fn metrics(rig: &Rig, node: usize) -> String {
+pub(crate) fn metrics(rig: &Rig, node: usize) -> String {
     let (mut socket, mut text) =
         (TcpStream::connect(rig.http_address(node)).unwrap(), String::new());
     socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();

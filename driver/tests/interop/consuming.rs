@@ -1,22 +1,27 @@
 //! Consumers, key-value buckets and object stores, as async-nats uses them.
 
-use std::collections::BTreeSet;
-use std::time::Duration;
+mod promises;
+mod volume;
 
-use async_nats::Client;
 use async_nats::jetstream::consumer::{AckPolicy, pull, push};
 use async_nats::jetstream::stream::Stream;
 use async_nats::jetstream::{self, AckKind, Context, kv, object_store};
+use async_nats::{Client, RequestErrorKind};
 use futures_util::StreamExt;
+use jetwake::ids::GroupName;
+use jetwake_driver::disk::Disk;
 use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::bed::PATIENCE;
-use super::leaf::{Rig, eventually, name};
+use super::bed::{PATIENCE, api};
+use super::churn::metrics;
+use super::leaf::{Layout, Rig, eventually};
 
 /// Three nodes with the stream `S`, which has so many messages of so many bytes on `s.0` and `s.1`.
 async fn filled(messages: u64, bytes: usize) -> Option<(Rig, Client, Stream)> {
-    let rig = Rig::start(3).await?;
+    // The meta group's log would otherwise grow in memory with each consumer.
+    let layout = Layout::of(3).flags(&["--limit", "log_before_snapshot=256KiB"]);
+    let rig = Rig::start_with(layout).await?;
     let client = rig.client(0).await;
     rig.create(&client, json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 })).await;
     let context = context(&client);
@@ -103,57 +108,58 @@ async fn pull_push_and_ordered_consumers_receive_every_match() {
     }
 }
 
-/// `JETWAKE_CONSUMER_KILLS` sets the number of rounds.
+/// `JETWAKE_ORDERED_CONSUMERS` sets their number.
 #[tokio::test]
-async fn a_durable_consumer_loses_and_repeats_nothing_when_its_leader_is_killed() {
-    let rounds = std::env::var("JETWAKE_CONSUMER_KILLS").map_or(1, |n| n.parse().unwrap());
-    let total = (rounds + 1) * 40;
-    let Some((mut rig, _client, stream)) = filled(total, 8).await else { return };
-    let config = pull::Config {
-        durable_name: Some("C".into()),
-        ack_wait: Duration::from_secs(1),
-        ..Default::default()
+async fn dropped_ordered_consumers_leave_nothing_behind() {
+    let count = std::env::var("JETWAKE_ORDERED_CONSUMERS").map_or(60, |n| n.parse().unwrap());
+    let Some((mut rig, client, _)) = filled(1, 8).await else { return };
+    let read_and_drop = async |number: usize| {
+        let inbox = client.new_inbox();
+        let mut messages = client.subscribe(inbox.clone()).await.unwrap();
+        let config = json!({
+            "name": format!("O{number}"), "deliver_subject": inbox, "ack_policy": "none",
+            "max_deliver": 1, "mem_storage": true, "num_replicas": 1, "flow_control": true,
+            "idle_heartbeat": 5_000_000_000_u64, "inactive_threshold": 1_000_000_000,
+        });
+        let subject = format!("CONSUMER.CREATE.S.O{number}");
+        let request = json!({ "stream_name": "S", "config": config });
+        let info = eventually(&subject, async || api(&client, &subject, &request).await).await;
+        let message = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
+        assert_eq!(message.subject.as_str(), "s.1");
+        // The others expire.
+        if number.is_multiple_of(2) {
+            let _ = api(&client, &format!("CONSUMER.DELETE.S.O{number}"), &json!({})).await;
+        }
+        GroupName::new(info["cluster"]["raft_group"].as_str().expect("a group")).unwrap()
     };
-    let consumer = stream.create_consumer(config).await.unwrap();
-    let (mut acked, mut confirmed, mut kills) = (BTreeSet::new(), BTreeSet::new(), 0);
-    while (acked.len() as u64) < total {
-        let mut batch = eventually("a message", async || {
-            let batch = consumer.batch().max_messages(10).expires(Duration::from_millis(300));
-            let batch: Vec<_> = batch.messages().await?.collect().await;
-            let batch: Vec<_> = batch.into_iter().map_while(Result::ok).collect();
-            if batch.is_empty() { Err(async_nats::Error::from("none")) } else { Ok(batch) }
+    let (mut groups, mut memory) = (Vec::new(), Vec::new());
+    for quarter in 0..4 {
+        let numbers = futures_util::stream::iter(count * quarter / 4..count * (quarter + 1) / 4);
+        groups.extend(numbers.map(&read_and_drop).buffer_unordered(32).collect::<Vec<_>>().await);
+        let status = |node| std::fs::read_to_string(format!("/proc/{}/status", rig.process(node)));
+        let all: String = (0..3).flat_map(status).collect();
+        let sizes = all.lines().filter_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
+        memory.push(sizes.map(|size| size.trim().parse::<u64>().unwrap()).sum::<u64>());
+    }
+    eprintln!("KiB of memory in all nodes, after each quarter of the consumers: {memory:?}");
+    // A short run ends before the allocator's memory has settled.
+    assert!(count < 5000 || memory[3] < memory[1] + 3000);
+    for node in 0..3 {
+        eventually("no consumer is left", async || {
+            let metrics = metrics(&rig, node);
+            let mut lines = metrics.lines().filter(|line| line.contains("kind=\"consumer\""));
+            let is_zero = |line: &str| line.ends_with(" 0");
+            (lines.next().is_some_and(is_zero) && lines.all(is_zero)).then_some(()).ok_or(metrics)
         })
         .await;
-        for message in &batch {
-            assert!(!confirmed.contains(&sequence(message)), "a confirmed message came again");
-        }
-        if kills < rounds && acked.len() as u64 >= kills * 40 + 20 {
-            let leader = eventually("a leader", async || {
-                let info = consumer.get_info().await.map_err(|error| error.to_string())?;
-                let leader = info.cluster.and_then(|cluster| cluster.leader);
-                (0..3).find(|node| Some(name(*node)) == leader).ok_or(format!("{leader:?}"))
-            })
-            .await;
-            // One message stays unacknowledged, and the other acks race with the kill.
-            batch.pop();
-            for message in batch.drain(..) {
-                message.ack().await.unwrap();
-                acked.insert(sequence(&message));
-            }
-            rig.kill(leader);
-            rig.run(leader);
-            kills += 1;
-        }
-        for message in batch {
-            acked.insert(sequence(&message));
-            if let Ok(Ok(())) =
-                tokio::time::timeout(Duration::from_secs(2), message.double_ack()).await
-            {
-                confirmed.insert(sequence(&message));
-            }
-        }
     }
-    assert!(kills > 0 && confirmed.len() as u64 > total / 2, "{kills} {confirmed:?}");
+    let pull = client.request("$JS.API.CONSUMER.MSG.NEXT.S.O1", "".into()).await;
+    assert_eq!(pull.unwrap_err().kind(), RequestErrorKind::NoResponders);
+    for node in 0..3 {
+        rig.stop(node);
+        let (_disk, opened) = Disk::open(&rig.dir(node), &groups, drop).unwrap();
+        assert_eq!(opened.iter().filter(|disk| !disk.is_blank()).count(), 0);
+    }
 }
 
 #[tokio::test]
