@@ -216,6 +216,9 @@ impl Accepted {
                 let peer = PeerId::from_name(&hello.name);
                 tracing::debug!(target: LOG, peer = hello.name, %address, "accepted");
                 let replaced = peers.register(peer);
+                if let Some(link) = shared.peers.borrow().get(&peer) {
+                    link.dialed_in.notify_one();
+                }
                 frames.set_max_item(shared.hello.largest);
                 let mut known = shared.peers.subscribe();
                 tokio::select! {

@@ -10,6 +10,7 @@ use jetwake::ids::PeerId;
 use jetwake::random::Random;
 use tokio::io::{ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::body::Hello;
@@ -31,6 +32,8 @@ pub(super) struct PeerLink {
     pub(super) id: PeerId,
     pub(super) address: String,
     pub(super) outbox: Outbox,
+    /// Signals that the peer has dialed this node, and so is running.
+    pub(super) dialed_in: Notify,
 }
 
 /// An outgoing connection after its handshake.
@@ -121,6 +124,8 @@ impl PeerLink {
         loop {
             let reloads = shared.security.subscribe();
             let attempt = timeout(bounds.handshake, self.dial(shared)).await;
+            let was_down = matches!(&attempt, Ok(Err(ConnectionError::Io(error)))
+                if error.kind() == std::io::ErrorKind::ConnectionRefused);
             match attempt.unwrap_or(Err(ConnectionError::Silent(bounds.handshake))) {
                 Ok((dialed, proof)) => {
                     tracing::info!(target: LOG, peer = self.name, address = self.address, "connected");
@@ -146,7 +151,10 @@ impl PeerLink {
                     self.log_failure(failures, &error);
                 }
             }
-            sleep(random.duration(pause / 2..pause * 3 / 2)).await;
+            tokio::select! {
+                () = sleep(random.duration(pause / 2..pause * 3 / 2)) => {}
+                () = self.dialed_in.notified(), if was_down => {}
+            }
             pause = (pause * 2).min(bounds.reconnect_max);
         }
     }

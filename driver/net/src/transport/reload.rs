@@ -72,7 +72,8 @@ impl Shared {
                 let id = PeerId::from_name(&name);
                 let kept = before.remove(&id).filter(|link| link.address == address);
                 let outbox = Outbox::new(self.bounds.peer_queue);
-                let link = || Arc::new(PeerLink { name, id, address, outbox });
+                let dialed_in = tokio::sync::Notify::new();
+                let link = || Arc::new(PeerLink { name, id, address, outbox, dialed_in });
                 links.insert(id, kept.unwrap_or_else(link));
             }
         });
