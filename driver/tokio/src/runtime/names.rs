@@ -6,7 +6,7 @@ use std::fmt::Display;
 use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
-use jetwake::ids::{GroupId, GroupName, PeerId};
+use jetwake::ids::{GroupId, GroupName, PeerId, Sequence, Term};
 use jetwake::node::Node;
 
 use crate::LOG;
@@ -147,8 +147,34 @@ impl Names {
         let group = printable(named.map_or("", |named| &named.name));
         let group = &*group;
         match report {
-            _ if named.is_some_and(|named| named.is_routine(report)) => {
-                tracing::debug!(target: LOG, group, "{}", self.readable(&format_args!("{report:?}")));
+            Report::Role { role, term, leader }
+                if named.is_some_and(|it| it.is_routine(*role, *term)) =>
+            {
+                tracing::debug!(target: LOG, group, ?role, %term, leader = self.server(*leader), "role");
+            }
+            Report::Opened { covered, last } if named.is_some_and(|named| named.assigned) => {
+                tracing::debug!(target: LOG, group, snapshot = %covered, %last, "log opened");
+            }
+            Report::Opened { covered, last } => {
+                tracing::info!(target: LOG, group, snapshot = %covered, %last, "log opened");
+            }
+            Report::Compacted { through, freed } => {
+                let (records, bytes) = (freed.records, freed.bytes);
+                tracing::info!(target: LOG, group, %through, records, bytes, "log compacted");
+            }
+            Report::CheckpointBegun { index } => {
+                tracing::info!(target: LOG, group, %index, "snapshot started");
+            }
+            Report::SnapshotRefused(why) => {
+                tracing::info!(target: LOG, group, "no snapshot taken: {}", self.readable(why));
+            }
+            Report::Paused => tracing::info!(target: LOG, group, "applying paused"),
+            Report::Resumed { waiting } => {
+                tracing::info!(target: LOG, group, waiting, "applying resumed");
+            }
+            Report::Traced { sequence, .. } => {
+                let sequence = sequence.map(Sequence::get);
+                tracing::info!(target: LOG, group, sequence, "message traced");
             }
             Report::Role { role, term, leader } => {
                 let leader = self.server(*leader);
@@ -226,17 +252,10 @@ impl Names {
 }
 
 impl Named {
-    /// Whether a report is too common for the log of a node with thousands of assigned groups. Of
+    /// Whether a role is too common for the log of a node with thousands of assigned groups. Of
     /// their elections, the log shows only those that a stream's replica on this node wins.
-    fn is_routine(&self, report: &Report) -> bool {
-        self.assigned
-            && match report {
-                Report::Role { role, term, .. } => {
-                    *role != Role::Leader || term.get() == 1 || self.kind != Kind::Stream
-                }
-                Report::Opened { .. } => true,
-                _ => false,
-            }
+    fn is_routine(&self, role: Role, term: Term) -> bool {
+        self.assigned && (role != Role::Leader || term.get() == 1 || self.kind != Kind::Stream)
     }
 }
 
