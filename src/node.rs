@@ -481,10 +481,12 @@ impl Node {
     fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
         let mut context = borrow_context!(self, group.account);
-        let before = group.stored_bytes();
+        let before = group.stored_by_type();
         step(group, &mut context);
         group.settle(&mut context);
-        self.usage.changed(group.account, (before, group.stored_bytes()));
+        let after = group.stored_by_type();
+        self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
+        context.pace.count_stored(before, after);
         if group.resize(&mut context) {
             self.resized.push(id);
         }

@@ -35,6 +35,14 @@ pub enum ClientEvent {
     /// The node is about to stop. It tells the waiting clients of consumers that have no other
     /// replica.
     Stopping,
+    /// A publish arrived, and the driver had no room for its contents. The node refuses it like one
+    /// that exceeds the backlog.
+    Discarded {
+        /// The subject.
+        subject: Bytes,
+        /// The reply subject, or empty.
+        reply: Bytes,
+    },
 }
 
 /// A NATS message, with its bytes as they are on the wire.

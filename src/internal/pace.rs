@@ -19,11 +19,18 @@ pub struct Pace {
     pub(crate) disk_full: bool,
     /// See [`Event::DiskExhausted`](crate::event::Event::DiskExhausted).
     pub(crate) disk_exhausted: bool,
+    /// The bytes of messages in the node's streams: those in memory, and those in files.
+    pub(crate) stored: [u64; 2],
     /// Streams whose bytes are not fully counted yet, because they are still reading their stores.
     pub(crate) uncounted: BTreeSet<GroupId>,
 }
 
 impl Pace {
+    /// Replaces one stream's share of `stored`.
+    pub(crate) fn count_stored(&mut self, before: [u64; 2], after: [u64; 2]) {
+        self.stored = [0, 1].map(|at| (self.stored[at] + after[at]).saturating_sub(before[at]));
+    }
+
     /// Reserves the next free slot and returns its start. The following slot starts `every` later.
     #[doc(alias = "slot")]
     pub fn turn(&mut self, now: Time, every: Duration) -> Time {

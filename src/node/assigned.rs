@@ -376,6 +376,7 @@ impl Node {
         self.names.remove(group.raft.name());
         self.close_retention(&mut group);
         let bytes = group.stored_bytes();
+        self.pace.count_stored(group.stored_by_type(), [0; 2]);
         group.close(&mut self.context());
         self.usage.changed(group.account, (bytes, 0));
         self.pace.uncounted.remove(&id);

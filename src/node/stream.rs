@@ -68,6 +68,15 @@ impl Group {
         }
     }
 
+    /// The same, as bytes in memory and bytes in files.
+    pub(super) fn stored_by_type(&self) -> [u64; 2] {
+        let StateMachine::Stream(stream) = &self.machine else { return [0; 2] };
+        match stream.config().storage {
+            crate::wire::StorageType::Memory => [stream.stored_bytes(), 0],
+            crate::wire::StorageType::File => [0, stream.stored_bytes()],
+        }
+    }
+
     /// Sets the catchup subject of a stream that was created elsewhere.
     pub(super) fn assigned(&mut self, sync: Subject) {
         if let StateMachine::Stream(stream) = &mut self.machine {

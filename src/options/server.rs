@@ -9,6 +9,7 @@ use crate::ids::ByteCount;
 
 /// A server's tags and total capacity. The node subtracts what its streams use or reserve, and
 /// reports the rest to the other members of the meta group, which place streams accordingly.
+/// While its streams of one storage type exceed the capacity, it refuses publishes to them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ServerOptions {

@@ -148,14 +148,17 @@ impl Raft {
     }
 
     /// Whether this node has never been a member, as far as it knows, and is missing only data that
-    /// it never had.
+    /// it never had. In an assigned group, any empty disk counts: the meta group may assign a replica
+    /// at any time, and reports a lost disk itself.
     pub fn is_new(&self) -> bool {
         let missing = match &self.recovery {
             RecoveryState::Intact => false,
             RecoveryState::Blank(_) => true,
             RecoveryState::Impaired(impairment, _) => impairment.is_of_empty_disk(),
         };
-        missing && !self.was_member
+        missing
+            && (!self.was_member
+                || self.assigned && !matches!(self.recovery, RecoveryState::Blank(_)))
     }
 
     /// Initializes the recovery state from the persisted one. `empty` is whether the disk holds
@@ -241,7 +244,11 @@ impl Raft {
             &self.recovery,
             RecoveryState::Impaired(Impairment { lost: Loss::Everything, .. }, _)
         );
-        let joins = self.self_managed && lost_all && self.is_new() && self.leader().is_some();
+        let joins = self.self_managed
+            && lost_all
+            && !self.was_member
+            && self.is_new()
+            && self.leader().is_some();
         if silent.is_empty() || joins && majority {
             return self.finish_probe(context, !silent.is_empty());
         }
@@ -289,7 +296,7 @@ impl Raft {
         self.impair(context, LostState::Everything, alloc::vec![damage]);
         if self.is_new() {
             // A node that was never a member has no damage to report.
-            self.found.clear();
+            self.found.retain(|damage| damage.file != Impairment::EMPTY_DISK);
         }
         self.probe_terms(context);
     }

@@ -1,4 +1,4 @@
-//! The node's storage limit, as it applies to messages that a replica fetches from another member.
+//! The node's storage limits, as they apply to messages that a replica fetches from another member.
 //!
 //! Upstream: `limitsExceeded` in `processCatchupMsg`. As there, the account's limit does not apply,
 //! and committed records are applied whatever the limit.
@@ -9,6 +9,7 @@ use super::{Phase, Stream};
 use crate::context::Context;
 use crate::limits::Limits;
 use crate::time::Duration;
+use crate::wire::StorageType;
 
 /// The reason why a replica may not store more.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -22,6 +23,11 @@ pub(crate) enum NoSpace {
     Counting,
     #[error("the disk is full; remove messages or add space")]
     DiskFull,
+    #[error(
+        "storage limit reached: {stored} bytes stored, {setting} is {limit}; remove messages or \
+         raise the limit"
+    )]
+    OverCapacity { stored: u64, setting: &'static str, limit: u64 },
 }
 
 impl NoSpace {
@@ -40,10 +46,22 @@ impl NoSpace {
         Ok(())
     }
 
+    /// Checks that the node's streams of one storage type do not exceed what the server offers.
+    /// This applies to publishes too. As in nats-server, the last message may cross the limit.
+    pub(super) fn check_capacity(context: &Context<'_>, storage: StorageType) -> Result<(), Self> {
+        let Some(server) = &context.pace.options.server else { return Ok(()) };
+        let [memory, files] = context.pace.stored;
+        let (stored, setting, limit) = match storage {
+            StorageType::Memory => (memory, "max_memory_store", server.memory.get()),
+            StorageType::File => (files, "max_file_store", server.disk.get()),
+        };
+        if stored > limit { Err(Self::OverCapacity { stored, setting, limit }) } else { Ok(()) }
+    }
+
     /// How long the replica waits before it tries again.
     pub(super) const fn retry_delay(self, context: &Context<'_>) -> Duration {
         match self {
-            Self::Full { .. } => context.timers.catchup_silence,
+            Self::Full { .. } | Self::OverCapacity { .. } => context.timers.catchup_silence,
             Self::Counting | Self::DiskFull => context.timers.catchup_retry,
         }
     }

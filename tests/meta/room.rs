@@ -1,11 +1,13 @@
-//! How much can be assigned: no more than a snapshot of the meta group can have, as its log could never be
-//! shortened again.
+//! Limits on capacity: the assignments must fit into a snapshot of the meta group, and a server's
+//! messages into what it offers.
 
-use jetwake::event::Request;
+use jetwake::config::Config;
+use jetwake::event::{ClientEvent, Request};
 use jetwake::ids::{ByteCount, RequestId};
 use jetwake::limits::Limits;
+use jetwake::options::{Options, ServerOptions};
 use jetwake::time::Duration;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::rig::{META, Servers, api};
 
@@ -89,4 +91,85 @@ fn a_snapshot_that_was_refused_is_made_again_when_the_log_has_grown() {
     servers.refused_snapshots = 0;
     servers.wait(Duration::from_secs(10));
     assert_eq!(servers.refused_snapshots, 0, "nothing has happened");
+}
+
+/// Creates a stream that captures its name.
+fn create(servers: &mut Servers, name: &str, storage: &str, replicas: usize) {
+    let config = json!({ "name": name, "storage": storage, "num_replicas": replicas });
+    assert_eq!(refusal(&servers.js(&format!("STREAM.CREATE.{name}"), &config.to_string())), None);
+}
+
+/// Servers that offer so many bytes of memory and of disk, by name.
+fn offering(count: usize, bytes: impl Fn(&str) -> [u64; 2]) -> Servers {
+    let offer = |config: &mut Config, options: &mut Options| {
+        let server = options.server.insert(ServerOptions::default());
+        [server.memory, server.disk] = bytes(&config.name).map(ByteCount::new);
+    };
+    let mut servers = Servers::serving_with(count, offer).once_led();
+    servers.wait(Duration::from_secs(3));
+    servers
+}
+
+#[test]
+fn publishes_are_refused_while_the_streams_of_a_storage_type_exceed_the_capacity() {
+    let mut servers = offering(1, |_| [2500, 4500]);
+    let payload = "x".repeat(1000);
+    for (storage, expected) in [("memory", 3), ("file", 5)] {
+        let names = [format!("{storage}1"), format!("{storage}2")];
+        names.iter().for_each(|name| create(&mut servers, name, storage, 1));
+        for number in 0..8 {
+            let ack = servers.js_publish(&names[number % 2], &payload);
+            assert_eq!(refusal(&ack), (number >= expected).then_some(NO_ROOM), "{number}: {ack}");
+        }
+    }
+    servers.js("STREAM.PURGE.memory1", "");
+    servers.js("STREAM.DELETE.file1", "");
+    for name in ["memory2", "file2"] {
+        assert_eq!(refusal(&servers.js_publish(name, &payload)), None, "{name}");
+    }
+}
+
+#[test]
+fn a_replica_that_is_added_reports_no_damage() {
+    let mut servers = offering(3, |_| [1 << 20; 2]);
+    create(&mut servers, "S", "file", 1);
+    servers.js_publish("S", "x");
+    for replicas in [3, 1, 3] {
+        let config = json!({ "name": "S", "num_replicas": replicas }).to_string();
+        assert_eq!(refusal(&servers.js("STREAM.UPDATE.S", &config)), None);
+        servers.wait(Duration::from_secs(30));
+        let holders: Vec<_> = (0..3).filter(|at| servers.group(*at, "S").is_some()).collect();
+        assert_eq!(holders.len(), replicas);
+        for at in holders {
+            assert_eq!(servers.stream_info(at, "S")["jetwake"]["found"], json!([]));
+        }
+    }
+}
+
+#[test]
+fn a_publish_that_the_driver_has_discarded_is_refused_and_counted() {
+    let mut servers = Servers::serving(1);
+    create(&mut servers, "S", "file", 1);
+    servers.listen("acks", "");
+    servers.client_event(0, ClientEvent::Discarded { subject: "S".into(), reply: "acks".into() });
+    servers.wait(Duration::from_secs(1));
+    let ack = crate::rig::nats::json(&servers.received("acks")[0]);
+    assert_eq!((refusal(&ack), &ack["stream"]), (Some(10167), &json!("S")));
+    assert_eq!(servers.node(0).client_counters().over_backlog, 1);
+}
+
+#[test]
+fn a_catchup_pauses_at_the_capacity_of_its_server() {
+    let small = Servers::serving(3).node(0).config().name.clone();
+    let mut servers = offering(3, |name| [1 << 20, if name == small { 2500 } else { 1 << 20 }]);
+    create(&mut servers, "S", "file", 3);
+    servers.stop(0);
+    servers.wait(Duration::from_secs(30));
+    (0..8).for_each(|_| assert_eq!(refusal(&servers.js_publish("S", &"x".repeat(1000))), None));
+    servers.ask_stream("S", Request::Snapshot);
+    servers.start(0);
+    servers.wait(Duration::from_secs(30));
+    let info = servers.stream_info(0, "S");
+    assert_eq!(info["state"]["messages"], 3);
+    assert!(info.to_string().contains("max_file_store is 2500"), "{info}");
 }

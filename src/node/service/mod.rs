@@ -103,6 +103,13 @@ impl Node {
         if link.enabled { Some(link.max_payload().is_some()) } else { None }
     }
 
+    /// Whether this node leads a consumer, and takes its pull requests and acks now.
+    pub fn delivers(&self, consumer: GroupId) -> bool {
+        let connected = self.out.clients.leaf && self.clients_connected() == Some(true);
+        let group = self.consumer(consumer).and(self.group_at(consumer));
+        connected && group.is_some_and(|group| self.is_serving(group))
+    }
+
     /// Starts the service if the options ask for it, unless it is running already.
     pub(super) fn start_service(&mut self) {
         let options = self.pace.options.clients.clone();
@@ -152,6 +159,7 @@ impl Node {
             ClientEvent::Interest { subject, queue, present } => {
                 self.delivery_interest(&subject, queue, present);
             }
+            ClientEvent::Discarded { subject, reply } => self.refuse_discarded(&subject, &reply),
             ClientEvent::Stopping => self.delivery_stopping(),
             ClientEvent::Congested(congested) => {
                 self.delivery_congested(congested);

@@ -11,7 +11,7 @@ use crate::cluster::api::refusal;
 use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
 use crate::ids::{GroupId, RequestId};
-use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent};
+use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, Route};
 use crate::node::Node;
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
 
@@ -115,14 +115,30 @@ impl Node {
         fits
     }
 
+    /// Refuses a publish whose contents the driver has discarded.
+    pub(super) fn refuse_discarded(&mut self, subject: &[u8], reply: &Bytes) {
+        let mut routes = Vec::new();
+        self.out.clients.routes(subject, &mut routes);
+        self.out.clients.counters.received += 1;
+        self.out.clients.counters.over_backlog += 1;
+        for route in routes {
+            if let Route::Publish(group) = route {
+                self.refuse_as_too_many(group, reply);
+            }
+        }
+    }
+
+    fn refuse_as_too_many(&mut self, group: GroupId, reply: &Bytes) {
+        let stream = self.group_at(group).map_or("", |group| &group.info.topic.stream);
+        let error = ApiError::STREAM_TOO_MANY_REQUESTS;
+        let json = PublishAckResponse::error(stream, error.clone()).to_bytes();
+        self.count_refusal(&error);
+        let _ = self.send_reply(reply, Bytes::from_static(TOO_MANY_REQUESTS), json);
+    }
+
     pub(super) fn handle_client_publish(&mut self, group: GroupId, message: ClientMessage) {
         if !self.admit_to_backlog(&message) {
-            let stream = self.group_at(group).map_or("", |group| &group.info.topic.stream);
-            let error = ApiError::STREAM_TOO_MANY_REQUESTS;
-            let json = PublishAckResponse::error(stream, error.clone()).to_bytes();
-            self.count_refusal(&error);
-            let _ = self.send_reply(&message.reply, Bytes::from_static(TOO_MANY_REQUESTS), json);
-            return;
+            return self.refuse_as_too_many(group, &message.reply);
         }
         let weight = weight(&message);
         let ClientMessage { subject, reply, header, payload } = message;

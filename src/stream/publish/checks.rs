@@ -23,6 +23,7 @@ use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
 use crate::stream::retention::limits::RetentionLimits;
 use crate::stream::retention::ttl::Ttl;
+use crate::stream::space::NoSpace;
 use crate::subject;
 use crate::wire::{ApiError, DiscardPolicy};
 
@@ -117,7 +118,8 @@ impl Stream {
         let in_flight = self.leadership.as_ref().map_or(0, |leadership| leadership.bytes());
         let disk_full = self.contents.quorum_lacks_room
             || context.pace.disk_full && self.config.storage == crate::wire::StorageType::File;
-        if disk_full || context.stored.node >= context.limits.stored_bytes.get() {
+        let over_capacity = NoSpace::check_capacity(context, self.config.storage).is_err();
+        if disk_full || over_capacity || context.stored.node >= context.limits.stored_bytes.get() {
             return Err(ApiError::INSUFFICIENT_RESOURCES);
         }
         let held = context.stored.account.saturating_add(in_flight);

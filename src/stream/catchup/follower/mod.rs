@@ -460,7 +460,8 @@ impl Follower {
         // last message, a follower could never catch up with a full leader that has the same limit.
         let last =
             sequence == self.state.last && context.stored.node < context.limits.stored_bytes.get();
-        Ok(NoSpace::check(context, if last { 1 } else { size.into() })?)
+        NoSpace::check(context, if last { 1 } else { size.into() })?;
+        Ok(NoSpace::check_capacity(context, contents.retention.storage)?)
     }
 
     const fn count(&mut self, sequences: u64, payload: &Bytes) {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jetwake::command::ClientCommand;
-use jetwake::event::ClientEvent;
+use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::options::{ClientOptions, ConfiguredStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -124,7 +124,11 @@ impl ClientsLink {
             advertised: Vec::new(),
         };
         let (started, failures) = oneshot::channel();
-        let task = tasks.spawn(connection.run(started));
+        // A server buffers for a leaf without limit, but disconnects a client that falls behind.
+        let task = match options.leaf {
+            true => tasks.spawn(connection.run(started)),
+            false => tasks.spawn(connection.run_on_thread(started)),
+        };
         let failures = timeout(START_TIMEOUT, failures).await.ok().and_then(Result::ok);
         let mut failures = failures.into_iter().flatten();
         if let Some(error) = failures.find_map(|it| it.into_start_error(access.shown_servers())) {
@@ -203,17 +207,19 @@ impl ClientsLink {
         {
             return None;
         }
-        let Batch { mut events, subscriptions, weight, urgent, sender } =
+        let Batch { mut events, subscriptions, weight, urgent, read_ahead, sender } =
             self.next.take().or_else(|| self.batches.try_recv().ok())?;
         self.status.untaken.release(weight);
+        self.status.read_ahead.release(read_ahead);
         self.taken += events.len().max(MAX_EVENTS / MAX_BATCHES);
         self.can_pause = !urgent;
         self.sender = sender.or(self.sender.take());
         if let Some(sender) = self.sender.as_ref().filter(|_| !subscriptions.is_empty()) {
             let mut ids = subscriptions.into_iter();
             events.retain(|event| match event {
-                ClientEvent::Message(message) => {
-                    !ids.next().is_some_and(|id| sender.is_copy(&message.subject, id))
+                ClientEvent::Message(ClientMessage { subject, .. })
+                | ClientEvent::Discarded { subject, .. } => {
+                    !ids.next().is_some_and(|id| sender.is_copy(subject, id))
                 }
                 _ => true,
             });

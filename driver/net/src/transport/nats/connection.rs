@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::BytesMut;
-use jetwake::event::ClientEvent;
+use bytes::{Bytes, BytesMut};
+use jetwake::event::{ClientEvent, ClientMessage};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,8 +30,11 @@ const MAX_UNTAKEN: usize = 512 * 1024;
 /// a publisher by milliseconds for each message, and disconnects a subscriber that is 64 MiB behind,
 /// which loses those messages. So it can hold back small messages, but not large ones.
 const URGENT_MESSAGE: usize = 16 * 1024;
-/// The task reads this many times [`MAX_UNTAKEN`] of such messages ahead.
-const URGENT_READ_AHEAD: usize = 64;
+/// Bytes of such messages waiting for the event loop at which the task discards the contents of
+/// further ones, which the core then refuses.
+const MAX_READ_AHEAD: usize = 32 * 1024 * 1024;
+/// The bytes that each of them counts against [`MAX_UNTAKEN`].
+const URGENT_WEIGHT: usize = 64;
 /// Bytes that a message may have beyond the server's `max_payload`: another server of its cluster
 /// may have a higher limit, and servers add headers.
 const EXCESS: usize = 64 * 1024 * 1024;
@@ -53,8 +56,30 @@ pub(super) struct Batch {
     pub(super) weight: usize,
     /// Whether the server cannot hold back messages like these, so that input must not pause.
     pub(super) urgent: bool,
+    /// The bytes that the batch counts against [`MAX_READ_AHEAD`].
+    pub(super) read_ahead: usize,
     /// The sending side of a new connection, if the events begin with `Connected`.
     pub(super) sender: Option<Box<Sender>>,
+}
+
+impl Batch {
+    /// Discards the contents of the large publishes. The rest is copied, which frees the buffer.
+    fn discard_large(&mut self) {
+        let copy = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
+        self.read_ahead = 0;
+        for event in &mut self.events {
+            let ClientEvent::Message(message) = event else { continue };
+            let (subject, reply) = (copy(&message.subject), copy(&message.reply));
+            self.weight += subject.len() + reply.len();
+            *event = if message.size() > URGENT_MESSAGE as u64 && !subject.starts_with(b"$JS.") {
+                ClientEvent::Discarded { subject, reply }
+            } else {
+                let (header, payload) = (copy(&message.header), copy(&message.payload));
+                self.weight += header.len() + payload.len();
+                ClientEvent::Message(ClientMessage { subject, reply, header, payload })
+            };
+        }
+    }
 }
 
 /// State that the task shares with the event loop.
@@ -62,6 +87,8 @@ pub(super) struct Batch {
 pub(super) struct Status {
     /// The batches that the event loop has not taken yet.
     pub(super) untaken: RequestWindow,
+    /// The bytes of the urgent ones among them.
+    pub(super) read_ahead: RequestWindow,
     problem: Mutex<Option<String>>,
 }
 
@@ -88,6 +115,33 @@ pub(super) struct Connection {
 }
 
 impl Connection {
+    /// Like [`run`](Self::run), on a thread of its own, so that reading continues during a long
+    /// turn of the event loop. The thread ends when the future is dropped.
+    pub(super) async fn run_on_thread(self, started: oneshot::Sender<Vec<Failure>>) {
+        let (_running, dropped) = oneshot::channel::<()>();
+        let (status, (ended, end)) = (Arc::clone(&self.status), oneshot::channel());
+        let run = move || {
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            runtime.block_on(async {
+                tokio::select! {
+                    () = self.run(started) => {}
+                    _ = dropped => {}
+                }
+            });
+            Ok::<(), std::io::Error>(())
+        };
+        let thread = std::thread::Builder::new().name("jetwake-nats".into());
+        let result = match thread.spawn(move || drop(ended.send(run()))) {
+            Ok(_) => end.await.unwrap_or(Ok(())),
+            Err(error) => Err(error),
+        };
+        if let Err(error) = result {
+            let problem = format!("cannot start the thread for NATS clients: {error}");
+            tracing::error!(target: LOG, "{problem}");
+            status.set_problem(Some(problem));
+        }
+    }
+
     /// Keeps a connection until the task is aborted. `started` receives the failures of the first
     /// attempt at each server, or none if an attempt succeeded.
     pub(super) async fn run(mut self, started: oneshot::Sender<Vec<Failure>>) {
@@ -188,6 +242,7 @@ impl Connection {
 
     fn push(&self, batch: Batch) {
         self.status.untaken.acquire(1, batch.weight);
+        self.status.read_ahead.acquire(1, batch.read_ahead);
         // The task is aborted when the receiver is dropped.
         let _ = self.batches.send(batch);
     }
@@ -238,8 +293,12 @@ impl Reader<'_> {
                 let bytes = buffered - self.input.len();
                 expected = batch.events.len();
                 batch.urgent = self.connection.dialer.dialect == Dialect::Client
-                    && bytes > expected * URGENT_MESSAGE;
-                batch.weight = if batch.urgent { bytes / URGENT_READ_AHEAD } else { bytes };
+                    && bytes + decoded.as_ref().unwrap_or(&0) > expected * URGENT_MESSAGE;
+                (batch.weight, batch.read_ahead) =
+                    if batch.urgent { (expected * URGENT_WEIGHT, bytes) } else { (bytes, 0) };
+                if batch.urgent && self.connection.status.read_ahead.weight() >= MAX_READ_AHEAD {
+                    batch.discard_large();
+                }
                 self.connection.push(batch);
             }
             let missing = decoded?;
@@ -321,5 +380,27 @@ impl Reader<'_> {
             }
         }
         Err("the server does not answer PINGs".into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_publishes_are_discarded_and_nothing_keeps_their_buffer() {
+        let buffer = Bytes::from([&b"$JS.API.X"[..], &[0; 2 * URGENT_MESSAGE]].concat());
+        let message = |subject, payload| {
+            let (subject, payload) = (buffer.slice(subject), buffer.slice(payload));
+            let (reply, header) = (buffer.slice(8..9), Bytes::new());
+            ClientEvent::Message(ClientMessage { subject, reply, header, payload })
+        };
+        let events =
+            vec![message(4..7, 9..), message(0..9, 9..), message(4..7, buffer.len() - 1..)];
+        let mut batch = Batch { events, read_ahead: buffer.len(), ..Batch::default() };
+        batch.discard_large();
+        assert!(buffer.is_unique() && batch.read_ahead == 0 && batch.weight > 2 * URGENT_MESSAGE);
+        let discarded = ClientEvent::Discarded { subject: "API".into(), reply: "X".into() };
+        assert!(batch.events == [discarded, message(0..9, 9..), message(4..7, buffer.len() - 1..)]);
     }
 }
