@@ -1,6 +1,6 @@
 //! Nodes inside a program: state machines and streams through their handles, and the example.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
@@ -10,9 +10,10 @@ use jetwake::command::Success;
 use jetwake::event::Request;
 use jetwake::ids::Index;
 use jetwake::machine::{RestoreError, StateMachine};
-use jetwake_driver::embed::{Builder, GroupHandle, HandleError, MachineHandle};
+use jetwake::wire::{AckPolicy, ApiError, ConsumerConfig, StreamConfig};
+use jetwake_driver::embed::{Builder, ConsumerHandle, GroupHandle, HandleError, MachineHandle};
 use jetwake_driver::server::Server;
-use jetwake_driver::settings::{RawSettings, Settings};
+use jetwake_driver::settings::{JetStream, RawSettings, ServerConfig, Settings};
 use tokio::task::JoinHandle;
 
 use crate::ports::Ports;
@@ -158,6 +159,89 @@ async fn a_stream_is_published_to_and_read_in_the_same_process() {
     assert!(matches!(stream.publish("other", "").await, Err(HandleError::Refused(_))));
     let refusal = unknown.publish("s.a", "").await.unwrap_err().to_string();
     assert!(refusal.contains("stream not found"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
+    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let timers = "[timers]\nelection_min = \"1s\"\nelection_max = \"2s\"\nheartbeat = \"100ms\"";
+    let (mut metas, mut tasks) = (Vec::new(), Vec::new());
+    for number in 0..3 {
+        let settings = raw(dir.path(), &ports, number, 3, timers).without_streams().unwrap();
+        let mut config = ServerConfig::from(settings);
+        config.jetstream = Some(JetStream::default());
+        let server = Server::start_with(&config, None).await.unwrap();
+        metas.push(server.jetstream());
+        tasks.push(run(server));
+    }
+    let config = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["s.*".into()]) };
+    until("a stream", async || metas[leader(&metas).await].create_stream(&config).await.ok()).await;
+    let streams: Vec<_> = metas.iter().map(|meta| meta.stream("S")).collect();
+    for payload in ["1", "2", "3", "4"] {
+        streams[leader(&streams).await].publish("s.a", payload).await.unwrap();
+    }
+    let meta = &metas[leader(&metas).await];
+    let mut config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..Default::default() };
+    let refusal = meta.create_consumer("S", &config).await.unwrap_err().to_string();
+    assert!(refusal.contains("durable_name"), "{refusal}");
+    (config.durable_name, config.ack_wait, config.max_batch) = ("C".into(), 3_000_000_000, 10);
+    meta.create_consumer("S", &config).await.unwrap();
+
+    let mut consumers: Vec<_> = metas.iter().map(|meta| meta.consumer("S", "C")).collect();
+    let first = leader(&consumers).await;
+    let consumer = consumers.remove(first);
+    let one = consumer.receive().await.unwrap();
+    assert_eq!((&one.message.subject[..], &one.message.payload[..]), (&b"s.a"[..], &b"1"[..]));
+    assert_eq!((one.message.sequence.get(), one.deliveries), (1, 1));
+    consumer.ack(&one).await.unwrap();
+    let mut rest = Vec::new();
+    while rest.len() < 3 {
+        rest.extend(consumer.fetch(10, PATIENCE).await.unwrap());
+    }
+    consumer.in_progress(&rest[0]).await.unwrap();
+    consumer.term(&rest[0]).await.unwrap();
+    consumer.nak(&rest[1], Duration::from_nanos(1)).await.unwrap();
+    let again = consumer.receive().await.unwrap();
+    assert_eq!((&again.message, again.deliveries), (&rest[1].message, 2));
+    let refusal = consumer.fetch(11, PATIENCE).await.unwrap_err().to_string();
+    assert!(refusal.contains("MaxRequestBatch of 10"), "{refusal}");
+    assert!(matches!(consumers[0].ack(&again).await, Err(HandleError::NotLeader { .. })));
+    assert!(matches!(meta.consumer("S", "D").ack(&again).await, Err(HandleError::Refused(_))));
+
+    // Both followers wait, and the new leader gets the two unacknowledged messages.
+    tasks[first].abort();
+    let received = async |consumer: &ConsumerHandle| {
+        let mut payloads = BTreeSet::new();
+        while payloads.len() < 2 {
+            let delivery = consumer.receive().await.unwrap();
+            consumer.ack(&delivery).await.unwrap();
+            payloads.insert(delivery.message.payload);
+        }
+        assert_eq!(Vec::from_iter(payloads), ["3", "4"]);
+        consumer.clone()
+    };
+    let next = tokio::select! {
+        next = received(&consumers[0]) => next,
+        next = received(&consumers[1]) => next,
+        () = tokio::time::sleep(PATIENCE) => panic!("nothing was redelivered"),
+    };
+    assert_eq!(consumer.receive().await, Err(HandleError::Stopped));
+    assert_eq!(next.fetch(10, Duration::ZERO).await, Ok(Vec::new()));
+
+    // A fetch that was dropped takes no message.
+    assert!(tokio::time::timeout(Duration::from_millis(50), next.receive()).await.is_err());
+    streams[leader(&streams).await].publish("s.a", "5").await.unwrap();
+    let five = next.receive().await.unwrap();
+    assert_eq!((five.message.sequence.get(), five.deliveries), (5, 1));
+    next.ack(&five).await.unwrap();
+    let meta = &metas[leader(&metas).await];
+    let (waiting, deleted) = tokio::join!(next.receive(), meta.delete_consumer("S", "C"));
+    assert_eq!(
+        (waiting, deleted),
+        (Err(HandleError::Refused(ApiError::CONSUMER_NOT_FOUND)), Ok(()))
+    );
+    meta.delete_stream("S").await.unwrap();
+    assert!(matches!(meta.stream("S").publish("s.a", "").await, Err(HandleError::Refused(_))));
 }
 
 /// A process of `examples/kv.rs`. Dropping it sends SIGKILL.

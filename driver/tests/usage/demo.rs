@@ -58,6 +58,9 @@ fn all_that_is_acknowledged_is_on_all_replicas() {
     let gone = ["evicted", "purged"].map(|how| number(&format!("/bounded/{how}")));
     assert!(gone.iter().all(|count| *count > 0.0), "{gone:?}");
     assert_eq!(number("/bounded/messages"), 64.0, "as many as the stream keeps");
+    assert_eq!((number("/consumer/messages"), number("/consumer/confirmed")), (5000.0, 5000.0));
+    assert!(number("/consumer/redelivered") > 0.0, "{out}{err}");
+    assert_eq!(number("/consumer/after_confirmed_ack"), 0.0);
     for node in 0..3 {
         assert!(number(&format!("/memory/peak_bytes_per_node/{node}")) > 0.0);
     }

@@ -1,5 +1,5 @@
-//! Runs a node inside your program: replicates your own [`StateMachine`], and publishes to and
-//! reads streams without a socket.
+//! Runs a node inside your program: replicates your own [`StateMachine`], and publishes to,
+//! reads and consumes streams without a socket.
 //!
 //! ```
 //! use jetwake_tokio::embed::Builder;
@@ -48,14 +48,18 @@
 //! ```
 //!
 //! `examples/kv.rs` runs three such nodes as separate processes. For a stream, see
-//! [`Server::stream`].
+//! [`Server::stream`], and for a consumer [`Server::jetstream`].
 //!
 //! Handles are cheap to clone and work from any task. Their calls run on the node's event loop,
 //! and so do a state machine's methods and the closures that read it, so none of these may block.
 //! Dropping a call's future does not cancel the request.
 
+mod consumer;
+mod exchange;
 mod handle;
 mod hub;
+mod jetstream;
+mod remote;
 
 use std::path::PathBuf;
 
@@ -63,8 +67,11 @@ use jetwake::config::{ConfigError, GroupConfig, GroupKind};
 use jetwake::ids::GroupName;
 use jetwake::machine::{Adapter, StateMachine};
 
+pub use consumer::{ConsumerHandle, Delivery};
+pub(crate) use exchange::serve_only_handles;
 pub use handle::{Ack, GroupHandle, HandleError, Leader, MachineHandle, StreamHandle};
 pub(crate) use hub::{FIRST_HANDLE_REQUEST, Hub};
+pub use jetstream::JetStreamHandle;
 
 use crate::server::{Server, StartError};
 use crate::settings::ServerConfig;

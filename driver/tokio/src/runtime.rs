@@ -35,7 +35,7 @@ use self::requests::{OpenRequests, Publish};
 use crate::LOG;
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::embed::Hub;
+use crate::embed::{Hub, serve_only_handles};
 use crate::log_throttle::LogThrottle;
 use crate::transport::{ClientRequest, Inbound, Interest, Requester, Transport};
 
@@ -66,7 +66,7 @@ fn detach(subject: &Subject, payload: Bytes) -> Bytes {
 
 /// Adds the options for the transport's NATS clients to a node's first events, unless they have some.
 fn add_client_options(transport: &Transport, events: &mut Vec<Event>) {
-    let Some(clients) = transport.client_options() else { return };
+    let Some(clients) = transport.client_options() else { return serve_only_handles(events) };
     if !events.iter().any(|event| matches!(event, Event::Options(_))) {
         events.insert(0, Event::Options(Box::default()));
     }
@@ -355,6 +355,9 @@ impl<S: Storage> Runtime<S> {
     }
 
     fn handle_request(&mut self, now: Time, client: &Arc<dyn Requester>, request: ClientRequest) {
+        if self.hub.serve_remote(client, &request) {
+            return;
+        }
         let ClientRequest { id, stream, request, weight } = request;
         let group = self.names.group(&stream);
         if let Some(group) = group.filter(|group| self.names.refusal(*group, &request).is_none()) {

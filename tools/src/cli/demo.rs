@@ -4,7 +4,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use crate::clock::Clock;
-use crate::demo::{self, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source};
+use crate::demo::{
+    self, ConsumerFigures, Ending, FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Options, Source,
+};
 use crate::settings::RawTransport;
 use anyhow::{Context, anyhow};
 use clap::Args;
@@ -19,11 +21,13 @@ const DEFAULT_MESSAGES: u64 = 200_000;
 /// Starts three nodes on free ports, with mutual TLS, and publishes to a stream with three
 /// replicas. At 40% of the messages a follower is killed. While it is down, messages are deleted, a
 /// subject is purged and the leader compacts its log, so the follower needs a stream catchup when
-/// it restarts. At 75% the leader is killed, and the client continues with the new leader. Finally,
-/// every replica is read back and compared with the acknowledged messages.
+/// it restarts. At 75% the leader is killed, and the client continues with the new leader. Every
+/// replica is then read back and compared with the acknowledged messages. Finally, a durable consumer
+/// reads and acknowledges another stream while its leader is killed.
 ///
-/// Exits with 0 if no message was lost, duplicated or changed. Otherwise it exits with 1 and prints
-/// where the data is kept.
+/// Exits with 0 if no message was lost, duplicated or changed, and the consumer received every
+/// message, and none after its confirmed ack. Otherwise it exits with 1 and prints where the data is
+/// kept.
 #[derive(Args)]
 #[command(after_help = AFTER)]
 pub(super) struct DemoArguments {
@@ -75,7 +79,9 @@ The figures in the summary and in --json:
   catchup   messages, deletes and bytes that the restarted follower received in its stream catchup,
             and the time from its request to its completion
   failover  time from the SIGKILL of the leader to the new leader's first acknowledgement
-  memory    peak resident memory of each node";
+  memory    peak resident memory of each node
+  consumer  messages whose ack was confirmed, and those delivered again. A message that was not
+            acknowledged when the consumer's leader died must be; one with a confirmed ack must not";
 
 pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     let between = nats_url(&arguments)?;
@@ -89,8 +95,10 @@ pub(super) fn run(arguments: DemoArguments) -> Result<(), Failure> {
     };
     let program = std::env::current_exe().context("cannot locate the jetwake executable")?;
     let options = Options { source, dir, between, keep, quiet_stdout: json, program };
-    let ending = block_on(async { Ok(demo::run(options, Clock::start()).await) })?;
-    print(&ending, json)?;
+    let mut consumer = ConsumerFigures::default();
+    let run = demo::run_with_figures(options, Clock::start(), &mut consumer);
+    let ending = block_on(async { Ok(run.await) })?;
+    print(&ending, consumer, json)?;
     let Ending { summary, folder, error } = ending;
     let kept = folder.map(|folder| format!("the data is kept in {}", folder.display()));
     match (error, kept) {
@@ -127,13 +135,22 @@ fn nats_url(_: &DemoArguments) -> Result<Option<String>, Failure> {
     Ok(None)
 }
 
-fn print(ending: &Ending, json: bool) -> std::io::Result<()> {
-    let mut out = std::io::stdout().lock();
+fn print(ending: &Ending, consumer: ConsumerFigures, json: bool) -> std::io::Result<()> {
+    #[derive(serde::Serialize)]
+    struct Results<'a> {
+        #[serde(flatten)]
+        summary: &'a demo::Summary,
+        consumer: ConsumerFigures,
+    }
+    let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr());
+    let mut text: &mut dyn Write = if json { &mut err } else { &mut out };
+    demo::tell(ending, &mut text)?;
+    if ending.error.is_none() {
+        writeln!(text, "{}", consumer.to_line())?;
+    }
     if json {
-        demo::tell(ending, &mut std::io::stderr())?;
-        writeln!(out, "{}", ending.summary.to_json())?;
-    } else {
-        demo::tell(ending, &mut out)?;
+        let results = serde_json::to_string(&Results { summary: &ending.summary, consumer })?;
+        writeln!(out, "{results}")?;
     }
     out.flush()
 }

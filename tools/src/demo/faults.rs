@@ -24,11 +24,11 @@ use crate::clock::Clock;
 
 /// Time limit for a step. For a step whose duration grows with the number of messages, it limits
 /// the time without progress.
-const STEP_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between polls of a node's progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Delay before a retry.
-const RETRY_DELAY: Duration = Duration::from_millis(20);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum attempts to restart a node while another process briefly holds its port.
 const MAX_STARTS: usize = 20;
 /// Maximum delete requests in flight.

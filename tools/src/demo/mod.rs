@@ -2,14 +2,16 @@
 //!
 //! Each node is a separate process with real sockets and files. A client publishes and keeps a
 //! ledger of the acknowledgements, while first a follower and then the leader is killed and
-//! restarted. A second client sends atomic batches to a stream with limits. Finally, every replica
-//! is read back and compared with what the two clients expect.
+//! restarted. A second client sends atomic batches to a stream with limits. Every replica is then
+//! read back and compared with what the two clients expect. Finally, a durable consumer reads a third
+//! stream while its leader is killed.
 //!
 //! `nodes` manages the processes, `workload` generates the messages, `progress` paces them,
 //! `publishing` is the first client, `bounded` the second, and `faults` injects the failures.
-//! `readback` and `verify` check the replicas.
+//! `readback` and `verify` check the replicas, and `consuming` runs the consumer.
 
 mod bounded;
+mod consuming;
 mod faults;
 mod ledger;
 mod nodes;
@@ -51,6 +53,7 @@ use summary::rounded;
 use verify::Verdict;
 use workload::{STREAM, SUBJECTS, Workload};
 
+pub(crate) use consuming::ConsumerFigures;
 pub use summary::{BoundedFigures, CatchupFigures, Failover, Memory, Publish, Summary};
 pub use workload::{FEWEST_MESSAGES, LARGEST_PAYLOAD, MOST_MESSAGES, Source};
 
@@ -156,6 +159,15 @@ pub enum DemoError {
 /// Must be called inside a tokio runtime with I/O and time enabled, preferably a single-threaded
 /// one.
 pub async fn run(options: Options, clock: Clock) -> Ending {
+    run_with_figures(options, clock, &mut ConsumerFigures::default()).await
+}
+
+/// Like [`run`], and sets the consumer's figures, for which [`Summary`] has no field.
+pub(crate) async fn run_with_figures(
+    options: Options,
+    clock: Clock,
+    consumer: &mut ConsumerFigures,
+) -> Ending {
     let mut summary = Summary::default();
     let reporter = Reporter::new(clock, options.quiet_stdout);
     let dir = match RunDir::create(options.dir.as_deref()) {
@@ -164,11 +176,11 @@ pub async fn run(options: Options, clock: Clock) -> Ending {
     };
     let demo = Demo { clock, reporter: &reporter, options: &options, dir: &dir };
     let result = tokio::select! {
-        result = demo.run(&mut summary) => result,
+        result = demo.run(&mut summary, consumer) => result,
         error = interrupted() => Err(error),
     };
     let (verified, mut error) = match result {
-        Ok(verdict) => (verdict.is_verified(), None),
+        Ok(verdict) => (verdict.is_verified() && consumer.is_verified(), None),
         Err(error) => (false, Some(error)),
     };
     summary.verified = verified;
@@ -207,7 +219,11 @@ struct Demo<'a> {
 }
 
 impl Demo<'_> {
-    async fn run(self, summary: &mut Summary) -> Result<Verdict, DemoError> {
+    async fn run(
+        self,
+        summary: &mut Summary,
+        consumer: &mut ConsumerFigures,
+    ) -> Result<Verdict, DemoError> {
         let workload = Workload::new(self.options.source.clone())?;
         let now = self.clock.now();
         let nodes = Nodes::prepare(
@@ -227,10 +243,14 @@ impl Demo<'_> {
             compared = self.compare(&nodes, &ledger, &expected) => compared?,
             error = nodes.watch() => return Err(error),
         };
-        nodes.stop_all().await?;
         summary.lost = verdict.lost;
         summary.duplicates = verdict.duplicates;
         summary.replicas_identical = verdict.identical;
+        *consumer = tokio::select! {
+            consumed = consuming::run(&nodes, self.reporter) => consumed?,
+            error = nodes.watch() => return Err(error),
+        };
+        nodes.stop_all().await?;
         summary.memory.peak_bytes_per_node = nodes.peaks().to_vec();
         Ok(verdict)
     }

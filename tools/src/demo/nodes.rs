@@ -169,7 +169,7 @@ impl Nodes {
         );
         format!(
             "name = \"{server}\"\ncluster = \"{cluster}\"\nlisten = \"{listen}\"\n\
-             dir = \"{server}\"\n{nats_url}\n[peers]\n{peers}\n\
+             dir = \"{server}\"\njetstream = true\n{nats_url}\n[peers]\n{peers}\n\
              [[stream]]\nname = \"{STREAM}\"\nsubjects = [\"{SUBJECT_FILTER}\"]\n\n{bounded}\n\
              [tls]\nca = \"certificates/ca.pem\"\ncertificate = \"certificates/{server}.pem\"\n\
              key = \"certificates/{server}.key\"\n\n[timers]\n{TIMERS}"
@@ -364,7 +364,7 @@ fn file_error(path: &Path, why: io::Error) -> DemoError {
 mod tests {
     use super::*;
     use crate::clock::Clock;
-    use crate::settings::{RawSettings, Settings};
+    use crate::settings::ServerConfig;
 
     #[test]
     fn nodes_understand_their_settings() {
@@ -376,8 +376,9 @@ mod tests {
         assert!(error.starts_with("/none: "), "{error}");
         let mut seen = std::collections::BTreeSet::new();
         for (node, server) in SERVERS.iter().enumerate() {
-            let raw = RawSettings::read(&nodes.config_file(node)).expect("TOML");
-            let settings = Settings::try_from(raw).expect("sound settings");
+            let config = ServerConfig::read(&nodes.config_file(node)).expect("valid settings");
+            assert!(config.jetstream.is_some());
+            let settings = config.settings;
             assert_eq!(settings.name, *server);
             assert_eq!(settings.listen, nodes.address(node).address);
             assert_eq!(settings.peers.len(), 2);

@@ -159,6 +159,9 @@ impl ClientLink {
 
     fn weight(&self, request: &Request) -> usize {
         match request {
+            Request::Api { subject, payload, .. } if subject.starts_with(b"$JS.ACK.") => {
+                subject.len() + payload.len()
+            }
             // Charge the maximum: even the smallest read returns at least one message.
             Request::Read { .. } | Request::ReadLast { .. } | Request::Info => self.bounds.read,
             Request::Api { client, payload, .. } => self.bounds.read + client.len() + payload.len(),

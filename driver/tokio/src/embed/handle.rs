@@ -38,6 +38,12 @@ pub enum HandleError {
     Stopped,
 }
 
+impl HandleError {
+    pub(super) fn bad_request(why: impl Into<String>) -> Self {
+        Self::Refused(ApiError { description: why.into().into(), ..ApiError::BAD_REQUEST })
+    }
+}
+
 /// A node's view of who leads a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -60,7 +66,7 @@ pub struct Ack {
     pub duplicate: bool,
 }
 
-/// The leadership and members of a group. [`MachineHandle`] and [`StreamHandle`] dereference to it.
+/// The leadership and members of a group. All other handles dereference to it.
 ///
 /// Every call can fail with a [`HandleError`].
 #[derive(Clone, Debug)]
@@ -109,9 +115,18 @@ impl GroupHandle {
         action: impl FnOnce(oneshot::Sender<Result<T, HandleError>>) -> Action,
     ) -> Result<T, HandleError> {
         let (done, result) = oneshot::channel();
-        let call = Call { group: Arc::clone(&self.name), action: action(done) };
-        self.calls.send(call).await.map_err(|_| HandleError::Stopped)?;
+        self.send(action(done)).await?;
         result.await.unwrap_or(Err(HandleError::Unknown))
+    }
+
+    pub(super) async fn send(&self, action: Action) -> Result<(), HandleError> {
+        let call = Call { group: Arc::clone(&self.name), action };
+        self.calls.send(call).await.map_err(|_| HandleError::Stopped)
+    }
+
+    /// The handle of another group of the same node.
+    pub(super) fn sibling(&self, name: &str) -> Self {
+        Self { name: name.into(), calls: self.calls.clone() }
     }
 }
 

@@ -14,8 +14,10 @@ use jetwake::node::Node;
 use jetwake::wire::ApiError;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::exchange::{Exchange, Exchanges};
 use super::{GroupHandle, HandleError, Leader, MachineHandle, StreamHandle};
 use crate::LOG;
+use crate::client::META_GROUP;
 
 /// Maximum calls that wait for the event loop, and maximum calls in one turn. Further callers wait.
 /// The core limits the requests that it has taken.
@@ -25,7 +27,7 @@ pub(crate) const FIRST_HANDLE_REQUEST: u64 = 1 << 62;
 
 type Done<T> = oneshot::Sender<Result<T, HandleError>>;
 /// Returns a server's name.
-type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
+pub(super) type ServerName<'a> = &'a dyn Fn(PeerId) -> String;
 
 type MachineCall = Box<dyn FnOnce(&mut dyn Any, RequestId) -> Option<Request> + Send>;
 
@@ -41,6 +43,7 @@ pub(super) enum Action {
     Members(Done<Vec<String>>),
     /// Runs on the group's [`Host`], and may return a request to submit with the ID.
     Machine(MachineCall),
+    Exchange(Exchange),
 }
 
 /// The state machines of a node, and the calls in progress.
@@ -53,6 +56,7 @@ pub(crate) struct Hub {
     machine_groups: BTreeMap<Arc<str>, GroupId>,
     machines: BTreeMap<GroupId, Box<dyn AnyHost>>,
     watched: BTreeMap<GroupId, (Leadership, watch::Sender<Leader>)>,
+    exchanges: Exchanges,
 }
 
 impl Default for Hub {
@@ -67,6 +71,7 @@ impl Default for Hub {
             machine_groups: BTreeMap::new(),
             machines: BTreeMap::new(),
             watched: BTreeMap::new(),
+            exchanges: Exchanges::default(),
         }
     }
 }
@@ -88,7 +93,7 @@ impl Hub {
         StreamHandle(self.handle(name))
     }
 
-    fn handle(&self, name: &str) -> GroupHandle {
+    pub(super) fn handle(&self, name: &str) -> GroupHandle {
         GroupHandle { name: name.into(), calls: self.sender.clone() }
     }
 
@@ -110,19 +115,22 @@ impl Hub {
         {
             self.taken.push(call);
         }
+        self.exchanges.review(node);
         let calls = std::mem::take(&mut self.taken).into_iter();
-        let events = calls.filter_map(|Call { group, action }| {
-            let Some(group) = self.machine_groups.get(&group).copied().or_else(|| stream(&group))
+        let events = calls.filter_map(|Call { group: name, action }| {
+            let Some(group) = self.machine_groups.get(&name).copied().or_else(|| stream(&name))
             else {
-                action.refuse(HandleError::Refused(ApiError::STREAM_NOT_FOUND));
+                action.refuse(not_found(&name));
                 return None;
             };
             self.requests += 1;
             let id = RequestId::new(FIRST_HANDLE_REQUEST + self.requests);
-            let request = self.begin(node, server, (id, group), action)?;
+            let request = self.begin(node, server, (id, &name, group), action)?;
             Some(Event::Submit { id, group, request })
         });
-        events.collect()
+        let mut events: Vec<_> = events.collect();
+        events.append(&mut self.exchanges.events);
+        events
     }
 
     /// Answers a call, or returns the request that it waits for.
@@ -130,7 +138,7 @@ impl Hub {
         &mut self,
         node: &Node,
         server: ServerName<'_>,
-        (id, group): (RequestId, GroupId),
+        (id, name, group): (RequestId, &str, GroupId),
         action: Action,
     ) -> Option<Request> {
         // Sending fails only if the caller has stopped waiting.
@@ -140,6 +148,9 @@ impl Hub {
                 return Some(request);
             }
             Action::Machine(run) => return run(&mut **self.machines.get_mut(&group)?, id),
+            Action::Exchange(exchange) => {
+                self.exchanges.begin((node, server), (name, group), exchange);
+            }
             Action::Members(done) => {
                 let members = node.status(group)?.members;
                 let mut names: Vec<_> = members.into_iter().map(server).collect();
@@ -165,6 +176,9 @@ impl Hub {
                 let _ = self.pending.remove(&id)?.send(outcome);
                 return None;
             }
+            Command::Client(command) => {
+                return self.exchanges.perform(command).map(Command::Client);
+            }
             Command::Outcome { group, .. }
             | Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
@@ -183,8 +197,9 @@ impl Hub {
         self.machines.values_mut().find_map(|host| host.poll())
     }
 
-    /// Passes changes of leadership to the watchers.
+    /// Passes changes of leadership to the watchers, and to the calls of consumers.
     pub(crate) fn update_watchers(&mut self, node: &Node, server: ServerName<'_>) {
+        self.exchanges.review(node);
         self.watched.retain(|group, (sent, sender)| {
             let Some(leadership) = node.leadership(*group) else { return false };
             if std::mem::replace(sent, leadership) != leadership {
@@ -201,9 +216,19 @@ impl Action {
             Self::Request(_, done) => drop(done.send(Err(error))),
             Self::Watch(done) => drop(done.send(Err(error))),
             Self::Members(done) => drop(done.send(Err(error))),
+            Self::Exchange(exchange) => drop(exchange.replies.send(Err(error))),
             // A state machine's group is never closed.
             Self::Machine(_) => {}
         }
+    }
+}
+
+/// The error for a name that has no group on this node.
+fn not_found(name: &str) -> HandleError {
+    match name {
+        META_GROUP => HandleError::bad_request("this server runs without jetstream"),
+        _ if name.contains('.') => HandleError::Refused(ApiError::CONSUMER_NOT_FOUND),
+        _ => HandleError::Refused(ApiError::STREAM_NOT_FOUND),
     }
 }
 

@@ -126,7 +126,7 @@ impl<S: Storage> Runtime<S> {
             open_requests: self.requests.len(),
             certificate_expires: self.transport.certificate_expires(),
             catchup_bytes: self.node.catchup_bytes(),
-            nats_connected: self.node.clients_connected(),
+            nats_connected: self.transport.client_options().and(self.node.clients_connected()),
             nats: self.node.client_counters().clone(),
             nats_backlog: self.node.client_backlog(),
             problems: self.transport.nats_problem().into_iter().collect(),

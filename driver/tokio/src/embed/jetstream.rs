@@ -1,0 +1,124 @@
+//! The handle that creates and deletes streams and consumers.
+
+use std::ops::Deref;
+
+use bytes::Bytes;
+use jetwake::event::Request;
+use jetwake::wire::{ConsumerConfig, StreamConfig};
+use serde_json::json;
+
+use super::{ConsumerHandle, GroupHandle, HandleError, StreamHandle};
+use crate::client::META_GROUP;
+use crate::server::Server;
+
+impl Server {
+    /// Returns a handle that creates streams and consumers while the server runs. It needs
+    /// [`ServerConfig::jetstream`](crate::settings::ServerConfig::jetstream), but no NATS server.
+    pub fn jetstream(&self) -> JetStreamHandle {
+        JetStreamHandle(self.stream(META_GROUP).0)
+    }
+}
+
+/// This node's member of the meta group, from [`Server::jetstream`].
+///
+/// Only the meta group's leader creates and deletes. A call returns once the change is committed;
+/// a new stream or consumer then elects a leader of its own. Creating again with the same
+/// configuration succeeds. Every call can fail with a [`HandleError`].
+///
+/// ```
+/// use jetwake_tokio::jetwake::wire::{AckPolicy, ConsumerConfig, StreamConfig};
+/// use jetwake_tokio::server::Server;
+/// use jetwake_tokio::settings::{JetStream, RawSettings, ServerConfig};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let dir = tempfile::tempdir()?;
+/// let settings = RawSettings {
+///     name: Some("n1".into()),
+///     listen: Some("127.0.0.1:0".into()),
+///     dir: Some(dir.path().into()),
+///     insecure_plaintext: true,
+///     ..RawSettings::default()
+/// };
+/// let mut config = ServerConfig::from(settings.without_streams()?);
+/// config.jetstream = Some(JetStream::default());
+/// let server = Server::start_with(&config, None).await?;
+/// let jetstream = server.jetstream();
+/// tokio::spawn(server.run(std::future::pending()));
+///
+/// jetstream.watch_leader().await?.wait_for(|leader| leader.takes_proposals).await?;
+/// let jobs = jetstream.create_stream(&StreamConfig::new("JOBS", ["jobs.>".into()])).await?;
+/// jobs.watch_leader().await?.wait_for(|leader| leader.takes_proposals).await?;
+/// jobs.publish("jobs.resize", "cat.png").await?;
+///
+/// let config = ConsumerConfig {
+///     durable_name: "worker".into(),
+///     ack_policy: AckPolicy::Explicit,
+///     ..ConsumerConfig::default()
+/// };
+/// let worker = jetstream.create_consumer("JOBS", &config).await?;
+/// let delivery = worker.receive().await?;
+/// assert_eq!(delivery.message.payload, "cat.png");
+/// worker.ack(&delivery).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+pub struct JetStreamHandle(GroupHandle);
+
+impl JetStreamHandle {
+    /// Returns the handle of a stream, which need not exist yet.
+    pub fn stream(&self, name: &str) -> StreamHandle {
+        StreamHandle(self.0.sibling(name))
+    }
+
+    /// Returns the handle of a pull consumer, which need not exist yet.
+    pub fn consumer(&self, stream: &str, name: &str) -> ConsumerHandle {
+        ConsumerHandle(self.0.sibling(&format!("{stream}.{name}")))
+    }
+
+    /// Creates a stream.
+    pub async fn create_stream(&self, config: &StreamConfig) -> Result<StreamHandle, HandleError> {
+        self.api(format!("STREAM.CREATE.{}", config.name), json!(config).to_string()).await?;
+        Ok(self.stream(&config.name))
+    }
+
+    /// Creates or updates a consumer of a stream that was created at run time. The configuration
+    /// needs a `durable_name` or a `name`. Without an `ack_policy`, nothing is redelivered.
+    pub async fn create_consumer(
+        &self,
+        stream: &str,
+        config: &ConsumerConfig,
+    ) -> Result<ConsumerHandle, HandleError> {
+        let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+        if name.is_empty() {
+            return Err(HandleError::bad_request("the consumer needs a durable_name or a name"));
+        }
+        let request = json!({ "stream_name": stream, "config": config }).to_string();
+        self.api(format!("CONSUMER.CREATE.{stream}.{name}"), request).await?;
+        Ok(self.consumer(stream, name))
+    }
+
+    /// Deletes a stream with its messages and consumers.
+    pub async fn delete_stream(&self, name: &str) -> Result<(), HandleError> {
+        self.api(format!("STREAM.DELETE.{name}"), String::new()).await
+    }
+
+    /// Deletes a consumer.
+    pub async fn delete_consumer(&self, stream: &str, name: &str) -> Result<(), HandleError> {
+        self.api(format!("CONSUMER.DELETE.{stream}.{name}"), String::new()).await
+    }
+
+    async fn api(&self, subject: String, payload: String) -> Result<(), HandleError> {
+        let (subject, payload) = (format!("$JS.API.{subject}").into(), payload.into());
+        self.request(Request::Api { client: Bytes::new(), subject, payload }).await.map(drop)
+    }
+}
+
+impl Deref for JetStreamHandle {
+    type Target = GroupHandle;
+
+    fn deref(&self) -> &GroupHandle {
+        &self.0
+    }
+}
