@@ -521,7 +521,10 @@ impl Node {
             return self.out.report(id, Report::Refused { from, why });
         }
         if id == service::SERVICE {
-            return self.handle_notice(from, payload);
+            if !self.receive_for_transfer(from, subject, payload) {
+                self.handle_notice(from, payload);
+            }
+            return;
         }
         if self.receive_server_report(id, from, subject, payload)
             || self.receive_barrier(from, subject, payload)

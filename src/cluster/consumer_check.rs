@@ -183,7 +183,7 @@ fn check_push(config: &ConsumerConfig, stream: &StreamConfig) -> Result<(), ApiE
 
 /// Whether a message to this subject would act as a request or a reply within the system.
 /// Upstream: `isReservedDestination`.
-fn is_reserved(subject: &str) -> bool {
+pub(crate) fn is_reserved(subject: &str) -> bool {
     let mut tokens = subject.split('.');
     matches!(
         [tokens.next(), tokens.next(), tokens.next()],

@@ -5,6 +5,7 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
+use crate::stream::RESTORE_MARK;
 use crate::wire::api_level::{API_LEVEL, REQUIRED_LEVEL};
 use crate::wire::{ConsumerConfig, PersistMode, PriorityPolicy, StreamConfig};
 
@@ -60,8 +61,9 @@ pub fn keep_stream_level(config: &mut StreamConfig, before: &StreamConfig) {
     };
 }
 
+/// Removes the keys that a client must not store.
 fn drop_dynamic(metadata: &mut BTreeMap<String, String>) {
-    for key in [VERSION, LEVEL] {
+    for key in [VERSION, LEVEL, RESTORE_MARK] {
         metadata.remove(key);
     }
 }

@@ -100,6 +100,11 @@ pub struct Asked<'a> {
 }
 
 impl Meta {
+    /// The assignments as they will be once all proposals are committed.
+    pub(crate) const fn foresight(&self) -> Foresight<'_> {
+        Foresight { assignments: &self.assignments, inflight: &self.inflight }
+    }
+
     /// Decides on a request. Returns the proposal and the client that waits for it.
     ///
     /// # Errors
@@ -111,7 +116,7 @@ impl Meta {
         random: &mut Random,
     ) -> Result<(Decided, Waiting), ApiError> {
         let kind = request.response_type();
-        let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
+        let foresight = self.foresight();
         let account = ClientInfo::account_of(context.client.as_ref());
         let key = |name: &str| StreamKey { account: account.into(), name: name.into() };
         let waiting = |stream: StreamKey, consumer: Option<String>| Waiting {
@@ -145,6 +150,11 @@ impl Meta {
             ApiRequest::UpdateStream { config, pedantic } => {
                 let request = to_request(config, pedantic);
                 let waits = waiting(request.key.clone(), None);
+                // An update would remove the mark, and expose an incomplete stream.
+                if foresight.stream(&request.key).is_some_and(|it| it.config.restore_id().is_some())
+                {
+                    return Err(ApiError::STREAM_NOT_FOUND);
+                }
                 let stream = stream_request::update(request, grounds, random)?;
                 self.check_configured(&stream.config)?;
                 Ok((Decided::Stream(StreamChange::Update, Box::new(stream)), waits))
@@ -205,7 +215,7 @@ impl Meta {
         context: Asked<'_>,
         random: &mut Random,
     ) -> Option<Decided> {
-        let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
+        let foresight = self.foresight();
         let existing = foresight.stream(key)?;
         let mut peers = existing.group.staying(existing.config.num_replicas).iter();
         let gone = *peers.find(|peer| !context.members.contains(peer))?;
@@ -264,7 +274,7 @@ impl Meta {
         }
         self.check_online(stream)?;
         // Start from the latest proposal, so that this one does not undo it.
-        let foresight = Foresight { assignments: &self.assignments, inflight: &self.inflight };
+        let foresight = self.foresight();
         let existing = foresight.consumer(stream, consumer).ok_or(ApiError::CONSUMER_NOT_FOUND)?;
         let mut paused = existing.clone();
         paused.config.pause_until = (!until.is_zero()).then_some(until);
@@ -309,19 +319,30 @@ impl Meta {
 
     /// Records that a decision was proposed.
     pub fn proposed(&mut self, decided: Decided, waiting: Waiting) {
-        match decided {
-            Decided::Stream(change, stream) => {
-                let proposed = (change != StreamChange::Remove).then_some(*stream);
-                self.inflight.stream_proposed(waiting.stream.clone(), proposed);
-            }
-            Decided::Consumer(change, consumer) => {
-                let name = consumer.name.clone();
-                let proposed = (change == ConsumerChange::Assign).then_some(*consumer);
-                self.inflight.consumer_proposed(waiting.stream.clone(), name, proposed);
-            }
-        }
+        self.track(decided);
         self.waiting.push_back(Some(waiting));
         self.client_requests += 1;
+    }
+
+    /// Records that a decision was proposed for which no request waits.
+    pub(crate) fn proposed_for_nobody(&mut self, decided: Decided) {
+        self.track(decided);
+        self.waiting.push_back(None);
+    }
+
+    fn track(&mut self, decided: Decided) {
+        match decided {
+            Decided::Stream(change, stream) => {
+                let key = StreamKey::of_stream(&stream);
+                let proposed = (change != StreamChange::Remove).then_some(*stream);
+                self.inflight.stream_proposed(key, proposed);
+            }
+            Decided::Consumer(change, consumer) => {
+                let (key, name) = (StreamKey::of_consumer(&consumer), consumer.name.clone());
+                let proposed = (change == ConsumerChange::Assign).then_some(*consumer);
+                self.inflight.consumer_proposed(key, name, proposed);
+            }
+        }
     }
 }
 

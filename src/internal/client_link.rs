@@ -32,6 +32,8 @@ pub(crate) enum Route {
     Consumer(GroupId),
     /// A stream, which copies an external origin.
     Source(GroupId),
+    /// The backups and restores: their chunks and acknowledgements.
+    Transfer,
 }
 
 /// A subject and a queue group.

@@ -224,6 +224,7 @@ impl<'a> Query<'a> {
     /// assignment if it has one.
     fn streams(&self, part: &Part) -> Vec<(&String, Option<&Assigned>)> {
         let assigned = self.meta.assignments().of_account(self.client.service_account());
+        let assigned = assigned.filter(|(_, one)| one.assignment.config.restore_id().is_none());
         let assigned = assigned.filter(|(_, one)| captures(&one.assignment.config.subjects, part));
         let configured = self.configured.iter().filter(|one| captures(&one.subjects, part));
         let mut all: Vec<_> = assigned.map(|(key, stream)| (&key.name, Some(stream))).collect();

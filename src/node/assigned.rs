@@ -160,6 +160,7 @@ impl Node {
                 }
                 self.reassign_retention(change);
                 self.reassign_sourcing(change);
+                self.follow_restores(change);
             }
             for name in changes.gone {
                 // A group with an invalid name was never opened, and is on no disk.

@@ -8,14 +8,15 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::group::{Group, StateMachine, done};
+use super::service::RESTORED_STATE;
 use super::{error_answer, refusal};
 use crate::command::{Answer, Report};
-use crate::consumer::{Consumer, Decided};
+use crate::consumer::{Consumer, ConsumerError, Decided};
 use crate::context::Context;
 use crate::event::ConsumerAction;
 use crate::ids::RequestId;
 use crate::raft::Committed;
-use crate::wire::{AckPolicy, ApiError, ConsumerOp, EntryKind};
+use crate::wire::{AckPolicy, ApiError, ConsumerOp, ConsumerState, EntryKind};
 
 /// The log at which a consumer that serves NATS clients takes a snapshot. Its state is small, and a
 /// node may have thousands of consumers.
@@ -65,7 +66,11 @@ impl Group {
             if kind != EntryKind::Normal {
                 continue;
             }
-            match consumer.apply(entry, own) {
+            let applied = match entry.strip_prefix(&[RESTORED_STATE]) {
+                Some(state) => restore(consumer, state, self.leading.is_some()).map(|()| None),
+                None => consumer.apply(entry, own),
+            };
+            match applied {
                 Ok(Some(decided)) => {
                     let answer = outcome(consumer, &decided);
                     context.out.answer(decided.request, answer);
@@ -99,6 +104,19 @@ impl Group {
             consumer.leadership_gained();
         }
     }
+}
+
+/// Applies a consumer's state from a backup, which precedes all steps. A repeated entry has no effect.
+fn restore(consumer: &mut Consumer, state: &[u8], leads: bool) -> Result<(), ConsumerError> {
+    let was_started = consumer.is_started();
+    if *consumer.state() == ConsumerState::default() {
+        consumer.install(consumer.applied(), &Bytes::copy_from_slice(state))?;
+    }
+    if leads && !was_started {
+        // The leader's decisions start from the new state.
+        consumer.leadership_gained();
+    }
+    Ok(())
 }
 
 /// The response to a committed action.

@@ -95,7 +95,7 @@ impl Group {
     /// Applies the configuration and the target members of the stream's assignment.
     pub(super) fn follow_assignment(&mut self, assigned: &StreamAssignment) {
         if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.reconfigure(assigned.config.clone(), assigned.group.updates);
+            stream.reconfigure(assigned.config.for_replicas(), assigned.group.updates);
         }
         let members = assigned.group.staying(assigned.config.num_replicas);
         self.want_members(members, &assigned.group);

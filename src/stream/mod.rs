@@ -33,6 +33,7 @@ mod apply;
 mod contents;
 pub(crate) mod duration;
 mod fetch;
+mod from_backup;
 mod invariants;
 mod origins;
 mod peer_completeness;
@@ -83,6 +84,7 @@ use scrub::ScrubState;
 
 pub use crate::internal::open_batches::OpenBatches;
 pub(crate) use fetch::{Fetched, Reader};
+pub(crate) use from_backup::RESTORE_MARK;
 pub(crate) use origins::{Progress, source_field, source_key};
 pub use publish::Proposal;
 pub(crate) use publish::copy::NotCopied;
@@ -271,6 +273,9 @@ fn check_transform(config: &StreamConfig) -> Result<(), ConfigError> {
 
 /// Fills in the defaults and settings that a configuration implies.
 fn complete(config: &mut StreamConfig) {
+    if config.restore_id().is_some() {
+        return;
+    }
     if config.subjects.is_empty() && config.mirror.is_none() && config.sources.is_empty() {
         config.subjects.push(config.name.clone());
     }

@@ -46,6 +46,10 @@
 //!   [`StreamList`], [`ConsumerList`], [`ApiResponse`]
 //! * Parts of responses: [`ApiError`], [`ClusterInfo`]
 //!
+//! ## Backups (`backup`)
+//!
+//! * A stream's archive: [`BackupReader`], [`BackupWriter`]
+//!
 //! ## jetwake extensions (`ext`)
 //!
 //! nats-server does not have these formats.
@@ -61,6 +65,7 @@
 //! * Go-compatible JSON: [`GoTime`], [`NewerFields`]
 
 mod api;
+mod backup;
 mod codec;
 mod consumer;
 mod error;
@@ -88,6 +93,8 @@ pub use api::stream_config::{
 pub use api::stream_info::{
     LostMessages, Page, StreamInfo, StreamInfoResponse, StreamInfoState, StreamSourceInfo,
 };
+pub use backup::reader::{BackupEntry, BackupError, BackupReader};
+pub use backup::writer::BackupWriter;
 pub use codec::buffer::Buffer;
 pub(crate) use codec::go_json::{null_as_default, read_json, read_json_allowing};
 pub use codec::go_time::{BadTime, GoTime};

@@ -2,6 +2,7 @@
 
 mod alternates;
 mod api;
+mod backup;
 mod consumer_steps;
 mod consumers;
 mod delivery;

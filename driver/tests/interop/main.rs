@@ -3,6 +3,7 @@
 //! A test that finds no Go says so and passes; where `CI` is `true` it fails.
 
 mod access;
+mod backup;
 mod bed;
 mod beds;
 mod catchups;

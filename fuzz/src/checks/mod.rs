@@ -2,6 +2,7 @@
 //!
 //! They know nothing of a fuzzer, so that the project's tests can replay the corpora through them.
 
+pub mod backups;
 pub mod catchups;
 pub mod clients;
 pub mod delivery;
@@ -23,6 +24,7 @@ pub const CHECKS: &[(&str, Check)] = &[
     ("append_entry", formats::append_entry),
     ("append_response", formats::append_response),
     ("assignment_report", formats::assignment_report),
+    ("backup", backups::backup),
     ("batch_message", formats::batch_message),
     ("catchup_follower", catchups::catchup_follower),
     ("catchup_leader", catchups::catchup_leader),

@@ -43,7 +43,7 @@ const SUBJECTS: [&str; 16] = [
 const PROBE: &str = "Jetwake-Probe";
 
 /// The error description for a consumer request on a plain client connection.
-const NEEDS_LEAF: &str =
+pub(super) const NEEDS_LEAF: &str =
     "consumers need a leaf connection: start jetwake with --nats-leaf instead of --nats-clients";
 
 /// An API request, as far as its subject describes it.
@@ -112,6 +112,7 @@ impl<'a> Call<'a> {
         match self.kind {
             T::StreamInfo
             | T::StreamPurge
+            | T::StreamSnapshot
             | T::MessageGet
             | T::MessageDelete
             | T::StreamLeaderStepDown => Scope::Stream,
@@ -213,12 +214,15 @@ impl Node {
         let Call { kind, stream, .. } = call;
         let configured = self.service.configured_streams().iter().any(|one| one.name == stream);
         let changes = matches!(kind, T::StreamUpdate | T::StreamDelete | T::StreamRemovePeer);
-        let of_meta = matches!(kind, T::StreamCreate | T::MetaLeaderStepDown | T::MetaServerRemove);
+        let of_meta = matches!(
+            kind,
+            T::StreamCreate | T::StreamRestore | T::MetaLeaderStepDown | T::MetaServerRemove
+        );
         let lists = matches!(kind, T::ConsumerNames | T::ConsumerList);
         Some(match self.meta {
             _ if kind == T::System && !call.of_consumers => ApiError::BAD_REQUEST,
-            _ if matches!(kind, T::StreamSnapshot | T::StreamRestore) => {
-                bad_request("jetwake does not support snapshots and restores through the API")
+            _ if self.is_being_restored(stream) && !of_meta && kind != T::StreamDelete => {
+                ApiError::STREAM_NOT_FOUND
             }
             None if of_meta => bad_request(
                 "the servers have only the streams of their settings: start them with --jetstream",
@@ -262,6 +266,8 @@ impl Node {
             T::AccountInfo => self.serve_account_info(message),
             T::StreamInfo => self.serve_stream_info(group, message),
             T::StreamPurge => self.serve_purge(group, message),
+            T::StreamSnapshot => self.serve_backup(group, call.stream, message),
+            T::StreamRestore => self.serve_restore(call.stream, message),
             T::MessageDelete => self.serve_message_delete(group, message),
             T::MessageGet => self.serve_get(group, call.direct_get, message.clone()),
             T::ConsumerInfo if !is_empty(&message.payload) => Err(ApiError::NOT_EMPTY_REQUEST),

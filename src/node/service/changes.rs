@@ -146,6 +146,9 @@ impl Node {
 
     fn report_change(&mut self, id: GroupId, change: &Committed) {
         let (reply, kind) = (Bytes::from(change.reply.clone()), response_type(change));
+        if kind == ResponseType::StreamCreate && self.begin_restore(id, &change.stream, &reply) {
+            return;
+        }
         let asset = Asset { stream: change.stream.clone(), consumer: change.consumer.clone() };
         let now = GoTime::from_time(self.pace.wall.at(self.now));
         let until = self.consumer(id).and_then(|consumer| consumer.config().pause_until);

@@ -9,11 +9,13 @@
 //! * `pending` passes publishes and other requests to a group, and sends the responses.
 //! * `api` routes API requests, and `responder` selects the node that responds. `streams`,
 //!   `leaders` and `account` serve them. `changes` responds to committed changes of the meta group.
+//! * `backup` sends and receives backups of streams.
 //! * `notices` exchanges messages with the services of other nodes, and `advisory` publishes events.
 
 mod account;
 mod advisory;
 mod api;
+mod backup;
 mod changes;
 mod get;
 mod leaders;
@@ -28,6 +30,8 @@ use alloc::vec::Vec;
 
 use self::account::Accounting;
 pub(super) use self::api::check_api_level;
+pub(super) use self::backup::RESTORED_STATE;
+use self::backup::Transfers;
 use self::changes::Unreported;
 use self::get::Gets;
 use self::pending::PendingRequests;
@@ -54,6 +58,7 @@ pub(super) struct Service {
     configured: BTreeMap<alloc::string::String, GroupId>,
     pending: PendingRequests,
     gets: Gets,
+    transfers: Transfers,
     standby: Standby,
     unreported: Unreported,
     accounting: Accounting,
@@ -79,7 +84,8 @@ impl Service {
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
         let (standby, changes) = (self.standby.deadline(), self.unreported.deadline());
         let timers = [standby, changes, self.accounting.deadline(), self.hand_over_at];
-        let timers = timers.into_iter().flatten().chain(self.disconnected.values().copied());
+        let timers = timers.into_iter().chain([self.transfers.deadline()]);
+        let timers = timers.flatten().chain(self.disconnected.values().copied());
         timers.min().map(|time| (time, Wake::Info))
     }
 }
@@ -142,6 +148,7 @@ impl Node {
         self.service.options = options;
         self.subscribe_to_api();
         self.subscribe_to_notices();
+        self.subscribe_to_exchanges();
         self.schedule_hand_over();
     }
 
@@ -158,12 +165,14 @@ impl Node {
             }
             ClientEvent::Interest { subject, queue, present } => {
                 self.delivery_interest(&subject, queue, present);
+                self.service.transfers.wake();
             }
             ClientEvent::Discarded { subject, reply } => self.refuse_discarded(&subject, &reply),
             ClientEvent::Stopping => self.delivery_stopping(),
             ClientEvent::Congested(congested) => {
                 self.delivery_congested(congested);
                 self.gets_congested(congested);
+                self.service.transfers.set_congested(congested);
             }
         }
     }
@@ -172,6 +181,7 @@ impl Node {
         self.out.set_client_connection(max_payload);
         self.delivery_connection_changed();
         self.gets_congested(false);
+        self.interrupt_backups();
         self.schedule_hand_over();
     }
 
@@ -190,6 +200,7 @@ impl Node {
                 Route::DirectGet(group) => self.handle_direct_get(group, message),
                 Route::Consumer(group) => self.delivery_message(group, &message),
                 Route::Source(group) => self.sourcing_message(group, message),
+                Route::Transfer => self.handle_transfer_message(message),
             }
         }
         self.service.routes = routes;
@@ -204,7 +215,9 @@ impl Node {
 
     /// Whether [`run_service`](Self::run_service) has work.
     pub(super) fn service_is_due(&self) -> bool {
-        !self.service.changed.is_empty() || !self.out.clients.answers.is_empty()
+        !self.service.changed.is_empty()
+            || !self.out.clients.answers.is_empty()
+            || self.service.transfers.is_due()
     }
 
     /// Sends the responses that are ready, and reviews the groups that had events. It runs when the
@@ -221,6 +234,7 @@ impl Node {
         if leaders_changed {
             self.retry_standby();
         }
+        self.run_transfers();
         self.settle();
     }
 
@@ -229,6 +243,7 @@ impl Node {
         if self.service.deadline().is_some_and(|(time, _)| time <= self.now) {
             self.answer_due_standby();
             self.expire_changes();
+            self.service.transfers.deadline_reached(self.now);
             self.announce_usage_if_due();
             self.hand_over_if_due();
             if !self.service.disconnected.is_empty() {

@@ -1,5 +1,5 @@
-//! The S2 stream format: checksummed chunks of compressed bytes, used for large assignments. A
-//! message body uses a single block instead; see [`s2`](super::s2).
+//! The S2 stream format: checksummed chunks of compressed bytes, used for large assignments and
+//! backups. A message body uses a single block instead; see [`s2`](super::s2).
 //!
 //! A chunk is a kind (u8), a length (u24) and that many bytes. An empty stream is zero bytes.
 //! Upstream: `s2.NewWriter` and `s2.NewReader` of `github.com/klauspost/compress`.
@@ -59,31 +59,69 @@ pub fn decode_stream(stream: &Bytes, limit: u64) -> Result<Vec<u8>, WireError> {
 /// allocate.
 fn for_each_chunk(
     stream: &Bytes,
-    mut take: impl FnMut(&Reader<'_>, Chunk<'_>) -> Result<(), WireError>,
+    mut take: impl FnMut(&Reader<'_, [u8]>, Chunk<'_>) -> Result<(), WireError>,
 ) -> Result<(), WireError> {
-    let mut reader = Reader::new(FORMAT, stream);
-    let mut identified = false;
+    let mut reader = Reader::new(FORMAT, &stream[..]);
+    let mut decoder = Decoder::default();
     while reader.left() > 0 {
+        if let Some(chunk) = decoder.chunk(&mut reader)? {
+            take(&reader, chunk)?;
+        }
+    }
+    Ok(())
+}
+
+/// Decompresses a stream one chunk at a time.
+#[derive(Debug, Default)]
+pub(crate) struct Decoder {
+    identified: bool,
+}
+
+impl Decoder {
+    /// Appends the contents of the chunk at the start of `input`. Returns the chunk's length, or
+    /// zero if `input` has only a part of it.
+    pub(crate) fn next(&mut self, input: &[u8], out: &mut Vec<u8>) -> Result<usize, WireError> {
+        let Some(&[kind, a, b, c]) = input.first_chunk() else { return Ok(0) };
+        let length = HEAD + u32::from_le_bytes([a, b, c, 0]) as usize;
+        let mut reader = Reader::new(FORMAT, input);
+        self.check_kind(&reader, kind)?;
+        if input.len() < length {
+            return Ok(0);
+        }
+        if let Some(chunk) = self.chunk(&mut reader)? {
+            chunk.decompress(&reader, out)?;
+        }
+        Ok(length)
+    }
+
+    fn check_kind(&self, reader: &Reader<'_, [u8]>, kind: u8) -> Result<(), WireError> {
+        let expected = match kind {
+            IDENTIFIER => return Ok(()),
+            _ if !self.identified => "the identifier of an S2 stream",
+            COMPRESSED | UNCOMPRESSED | SKIPPABLE.. => return Ok(()),
+            _ => "a known or skippable chunk kind",
+        };
+        Err(reader.error("chunk kind", Fault::Value { expected, found: u64::from(kind) }))
+    }
+
+    /// Reads one chunk; `None` if it has no contents.
+    fn chunk<'a>(&mut self, reader: &mut Reader<'a, [u8]>) -> Result<Option<Chunk<'a>>, WireError> {
         let kind = reader.u8("chunk kind")?;
         let [a, b, c] = reader.array("chunk length")?;
         let body = reader.borrow("chunk", u64::from(u32::from_le_bytes([a, b, c, 0])))?;
+        self.check_kind(reader, kind)?;
         match kind {
-            IDENTIFIER if IDENTIFIERS.contains(&body) => identified = true,
-            _ if !identified => {
+            COMPRESSED | UNCOMPRESSED => return Chunk::new(reader, kind, body).map(Some),
+            IDENTIFIER if IDENTIFIERS.contains(&body) => self.identified = true,
+            IDENTIFIER => {
                 let expected = "the identifier of an S2 stream";
                 let fault = Fault::Value { expected, found: u64::from(kind) };
                 return Err(reader.error("chunk kind", fault));
             }
-            COMPRESSED | UNCOMPRESSED => take(&reader, Chunk::new(&reader, kind, body)?)?,
-            SKIPPABLE.. if kind != IDENTIFIER => {}
-            _ => {
-                let expected = "a known or skippable chunk kind";
-                let fault = Fault::Value { expected, found: u64::from(kind) };
-                return Err(reader.error("chunk kind", fault));
-            }
+            _ => {}
         }
+        Ok(None)
     }
-    Ok(())
 }
 
 /// A data chunk that has not been decompressed yet.
@@ -97,7 +135,7 @@ struct Chunk<'a> {
 
 impl<'a> Chunk<'a> {
     /// Parses the chunk body that `reader` has just consumed.
-    fn new(reader: &Reader<'_>, kind: u8, body: &'a [u8]) -> Result<Self, WireError> {
+    fn new(reader: &Reader<'_, [u8]>, kind: u8, body: &'a [u8]) -> Result<Self, WireError> {
         let short = Fault::Short { expected: CHECKSUM as u64, found: body.len() };
         let (checksum, compressed) =
             body.split_first_chunk::<CHECKSUM>().ok_or_else(|| reader.error("checksum", short))?;
@@ -114,7 +152,11 @@ impl<'a> Chunk<'a> {
     }
 
     /// Appends the chunk's contents and verifies the checksum.
-    fn decompress(&self, reader: &Reader<'_>, decompressed: &mut Vec<u8>) -> Result<(), WireError> {
+    fn decompress(
+        &self,
+        reader: &Reader<'_, [u8]>,
+        decompressed: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
         let start = decompressed.len();
         if self.kind == COMPRESSED {
             decompressed.resize(start + self.length, 0);
@@ -140,21 +182,29 @@ pub const fn encoded_len_max(contents: usize) -> usize {
 /// Appends `contents` as a stream, or nothing if `contents` is empty. Temporarily allocates one
 /// compressed 1 MiB chunk.
 pub fn encode_stream(contents: &[u8], out: &mut impl Buffer) {
-    for (number, raw) in contents.chunks(CHUNK).enumerate() {
-        if number == 0 {
-            put_head(IDENTIFIER, IDENTIFIERS[0].len(), out);
-            out.put_slice(IDENTIFIERS[0]);
-        }
-        let compressed = minlz::encode(raw);
-        let (kind, body) = if compressed.len() < raw.len() {
-            (COMPRESSED, &compressed[..])
-        } else {
-            (UNCOMPRESSED, raw)
-        };
-        put_head(kind, CHECKSUM + body.len(), out);
-        out.put_u32_le(minlz::crc::crc(raw));
-        out.put_slice(body);
+    if !contents.is_empty() {
+        put_identifier(out);
     }
+    contents.chunks(CHUNK).for_each(|raw| put_chunk(raw, out));
+}
+
+/// Appends the chunk that starts a stream.
+pub(crate) fn put_identifier(out: &mut impl Buffer) {
+    put_head(IDENTIFIER, IDENTIFIERS[0].len(), out);
+    out.put_slice(IDENTIFIERS[0]);
+}
+
+/// Appends a chunk with these contents of at most [`CHUNK`] bytes.
+pub(crate) fn put_chunk(raw: &[u8], out: &mut impl Buffer) {
+    let compressed = minlz::encode(raw);
+    let (kind, body) = if compressed.len() < raw.len() {
+        (COMPRESSED, &compressed[..])
+    } else {
+        (UNCOMPRESSED, raw)
+    };
+    put_head(kind, CHECKSUM + body.len(), out);
+    out.put_u32_le(minlz::crc::crc(raw));
+    out.put_slice(body);
 }
 
 /// Appends a chunk header. `length` is at most [`CHUNK`] plus the checksum.

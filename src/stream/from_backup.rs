@@ -1,0 +1,40 @@
+//! The configuration of a stream while it is being restored from a backup.
+//!
+//! Its assignment has the final configuration, with a mark in the metadata. Its replicas run with
+//! one under which only the restore adds messages, and they stay as they are.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use crate::wire::StreamConfig;
+
+/// The metadata key of the mark, whose value identifies the restore. Clients cannot set it.
+pub(crate) const RESTORE_MARK: &str = "_jetwake.restore";
+
+impl StreamConfig {
+    /// The id of the stream's restore, until that is complete.
+    pub(crate) fn restore_id(&self) -> Option<&str> {
+        self.metadata.get(RESTORE_MARK).map(String::as_str)
+    }
+
+    /// The configuration that the replicas of a stream with this assigned one run with.
+    pub(crate) fn for_replicas(&self) -> Self {
+        if self.restore_id().is_none() {
+            return self.clone();
+        }
+        Self {
+            sealed: true,
+            subjects: Vec::new(),
+            allow_direct: false,
+            mirror_direct: false,
+            mirror: None,
+            sources: Vec::new(),
+            republish: None,
+            subject_transform: None,
+            max_age: 0,
+            allow_msg_ttl: false,
+            subject_delete_marker_ttl: 0,
+            ..self.clone()
+        }
+    }
+}

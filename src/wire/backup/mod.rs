@@ -1,0 +1,20 @@
+//! A stream's backup: an archive of entries inside an [S2 stream](super::s2_stream).
+//!
+//! The archive starts with `NATSARC1`. An entry is five varints (the name's length, a signed time,
+//! a sequence, the header's length and the payload's length), then the name, header and payload.
+//!
+//! | Entry | Name | Payload |
+//! |---|---|---|
+//! | The stream's state | `state.json` | JSON, with the number of consumers |
+//! | Each consumer | `consumers/` and its name | JSON of its `config` and `state` |
+//! | Each message, in order | Its subject | Its payload |
+//! | The end | Empty, and all numbers are zero | |
+//!
+//! Upstream: `server/stream_backup.go` and `server/archive/archive.go`.
+
+pub(super) mod reader;
+pub(super) mod writer;
+
+const MAGIC: &[u8] = b"NATSARC1";
+const STATE: &str = "state.json";
+const CONSUMERS: &str = "consumers/";

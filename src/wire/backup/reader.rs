@@ -1,0 +1,307 @@
+//! Reads a backup as its parts arrive, and checks it.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use bytes::{Buf, Bytes, BytesMut};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use thiserror::Error;
+
+use super::{CONSUMERS, MAGIC, STATE};
+use crate::ids::Sequence;
+use crate::limits::Limits;
+use crate::wire::codec::go_json::{self, Framing};
+use crate::wire::codec::reader::Reader;
+use crate::wire::codec::s2_stream::Decoder;
+use crate::wire::codec::varint;
+use crate::wire::{ConsumerConfig, ConsumerState, StreamInfoState, WireError};
+
+const FORMAT: &str = "backup";
+/// Maximum bytes of the five numbers that start an entry.
+const MAX_HEAD: usize = 50;
+/// Maximum bytes of a subject, and of a header.
+const MAX_FIELD: u64 = u16::MAX as u64;
+/// The highest sequence that a consumer's state can refer to.
+const MAX_SEQUENCE: u64 = i64::MAX.unsigned_abs();
+/// The first file in the tar archive of a nats-server before 2.15.
+const OLD_FORMAT: &[u8] = b"meta.inf";
+
+/// One entry of a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum BackupEntry {
+    /// The stream's state when the backup began. Messages that were removed since are missing.
+    State(Box<StreamInfoState>),
+    /// A consumer, whose configuration always has a name.
+    Consumer(Box<ConsumerConfig>, ConsumerState),
+    /// A message.
+    Message {
+        /// Its sequence, which is above those of all earlier messages.
+        sequence: Sequence,
+        /// Its time in nanoseconds since the Unix epoch.
+        timestamp: i64,
+        /// Its subject, header and payload.
+        parts: [Bytes; 3],
+    },
+    /// The mark that nothing is missing.
+    End,
+}
+
+/// The reason why a backup is refused, and the place of the fault.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[error("{fault}, at byte {offset} of the backup ({place})")]
+#[non_exhaustive]
+pub struct BackupError {
+    /// The offset of the compressed chunk that has the fault, or the length of a truncated backup.
+    pub offset: u64,
+    /// The last entry that was read.
+    pub place: String,
+    /// What is wrong.
+    pub fault: String,
+}
+
+/// The last part of the archive that was read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Place {
+    #[default]
+    Start,
+    Magic,
+    /// The state, and this many consumers.
+    Consumers(u64),
+    Message,
+    End,
+}
+
+/// The numbers that start an entry.
+#[derive(Clone, Copy)]
+struct Head {
+    timestamp: i64,
+    sequence: u64,
+    /// The lengths of the name, the header and the payload.
+    lengths: [u64; 3],
+}
+
+/// Reads a backup. Besides the input that it has not read yet, it holds one entry and one
+/// decompressed chunk of at most 4 MiB.
+#[derive(Debug, Default)]
+pub struct BackupReader {
+    decoder: Decoder,
+    input: BytesMut,
+    /// The total bytes of input.
+    length: u64,
+    /// The offset of the last chunk that was read.
+    chunk: u64,
+    plain: BytesMut,
+    place: Place,
+    consumers: u64,
+    /// The sequence that the next message must be above.
+    last: u64,
+}
+
+impl BackupReader {
+    /// Adds the next bytes of the backup.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
+        self.length += bytes.len() as u64;
+    }
+
+    /// Bytes of input that were not read yet.
+    pub fn buffered(&self) -> usize {
+        self.input.len()
+    }
+
+    /// Returns the next entry, or `None` if that needs more input.
+    ///
+    /// # Errors
+    /// [`BackupError`] if the backup is corrupt or in an older format, a payload exceeds
+    /// [`Limits::message`], or a consumer's entry exceeds [`Limits::decompressed`].
+    pub fn next_entry(&mut self, limits: &Limits) -> Result<Option<BackupEntry>, BackupError> {
+        let mut decompressed = Vec::new();
+        loop {
+            if let Some(entry) = self.entry(limits).map_err(|why| self.error(self.chunk, why))? {
+                return Ok(Some(entry));
+            }
+            let offset = self.length - self.input.len() as u64;
+            match self.decoder.next(&self.input, &mut decompressed) {
+                Ok(0) => return Ok(None),
+                Ok(length) => self.input.advance(length),
+                Err(error) => {
+                    let why = format!("corrupt {}: {}", error.field, error.fault);
+                    return Err(self.error(offset, why));
+                }
+            }
+            self.chunk = offset;
+            self.plain.extend_from_slice(&decompressed);
+            decompressed.clear();
+        }
+    }
+
+    /// Checks that the backup is complete. Call it after the last input, once
+    /// [`next_entry`](Self::next_entry) has returned `None`.
+    ///
+    /// # Errors
+    /// [`BackupError`] if the backup is truncated.
+    pub fn finish(&self) -> Result<(), BackupError> {
+        let why = match self.input.len() as u64 {
+            0 if self.place == Place::End => return Ok(()),
+            0 => "truncated".into(),
+            rest => {
+                format!("truncated within the chunk that starts at byte {}", self.length - rest)
+            }
+        };
+        Err(self.error(self.length, why))
+    }
+
+    fn error(&self, offset: u64, fault: String) -> BackupError {
+        let place = match self.place {
+            Place::Start | Place::Magic => "before the first entry".into(),
+            Place::Consumers(0) => format!("after {STATE}"),
+            Place::Consumers(read) => format!("after consumer {read} of {}", self.consumers),
+            Place::Message => format!("after message {}", self.last),
+            Place::End => "after the last entry".into(),
+        };
+        BackupError { offset, place, fault }
+    }
+
+    /// Takes the next entry from the decompressed bytes, if all of it is there.
+    fn entry(&mut self, limits: &Limits) -> Result<Option<BackupEntry>, String> {
+        match (self.place, self.plain.get(..MAGIC.len())) {
+            (Place::Start, None) => return Ok(None),
+            (Place::Start, Some(MAGIC)) => {
+                self.plain.advance(MAGIC.len());
+                self.place = Place::Magic;
+            }
+            (Place::Start, Some(OLD_FORMAT)) => {
+                return Err(
+                    "unsupported format: the tar archive (stream.tar.s2) of a nats-server \
+                            before 2.15; restore it into nats-server 2.15 and back it up again"
+                        .into(),
+                );
+            }
+            (Place::Start, _) => return Err("not a stream's backup: expected NATSARC1".into()),
+            (Place::End, _) if !self.plain.is_empty() => return Err("unexpected data".into()),
+            _ => {}
+        }
+        let (head, start) = match Head::read(&self.plain) {
+            Ok(read) => read,
+            Err(_) if self.plain.len() < MAX_HEAD => return Ok(None),
+            Err(error) => return Err(format!("corrupt {}: {}", error.field, error.fault)),
+        };
+        self.check(head, limits)?;
+        let length = head.lengths.into_iter().fold(start as u64, u64::saturating_add);
+        if (self.plain.len() as u64) < length {
+            return Ok(None);
+        }
+        let mut rest = self.plain.split_to(length as usize).freeze().split_off(start);
+        let parts = head.lengths.map(|length| rest.split_to(length as usize));
+        let (entry, place) = match self.place {
+            Place::Magic => (self.state(&parts, limits)?, Place::Consumers(0)),
+            Place::Consumers(read) if read < self.consumers => {
+                (consumer(&parts, limits)?, Place::Consumers(read + 1))
+            }
+            _ if head.sequence == 0 => (BackupEntry::End, Place::End),
+            _ => {
+                self.last = head.sequence;
+                let (sequence, timestamp) = (Sequence::new(head.sequence), head.timestamp);
+                (BackupEntry::Message { sequence, timestamp, parts }, Place::Message)
+            }
+        };
+        self.place = place;
+        Ok(Some(entry))
+    }
+
+    /// Checks an entry's numbers, before its contents are buffered.
+    fn check(&self, head: Head, limits: &Limits) -> Result<(), String> {
+        let Head { timestamp, sequence, lengths } = head;
+        let (limit, max) = match self.place {
+            Place::Magic => ("limits.json", limits.json),
+            Place::Consumers(read) if read < self.consumers => {
+                ("limits.decompressed", limits.decompressed)
+            }
+            _ if (timestamp, sequence, lengths) == (0, 0, [0; 3]) => return Ok(()),
+            _ if sequence <= self.last || sequence > MAX_SEQUENCE => {
+                let last = self.last;
+                return Err(format!("expected a message above sequence {last}, found {sequence}"));
+            }
+            _ if lengths[0] == 0 => return Err(format!("message {sequence} has no subject")),
+            _ => ("limits.message", limits.message),
+        };
+        let bounds = [("name", "a subject", MAX_FIELD), ("header", "a header", MAX_FIELD)];
+        let bounds = bounds.into_iter().chain([("payload", limit, max.get())]);
+        match bounds.zip(lengths).find(|((.., max), length)| length > max) {
+            Some(((part, limit, max), length)) => {
+                Err(format!("an entry's {part} of {length} bytes exceeds the {max} of {limit}"))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn state(&mut self, parts: &[Bytes; 3], limits: &Limits) -> Result<BackupEntry, String> {
+        let [name, _, json] = parts;
+        if name != STATE {
+            return Err(format!("expected {STATE}, found {}", quoted(name)));
+        }
+        let state: StreamInfoState =
+            go_json::read_json(STATE, json, limits).map_err(|error| error.to_string())?;
+        let StreamInfoState { first_seq, last_seq, messages, .. } = state;
+        let before = first_seq.saturating_sub(1);
+        let fits = last_seq.checked_sub(before).is_some_and(|span| messages <= span);
+        if !fits || last_seq > MAX_SEQUENCE || first_seq == 0 && last_seq > 0 {
+            let why = format!("{messages} messages from sequence {first_seq} to {last_seq}");
+            return Err(format!("{STATE} is inconsistent: {why}"));
+        }
+        self.consumers = u64::try_from(state.consumer_count)
+            .map_err(|_| format!("{STATE} has a negative number of consumers"))?;
+        self.last = before;
+        Ok(BackupEntry::State(Box::new(state)))
+    }
+}
+
+impl Head {
+    /// Returns the numbers, and their encoded length.
+    fn read(bytes: &[u8]) -> Result<(Self, usize), WireError> {
+        let mut reader = Reader::new(FORMAT, bytes);
+        let name = reader.uvarint("name length")?;
+        let timestamp = varint::unzigzag(reader.uvarint("time")?);
+        let sequence = reader.uvarint("sequence")?;
+        let lengths = [name, reader.uvarint("header length")?, reader.uvarint("payload length")?];
+        Ok((Self { timestamp, sequence, lengths }, reader.offset()))
+    }
+}
+
+fn consumer([name, _, json]: &[Bytes; 3], limits: &Limits) -> Result<BackupEntry, String> {
+    #[derive(Deserialize)]
+    struct Consumer<'a> {
+        #[serde(borrow)]
+        config: &'a RawValue,
+        state: ConsumerState,
+    }
+    let text = core::str::from_utf8(name).ok().and_then(|name| name.strip_prefix(CONSUMERS));
+    let Some(text) = text.filter(|name| !name.is_empty()) else {
+        return Err(format!("expected a consumer, found {}", quoted(name)));
+    };
+    let invalid = |why: &dyn core::fmt::Display| format!("consumer {}: {why}", quoted(text));
+    // Only the state may be longer than other documents.
+    let longer = Limits { json: limits.decompressed, ..limits.clone() };
+    let Consumer { config, state } = go_json::open(FORMAT, Framing::Bare, json, &longer)
+        .and_then(|document| go_json::parse(FORMAT, Framing::Bare, document))
+        .map_err(|error| invalid(&error.fault))?;
+    let config = json.slice_ref(config.get().as_bytes());
+    match go_json::read_json_allowing::<ConsumerConfig>(FORMAT, &config, "", limits) {
+        Ok((config, None)) => {
+            let config = ConsumerConfig { name: text.into(), ..config };
+            Ok(BackupEntry::Consumer(Box::new(config), state))
+        }
+        Ok((_, Some(field))) => Err(invalid(&format_args!("unsupported field {}", quoted(field)))),
+        Err(error) => Err(invalid(&error.fault)),
+    }
+}
+
+/// The start of a name from the backup, escaped for an error's text.
+fn quoted(name: impl AsRef<[u8]>) -> String {
+    let name = name.as_ref();
+    format!("{:?}", String::from_utf8_lossy(&name[..name.len().min(256)]))
+}

@@ -1,0 +1,91 @@
+//! Writes a backup in parts.
+
+use alloc::format;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+
+use super::{CONSUMERS, MAGIC, STATE};
+use crate::ids::Sequence;
+use crate::wire::codec::go_json::{self, Framing};
+use crate::wire::codec::{s2_stream, varint};
+use crate::wire::{ConsumerConfig, ConsumerState, StreamInfoState};
+
+/// Bytes of the archive in one S2 chunk.
+const BLOCK: usize = 256 << 10;
+
+/// Writes a backup. Add the consumers, [`begin`](Self::begin), add the messages, and
+/// [`end`](Self::end). The output can be taken at any time.
+#[derive(Debug, Default)]
+pub struct BackupWriter {
+    /// The part of the archive that is not compressed yet.
+    plain: BytesMut,
+    output: BytesMut,
+    consumers: i64,
+}
+
+impl BackupWriter {
+    /// Adds a consumer, under the name in its configuration. `time` is that of the backup, in
+    /// nanoseconds since the Unix epoch.
+    pub fn consumer(&mut self, config: &ConsumerConfig, state: &ConsumerState, time: i64) {
+        #[derive(Serialize)]
+        struct Consumer<'a> {
+            config: &'a ConsumerConfig,
+            state: &'a ConsumerState,
+        }
+        let json = go_json::to_bytes(Framing::Bare, &Consumer { config, state });
+        let name = format!("{CONSUMERS}{}", config.name);
+        self.entry(Sequence::ZERO, time, [name.as_bytes(), b"", &json]);
+        self.consumers += 1;
+    }
+
+    /// Puts the stream's state, with the number of added consumers, before these.
+    pub fn begin(&mut self, state: &StreamInfoState, time: i64) {
+        let consumers = core::mem::replace(&mut self.plain, BytesMut::from(MAGIC));
+        let state = StreamInfoState { consumer_count: self.consumers, ..state.clone() };
+        let json = go_json::to_bytes(Framing::Bare, &state);
+        self.entry(Sequence::ZERO, time, [STATE.as_bytes(), b"", &json]);
+        self.plain.extend_from_slice(&consumers);
+        s2_stream::put_identifier(&mut self.output);
+    }
+
+    /// Adds a message, given as its subject, header and payload.
+    pub fn message(&mut self, sequence: Sequence, timestamp: i64, parts: [&[u8]; 3]) {
+        self.entry(sequence, timestamp, parts);
+        // Chunks end within entries, so that a reader notices if one is missing.
+        while self.plain.len() >= BLOCK {
+            s2_stream::put_chunk(&self.plain.split_to(BLOCK), &mut self.output);
+        }
+    }
+
+    /// Completes the backup.
+    pub fn end(&mut self) {
+        self.message(Sequence::ZERO, 0, [b""; 3]);
+        if !self.plain.is_empty() {
+            s2_stream::put_chunk(&self.plain.split(), &mut self.output);
+        }
+    }
+
+    /// Bytes of entries that are not part of the output yet.
+    pub fn buffered(&self) -> usize {
+        self.plain.len()
+    }
+
+    /// Bytes of output that can be taken.
+    pub fn available(&self) -> usize {
+        self.output.len()
+    }
+
+    /// Takes at most `max` bytes of output.
+    pub fn take(&mut self, max: usize) -> Bytes {
+        self.output.split_to(max.min(self.output.len())).freeze()
+    }
+
+    fn entry(&mut self, sequence: Sequence, time: i64, parts: [&[u8]; 3]) {
+        let [name, header, payload] = parts.map(|part| part.len() as u64);
+        for number in [name, varint::zigzag(time), sequence.get(), header, payload] {
+            varint::put(&mut self.plain, number);
+        }
+        parts.iter().for_each(|part| self.plain.extend_from_slice(part));
+    }
+}
