@@ -3,12 +3,15 @@
 //!
 //! Code in the core uses the subjects of a JetStream without a domain. This module translates them.
 
+mod recent;
+
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use self::recent::Recent;
 use super::filter_tree::FilterTree;
 use crate::command::Answer;
 use crate::ids::{GroupId, RequestId};
@@ -94,6 +97,7 @@ pub(crate) struct ClientLink {
     /// Responses to the requests that the node made for NATS clients.
     pub(crate) answers: VecDeque<(RequestId, Answer)>,
     pub(crate) counters: ClientCounters,
+    pub(crate) recent: Recent,
 }
 
 impl ClientLink {
@@ -103,6 +107,11 @@ impl ClientLink {
         if !domain.is_empty() {
             self.domain_api = format!("$JS.{domain}.API.").into();
         }
+    }
+
+    /// Whether a route has a subscription.
+    pub(crate) fn serves(&self, route: Route) -> bool {
+        self.subscriptions.contains_key(&route)
     }
 
     /// The server's limit on a message's header and payload; `None` while there is no connection.

@@ -29,6 +29,8 @@ pub struct ClientOptions {
     /// Every stream in the cluster's settings, in the same order on all servers, whether or not
     /// this node has a replica. If it is empty, the node lists its own configured streams.
     pub configured_streams: Vec<ConfiguredStream>,
+    /// Maximum bytes of recent messages that the node keeps for gets and consumers.
+    pub cache: ByteCount,
 }
 
 impl Default for ClientOptions {
@@ -39,6 +41,7 @@ impl Default for ClientOptions {
             backlog: ByteCount::new(64 << 20),
             cluster: String::new(),
             configured_streams: Vec::new(),
+            cache: ByteCount::new(8 << 20),
         }
     }
 }

@@ -19,7 +19,7 @@ use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, Index, Sequence, StoreId, Term};
 use crate::outbox::Outbox;
-use crate::subject::Subject;
+use crate::subject::{Subject, is_valid_filter, is_valid_publish};
 use crate::wire::{
     ApiError, CatchupState, ConfigureStream, StreamConfig, StreamMessageView, Summarized,
 };
@@ -251,7 +251,12 @@ impl Contents {
         let is =
             |kind: &[u8]| fields.rollup.is_some_and(|rollup| rollup.eq_ignore_ascii_case(kind));
         if is(header::ROLLUP_SUBJECT) {
-            self.index.remove_older(added, removed);
+            // As in nats-server, a subject with wildcards is a filter.
+            let subject = self.index.subject_of(added).map(|(subject, _)| subject);
+            match subject.filter(|it| !is_valid_publish(it) && is_valid_filter(it)).map(Vec::from) {
+                Some(filter) => removed.append(self.index.remove_matching(&filter, added, 0)),
+                None => self.index.remove_older(added, removed),
+            }
         } else if is(header::ROLLUP_ALL) {
             while self.index.first() < added && self.index.messages() > 0 {
                 let first = self.index.first();

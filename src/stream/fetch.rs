@@ -5,6 +5,8 @@
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
+use bytes::Bytes;
+
 use super::Stream;
 use super::index::StreamIndex;
 use super::read::decode;
@@ -18,6 +20,9 @@ use crate::wire::ApiError;
 const MAX_GAP_BYTES: u64 = 2048;
 /// Maximum ranges of one fetch.
 const MAX_RANGES: usize = 1024;
+/// The messages of a read are copied if they have fewer bytes than this. They are slices of the
+/// store's blocks, which they would otherwise keep in memory while they wait for a client.
+const COPY_BELOW: usize = 128 << 10;
 
 /// The recipient of a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +53,8 @@ struct Fetch {
     result: Fetched,
     wanted: Vec<Sequence>,
     loads: usize,
+    /// The version of the node's recent messages when the fetch began.
+    version: u64,
 }
 
 /// A stream's fetches. Each reader limits its own.
@@ -114,11 +121,23 @@ impl Stream {
         if !self.is_current() {
             result.messages = Err(ApiError::CLUSTER_NOT_AVAIL);
         }
+        self.contents.store.is_read |= matches!(reader, Reader::Consumer(_) | Reader::Get);
+        let recent = &context.out.clients.recent;
+        let copy = |&sequence: &Sequence| {
+            let record = recent.get(self.group, sequence)?.clone();
+            decode(&StoredMessage { sequence, record }, limits).ok()
+        };
+        if let Ok(messages) = &mut result.messages
+            && let Some(copies) = wanted.iter().map(copy).collect()
+        {
+            (*messages, ranges) = (copies, Vec::new());
+        }
         if ranges.is_empty() || result.messages.is_err() {
             self.reads.fetches.done.push_back(result);
             return id;
         }
-        self.reads.fetches.waiting.insert(id, Fetch { result, wanted, loads: ranges.len() });
+        let fetch = Fetch { result, wanted, loads: ranges.len(), version: recent.version() };
+        self.reads.fetches.waiting.insert(id, fetch);
         for range in ranges {
             self.read_range(context, id, range);
         }
@@ -148,16 +167,28 @@ impl Stream {
         let (current, fetches) = (self.is_current(), &mut self.reads.fetches);
         let Some((id, last)) = fetches.loads.remove(&load) else { return };
         let Some(fetch) = fetches.waiting.get_mut(&id) else { return };
-        let Fetch { result: Fetched { messages: Ok(found), reader, .. }, wanted, loads } = fetch
-        else {
-            return;
-        };
+        let Fetch { result, wanted, loads, version } = fetch;
+        let Fetched { messages: Ok(found), reader, .. } = result else { return };
         if !current {
             return fetches.fail(id, ApiError::CLUSTER_NOT_AVAIL);
         }
-        for stored in messages.iter().filter(|it| wanted.binary_search(&it.sequence).is_ok()) {
-            match decode(stored, context.limits) {
-                Ok(message) => found.push(message),
+        let messages: Vec<_> =
+            messages.iter().filter(|it| wanted.binary_search(&it.sequence).is_ok()).collect();
+        let copies = messages.iter().map(|it| it.record.len()).sum::<usize>() < COPY_BELOW;
+        let recent = &mut context.out.clients.recent;
+        let is_lookup = *reader == Reader::Get && wanted.len() == 1 && *version == recent.version();
+        for stored in messages {
+            let copy = copies.then(|| StoredMessage {
+                sequence: stored.sequence,
+                record: Bytes::copy_from_slice(&stored.record),
+            });
+            match decode(copy.as_ref().unwrap_or(stored), context.limits) {
+                Ok(message) => {
+                    if is_lookup && self.contents.index.get(stored.sequence).is_some() {
+                        recent.insert(self.group, stored.sequence, &stored.record);
+                    }
+                    found.push(message);
+                }
                 Err(why) => {
                     return fetches.fail(id, ApiError::STREAM_GENERAL.with(&[("err", &why)]));
                 }

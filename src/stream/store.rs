@@ -5,6 +5,7 @@ use alloc::collections::VecDeque;
 use crate::command::StoreChange;
 use crate::event::StoreMark;
 use crate::ids::{GroupId, StoreId};
+use crate::internal::client_link::Route;
 use crate::outbox::Outbox;
 
 /// The pending changes of one store.
@@ -19,6 +20,8 @@ pub(super) struct StoreQueue {
     /// unsynced data.
     synced: Option<StoreId>,
     syncing: Option<StoreId>,
+    /// Whether a consumer or a get has read from the store.
+    pub(super) is_read: bool,
 }
 
 impl StoreQueue {
@@ -30,6 +33,7 @@ impl StoreQueue {
             last: StoreId::ZERO,
             synced: None,
             syncing: None,
+            is_read: false,
         }
     }
 
@@ -41,6 +45,8 @@ impl StoreQueue {
         mark: StoreMark,
         bytes: u64,
     ) {
+        let is_read = self.is_read || out.clients.serves(Route::DirectGet(self.group));
+        out.clients.recent.follow(self.group, &change, is_read);
         self.last = out.store(self.group, change, mark);
         self.waiting.push_back((self.last, bytes));
         self.bytes += bytes;

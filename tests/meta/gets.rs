@@ -15,6 +15,13 @@ fn create(servers: &mut Servers, more: &str) {
     servers.listen("_GET", "");
 }
 
+fn without_cache(count: usize) -> Servers {
+    Servers::serving_with(count, |_, options| {
+        options.clients.as_mut().expect("clients are served").cache = ByteCount::new(0);
+    })
+    .once_led()
+}
+
 /// Messages 1 to 6, a second apart, of which 3 is deleted and 2 has a header.
 fn filled() -> Servers {
     let mut servers = Servers::serving(3);
@@ -161,7 +168,7 @@ fn gets_wait_for_a_congested_connection_within_the_backlog() {
 
 #[test]
 fn a_get_finds_a_key_that_is_replaced_while_it_reads() {
-    let mut servers = Servers::serving(3);
+    let mut servers = without_cache(3);
     create(&mut servers, r#","num_replicas":3,"max_msgs_per_subject":1"#);
     servers.js_publish("s.a", "x");
     for _ in 0..3 {
@@ -171,4 +178,23 @@ fn a_get_finds_a_key_that_is_replaced_while_it_reads() {
     }
     let found: Vec<_> = servers.received("_GET").iter().map(summary).collect();
     assert!(found.len() == 27 && found.iter().all(|one| one.parse::<u64>().is_ok()), "{found:?}");
+}
+
+#[test]
+fn a_get_shares_a_recent_message_with_the_cache_and_keeps_no_block_of_the_store() {
+    let is_shared = |servers: &mut Servers| {
+        assert_eq!(servers.client_send(&format!("{DIRECT}.s.a"), "_GET", "", ""), 1);
+        let payload = servers.received("_GET").remove(0).payload;
+        assert_eq!(payload, "x");
+        !payload.is_unique()
+    };
+    for (mut servers, cached) in [(Servers::serving(1), true), (without_cache(1), false)] {
+        create(&mut servers, "");
+        servers.js_publish("s.a", "x");
+        assert_eq!(is_shared(&mut servers), cached);
+        servers.restart();
+        assert_eq!([is_shared(&mut servers), is_shared(&mut servers)], [false, cached]);
+        assert_eq!(servers.js("STREAM.PURGE.S", "")["purged"], 1);
+        assert_eq!(get(&mut servers, "", r#"{"seq":1}"#), "404 Message Not Found");
+    }
 }

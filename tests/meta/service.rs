@@ -234,6 +234,24 @@ fn the_info_of_a_single_replica_has_no_raft_fields() {
             assert_eq!(cluster.len(), fields, "{info}");
         }
     }
+    let mut standalone = Servers::serving(1);
+    assert_eq!(create(&mut standalone, &config("S", 1))["cluster"], Value::Null);
+    assert_eq!(standalone.js("STREAM.INFO.S", "")["cluster"]["leader"], "n1");
+}
+
+/// Clients purge several keys of a bucket in this way.
+#[test]
+fn a_rollup_on_a_subject_with_wildcards_removes_all_matches() {
+    let mut servers = Servers::serving(3);
+    let mut config = config("S", 3);
+    config["allow_rollup_hdrs"] = true.into();
+    create(&mut servers, &config);
+    for subject in ["S.a.x", "S.b.x", "S.a.*", "S.a.y", "S.a.y.z"] {
+        ok(servers.js_publish(subject, ""));
+    }
+    servers.request("S.a.*", "NATS/1.0\r\nNats-Rollup: sub\r\n\r\n", "");
+    let info = servers.js("STREAM.INFO.S", r#"{"subjects_filter":">"}"#);
+    assert_eq!(info["state"]["subjects"], json!({ "S.a.*": 1, "S.a.y.z": 1, "S.b.x": 1 }));
 }
 
 #[test]

@@ -28,6 +28,9 @@ pub(super) const REPLICA_WAIT: Duration = Duration::from_millis(500);
 /// The `priority_timeout` of a configuration that has none.
 const DEFAULT_PIN_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The status that ends a `no_wait` request.
+pub(super) const NO_MESSAGES: &str = "404 No Messages";
+
 #[derive(Debug)]
 struct Pull {
     inbox: Bytes,
@@ -105,6 +108,9 @@ pub(super) struct Pulls {
     any_no_wait: bool,
     /// When requests without a subscriber were last dropped to make room.
     pruned: Time,
+    /// The last inbox that had a subscriber when its request arrived, and the version of the
+    /// interest then. If it has none at its next request, the subscriber has left.
+    last_heard: Option<(Bytes, u64)>,
     pub(super) pin: Option<Pin>,
 }
 
@@ -122,8 +128,9 @@ impl Pulls {
         self.waiting.drain(..).for_each(|pull| pull.end(outgoing, text));
     }
 
-    /// Drops all requests, and returns their inboxes.
+    /// Drops all requests of an earlier connection, and returns their inboxes.
     pub(super) fn take_inboxes(&mut self) -> impl Iterator<Item = Bytes> {
+        self.last_heard = None;
         self.waiting.drain(..).map(|pull| pull.inbox)
     }
 
@@ -174,8 +181,11 @@ impl Pulls {
             return false;
         }
         let wait = positive(request.expires).unwrap_or_default();
+        if turn.shared.interest.hears(&inbox) {
+            self.last_heard = Some((inbox.clone(), turn.shared.interest.version()));
+        }
         let mut pull = Pull {
-            heard: turn.shared.interest.hears(&inbox).then(|| turn.shared.interest.version()),
+            heard: self.last_heard.as_ref().filter(|(last, _)| *last == inbox).map(|last| last.1),
             inbox,
             received: now,
             expires: (request.expires != 0).then(|| now + wait),
@@ -233,6 +243,11 @@ impl Pulls {
             }
             let heard = pull.is_heard(&turn.shared.interest, now);
             if heard && pull.heartbeat.is_some_and(|due| due <= now) {
+                // It was held up, for example by `max_ack_pending`. Its client has messages to handle.
+                if pull.request.no_wait && pull.served {
+                    outgoing.status(pull.inbox.clone(), NO_MESSAGES);
+                    return false;
+                }
                 outgoing.status(pull.inbox.clone(), &heartbeat(last));
                 pull.postpone_heartbeat(now);
             }
@@ -261,7 +276,7 @@ impl Pulls {
                 lagging = true;
                 return true;
             }
-            outgoing.status(pull.inbox.clone(), "404 No Messages");
+            outgoing.status(pull.inbox.clone(), NO_MESSAGES);
             false
         });
         lagging

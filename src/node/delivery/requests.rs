@@ -12,6 +12,7 @@ use serde_json::json;
 use super::acks::Acks;
 use super::dispatcher::Dispatcher;
 use super::outgoing::send_status;
+use super::pulls::NO_MESSAGES;
 use super::reader::first_at_start_time;
 use super::turn::{Advisory, Task, Turn};
 use crate::event::{ClientMessage, ConsumerAction};
@@ -103,7 +104,7 @@ impl Dispatcher {
         {
             let available = reader.undelivered(source.index) + self.acks.due.len() as u64;
             if available == 0 && request.expires == 0 && source.applied >= source.required {
-                return Err("404 No Messages".into());
+                return Err(NO_MESSAGES.into());
             }
             if available > 0 && self.pulls.demand(available + 1) > available {
                 self.pulls.drop_unheard(turn);

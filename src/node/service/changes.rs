@@ -171,7 +171,10 @@ impl Node {
                 Ok(())
             }
             ResponseType::ConsumerCreate => self.respond_with_consumer_info(id, &reply, kind),
-            _ => self.stream_info_for_clients(id).map(|info| {
+            _ => self.stream_info_for_clients(id).map(|mut info| {
+                // A standalone nats-server omits it too.
+                let meta = self.meta.and_then(|meta| self.group_at(meta));
+                info.cluster.take_if(|_| meta.is_some_and(|meta| meta.raft.others().is_empty()));
                 let mut response = StreamInfoResponse::info(kind, info);
                 response.did_create = change.operation == Operation::Create;
                 self.respond(&reply, kind, response.to_bytes());

@@ -121,6 +121,7 @@ impl Node {
         let options = self.pace.options.clients.clone();
         let Some(mut options) = options.filter(|_| !self.out.clients.enabled) else { return };
         self.out.clients.enable(options.leaf, &self.config.domain);
+        self.out.clients.recent.capacity = options.cache.get();
         let started = self.pace.wall.at(self.now);
         for (id, group) in (0..).map(GroupId).zip(self.config.groups.clone()) {
             let GroupKind::Stream(config) = group.kind else { continue };

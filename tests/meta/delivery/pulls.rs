@@ -39,6 +39,25 @@ fn a_pull_is_served_and_ends_with_the_status_that_applies() {
             publish a => a:2 #2 +0, a:404 No Messages"#,
         ),
         (
+            "no wait, held up by max_ack_pending until a heartbeat is due",
+            r#"consumer {"max_ack_pending":1}
+            publish a a
+            pull a {"batch":2,"no_wait":true,"expires":9000000000,"idle_heartbeat":1000000000} => a:1 #1 +1
+            wait 1100 => a:404 No Messages
+            ack 1"#,
+        ),
+        (
+            "an inbox gets time to appear, unless it has just left",
+            r#"consumer {}
+            publish a a
+            pull a => a:1 #1 +1
+            unlisten in.*
+            pull a
+            info => {"num_waiting":0,"num_pending":1}
+            pull b
+            info => {"num_pending":0}"#,
+        ),
+        (
             "earlier requests claim all messages",
             r#"consumer {"max_ack_pending":1}
             publish a a
