@@ -234,6 +234,7 @@ impl Node {
     /// Starts, updates or stops a consumer's dispatcher, to match the state of its group.
     fn review_consumer(&mut self, id: GroupId) {
         let term = self.group_at(id).and_then(|group| group.leading);
+        let term = term.filter(|_| !self.awaits_restore(id));
         if self.delivery.dispatchers.get(&id).is_some_and(|old| Some(old.term) != term) {
             self.stop_dispatcher(id);
         }
