@@ -42,6 +42,7 @@ mod server_report;
 mod service;
 mod sourcing;
 mod state_machine_events;
+mod step;
 mod stream;
 mod timers;
 mod validate_config;
@@ -60,7 +61,7 @@ use crate::config::{Config, ConfigError, GroupKind};
 use crate::consumer::Consumer;
 use crate::context::Context;
 use crate::event::{Event, Request, Server, StateMachineEvent};
-use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId};
+use crate::ids::{GroupId, GroupName, Index, PeerId, RequestId};
 use crate::internal::open_batches::OpenBatches;
 use crate::limits::Limits;
 use crate::options::Options;
@@ -82,10 +83,10 @@ pub use invariants::InvariantViolation as Unsound;
 
 use delivery::Delivery;
 use group::{Group, NewGroup, StateMachine};
-use info::Names;
 use ledger::Ledger;
 use retention::Retention;
 use service::Service;
+use step::Effect;
 use timers::Timers;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
@@ -470,43 +471,6 @@ impl Node {
         self.budget.total()
     }
 
-    /// Runs a step on the group that issued this load.
-    fn with_load(&mut self, load: LoadId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
-        if let Some(group) = self.out.take_load(load) {
-            self.with(group, step);
-        }
-    }
-
-    /// Runs a step on one group, then settles the group and updates the node's indexes of it.
-    fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
-        let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
-        let mut context = borrow_context!(self, group.account);
-        let before = group.stored_by_type();
-        step(group, &mut context);
-        group.settle(&mut context);
-        let after = group.stored_by_type();
-        self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
-        context.pace.count_stored(before, after);
-        if group.resize(&mut context) {
-            self.resized.push(id);
-        }
-        match &group.machine {
-            StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
-            _ => self.pace.uncounted.remove(&id),
-        };
-        if self.pace.options.leadership_changes {
-            group.announce_leadership(&mut self.out);
-        }
-        self.timers.set(id, group.deadline());
-        if group.raft.has_to_flush(&self.config.limits) {
-            self.unflushed.insert(id);
-        }
-        self.note_for_service(id);
-        self.note_for_delivery(id);
-        self.note_for_retention(id);
-        self.note_for_sourcing(id);
-    }
-
     fn receive(
         &mut self,
         from: Option<PeerId>,
@@ -543,19 +507,19 @@ impl Node {
             return self
                 .with(id, |group, cx| group.handle_info_response(cx, from, subject, payload));
         }
-        self.with(id, |group, cx| group.handle_message(cx, from, subject, reply, payload));
-    }
-
-    /// Like `with`, for a step that needs the names of servers.
-    fn with_names(
-        &mut self,
-        id: GroupId,
-        step: impl FnOnce(&mut Group, &mut Context<'_>, Names<'_>),
-    ) {
-        let (peers, cluster) =
-            (core::mem::take(&mut self.peers), core::mem::take(&mut self.cluster));
-        self.with(id, |group, cx| step(group, cx, Names { of_peers: &peers, cluster: &cluster }));
-        (self.peers, self.cluster) = (peers, cluster);
+        let mut reply = reply;
+        self.run_step(id, &mut |group, cx, _| {
+            let before = group.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
+            let Some(before) = before else {
+                group.handle_message(cx, from, subject, reply.take(), payload);
+                return Effect::Any;
+            };
+            group.raft.handle_message(cx, from, subject, reply.take(), payload);
+            match group.raft.idle_with(cx, from, subject) == Some(before) {
+                true => Effect::Contact,
+                false => Effect::Any,
+            }
+        });
     }
 
     fn request(&mut self, id: RequestId, group: GroupId, request: Request) {
@@ -578,7 +542,21 @@ impl Node {
                 return self.handle_api_change(group, id, api_request);
             }
         }
-        self.with_names(group, |group, cx, names| group.request(cx, names, id, request));
+        let only_proposes = match &request {
+            Request::Publish { header, .. } => header.is_empty(),
+            request => matches!(request, Request::Propose { .. }),
+        };
+        let mut request = Some(request);
+        self.run_step(group, &mut |group, cx, names| {
+            let before = group.raft.queued_bytes();
+            if let Some(request) = request.take() {
+                group.request(cx, names, id, request);
+            }
+            match only_proposes && group.raft.queued_bytes() > before {
+                true => Effect::Queued,
+                false => Effect::Any,
+            }
+        });
     }
 
     fn deadline_reached(&mut self) {

@@ -5,6 +5,7 @@ pub mod budget;
 pub(crate) mod client_link;
 pub mod context;
 pub(crate) mod filter_tree;
+pub(crate) mod hashed;
 pub(crate) mod open_batches;
 pub mod outbox;
 pub mod pace;

@@ -10,6 +10,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 use super::client_link::ClientLink;
+use super::hashed::HashMap;
 use crate::command::{
     Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange, Success,
 };
@@ -25,7 +26,7 @@ pub struct Outbox {
     last_write: WriteId,
     last_store: StoreId,
     last_load: LoadId,
-    subscriptions: BTreeMap<Subject, GroupId>,
+    subscriptions: HashMap<Subject, GroupId>,
     /// The subscriptions by group, so that closing one group does not scan those of all others.
     listening: BTreeMap<GroupId, BTreeSet<Subject>>,
     /// Messages published to subjects that this node itself subscribes to.

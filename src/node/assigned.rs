@@ -376,10 +376,9 @@ impl Node {
         self.assigned.blank.retain(|(blank, _)| *blank != id);
         self.names.remove(group.raft.name());
         self.close_retention(&mut group);
-        let bytes = group.stored_bytes();
-        self.pace.count_stored(group.stored_by_type(), [0; 2]);
         group.close(&mut self.context());
-        self.usage.changed(group.account, (bytes, 0));
+        self.usage.changed(group.account, (group.charged.iter().sum(), 0));
+        self.pace.count_stored(group.charged, [0; 2]);
         self.pace.uncounted.remove(&id);
         self.out.forget(id);
         self.note_for_service(id);

@@ -63,6 +63,13 @@ pub(super) struct Group {
     pub(super) queries: Queries,
     /// The leadership that the driver was last told of.
     pub(super) announced: Leadership,
+    /// The bytes in memory and in files that are charged to `account`.
+    pub(super) charged: [u64; 2],
+    /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
+    /// settled.
+    pub(super) other_deadline: Option<(Time, Wake)>,
+    /// Whether the group was last settled for a heartbeat that changed nothing.
+    pub(super) at_rest: bool,
 }
 
 #[derive(Debug)]
@@ -167,6 +174,9 @@ impl Group {
             evacuation: Evacuation::default(),
             queries: Queries::default(),
             announced: Leadership::default(),
+            charged: [0; 2],
+            other_deadline: None,
+            at_rest: false,
         }
     }
 
@@ -179,8 +189,14 @@ impl Group {
         self.raft.handed().index
     }
 
-    /// The group's next deadline, and its reason.
-    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+    /// Whether the state machine has all committed records, and is not catching up.
+    pub(super) fn is_settled(&self) -> bool {
+        let behind = matches!(&self.machine, StateMachine::Stream(stream) if !stream.is_current());
+        self.raft.is_current() && !behind
+    }
+
+    /// The next deadline of the group's parts other than Raft, and its reason.
+    pub(super) fn deadline_besides_raft(&self) -> Option<(Time, Wake)> {
         let machine = match &self.machine {
             StateMachine::Plain(_) | StateMachine::Consumer(_) => None,
             StateMachine::Stream(stream) => stream.deadline(),
@@ -191,7 +207,7 @@ impl Group {
         let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
         let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
         let changes = changes.map(|time| (time, Wake::Members));
-        self.raft.deadline().into_iter().chain(machine).chain(info).chain(changes).min()
+        machine.into_iter().chain(info).chain(changes).min()
     }
 
     pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {

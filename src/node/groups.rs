@@ -1,12 +1,13 @@
 //! The open groups of a node, and what each of them replicates.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::BTreeSet;
 
 use super::Node;
 use super::group::Group;
 use crate::cluster::assignments::StreamKey;
 use crate::ids::GroupId;
+use crate::internal::hashed::HashMap;
 
 /// An open group. It is `None` only while a step has taken the group out to borrow others beside it.
 type Slot = Option<Box<Group>>;
@@ -14,46 +15,46 @@ type Slot = Option<Box<Group>>;
 /// The open groups, indexed by [`GroupId`]. Ids are never reused, so this is a map: a closed group
 /// must cost neither memory nor time.
 #[derive(Debug, Default)]
-pub(super) struct Slots(BTreeMap<usize, Slot>);
+pub(super) struct Slots {
+    slots: HashMap<usize, Slot>,
+    order: BTreeSet<usize>,
+}
 
 impl Slots {
     pub(super) fn insert(&mut self, group: Group) {
-        self.0.insert(group.id.0 as usize, Some(Box::new(group)));
+        self.order.insert(group.id.0 as usize);
+        self.slots.insert(group.id.0 as usize, Some(Box::new(group)));
     }
 
     pub(super) fn remove(&mut self, id: GroupId) -> Slot {
-        self.0.remove(&(id.0 as usize))?
+        self.order.remove(&(id.0 as usize));
+        self.slots.remove(&(id.0 as usize))?
     }
 
     pub(super) fn get(&self, index: usize) -> Option<&Slot> {
-        self.0.get(&index)
+        self.slots.get(&index)
     }
 
     pub(super) fn get_mut(&mut self, index: usize) -> Option<&mut Slot> {
-        self.0.get_mut(&index)
+        self.slots.get_mut(&index)
     }
 
     /// Borrows two groups at once. Fails unless they differ and both are open.
     pub(super) fn get_disjoint_mut(&mut self, [a, b]: [usize; 2]) -> Result<[&mut Slot; 2], ()> {
-        let mut between = self.0.range_mut(a.min(b)..=a.max(b));
-        match (between.next(), between.next_back()) {
-            (Some((low, first)), Some((high, last))) if (*low, *high) == (a, b) => {
-                Ok([first, last])
-            }
-            (Some((low, first)), Some((high, last))) if (*low, *high) == (b, a) => {
-                Ok([last, first])
-            }
+        match (a != b).then(|| self.slots.get_disjoint_mut([&a, &b])) {
+            Some([Some(a), Some(b)]) => Ok([a, b]),
             _ => Err(()),
         }
     }
 
+    /// The groups in the order of their ids.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Slot> + Clone {
-        self.0.values()
+        self.order.iter().filter_map(|index| self.slots.get(index))
     }
 
     /// The number of open groups.
     pub(super) fn len(&self) -> usize {
-        self.0.len()
+        self.order.len()
     }
 }
 

@@ -1,16 +1,17 @@
 //! An index of the groups' deadlines, which finds the earliest without scanning all groups.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 
 use super::Wake;
 use crate::ids::GroupId;
+use crate::internal::hashed::HashMap;
 use crate::time::Time;
 
 /// The deadline of each group. An update takes O(log groups).
 #[derive(Debug, Default)]
 pub(super) struct Timers {
     by_time: BTreeSet<(Time, GroupId, Wake)>,
-    by_group: BTreeMap<GroupId, (Time, Wake)>,
+    by_group: HashMap<GroupId, (Time, Wake)>,
 }
 
 impl Timers {

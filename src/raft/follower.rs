@@ -104,6 +104,12 @@ impl Follower {
         (self.matched, self.acknowledged) = (Index::ZERO, Index::ZERO);
     }
 
+    /// The time of the last contact, if the log up to `last` is the leader's and is acknowledged.
+    pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
+        let idle = self.acknowledged == last && !self.owes_ack && !self.transfer;
+        (idle && self.leader.is_some() && !self.catching_up()).then_some(self.last_contact)
+    }
+
     pub(super) const fn catching_up(&self) -> bool {
         self.catchup.is_some()
     }

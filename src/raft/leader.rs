@@ -131,6 +131,11 @@ impl Progress {
         self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
     }
 
+    /// The time of the last contact, if the follower has acknowledged the log up to `last`.
+    pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
+        self.last_contact.filter(|_| self.matched == last && self.known == last && self.session.is_none())
+    }
+
     /// The time of the last contact during this leadership.
     pub(super) const fn last_contact(&self) -> Option<Time> {
         self.last_contact
@@ -304,6 +309,14 @@ impl Raft {
         let all = leader.waiting_bytes.saturating_add(bytes);
         let full = leader.waiting_bytes > 0 && all > context.limits.proposals_waiting.get();
         if full { Err(ProposeError::Busy) } else { Ok(()) }
+    }
+
+    /// Bytes of the proposals that wait for the next [`flush`](Self::flush).
+    pub(crate) const fn queued_bytes(&self) -> u64 {
+        match &self.state {
+            State::Leader(leader) => leader.waiting_bytes,
+            _ => 0,
+        }
     }
 
     /// Whether [`flush`](Self::flush) would send anything now.
@@ -549,6 +562,9 @@ impl Raft {
     /// Commits the highest index that a quorum has reached, if its record is of the current term.
     pub(super) fn advance_commit(&mut self) {
         let State::Leader(leader) = &self.state else { return };
+        if self.commit >= self.log.last().index {
+            return;
+        }
         let matched = |peer: PeerId| match leader.peers.get(&peer) {
             _ if peer == self.me => self.log.durable(),
             Some(progress) => progress.counted(),

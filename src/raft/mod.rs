@@ -11,7 +11,7 @@
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
 //! * Startup and failures: `startup`, `recovery`, `corruption`, `room`, `fail_stop`, `drop_reason`.
-//! * Inspection: `status`, `health`, `awaited`, `invariants`.
+//! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
 mod apply_progress;
 mod awaited;
@@ -25,6 +25,7 @@ mod first_election;
 mod follower;
 mod forward;
 mod health;
+mod idle;
 #[cfg(feature = "canaries")]
 mod injected;
 pub(crate) mod invariants;

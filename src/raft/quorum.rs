@@ -1,6 +1,5 @@
 //! The set of members, the size of a quorum, and the index that a quorum has reached.
 
-use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use crate::ids::{Index, PeerId};
@@ -15,21 +14,24 @@ const INLINE_MEMBERS: usize = 8;
 /// whose names it does not know yet. nats-server also keeps the two separate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
-    peers: BTreeSet<PeerId>,
+    /// Sorted, and without duplicates.
+    peers: Vec<PeerId>,
     size: usize,
 }
 
 impl Members {
     /// Creates a group of exactly these peers.
     pub fn new(peers: impl IntoIterator<Item = PeerId>) -> Self {
-        let peers: BTreeSet<_> = peers.into_iter().collect();
+        let mut peers: Vec<_> = peers.into_iter().collect();
+        peers.sort_unstable();
+        peers.dedup();
         let size = peers.len();
         Self { peers, size }
     }
 
     /// The group that a peer state describes.
     pub fn from_peer_state(state: &PeerState) -> Self {
-        let peers: BTreeSet<_> = state.peers.iter().copied().collect();
+        let Self { peers, .. } = Self::new(state.peers.iter().copied());
         let size = peers.len().max(usize::try_from(state.cluster_size).unwrap_or(usize::MAX));
         Self { peers, size }
     }
@@ -37,8 +39,7 @@ impl Members {
     /// Returns the group with `peer` added. A size larger than the known members is kept.
     #[must_use]
     pub fn with(&self, peer: PeerId) -> Self {
-        let mut peers = self.peers.clone();
-        peers.insert(peer);
+        let Self { peers, .. } = Self::new(self.iter().chain([peer]));
         let size = self.size.max(peers.len());
         Self { peers, size }
     }
@@ -46,8 +47,8 @@ impl Members {
     /// Returns the group with `peer` removed, if it was a member.
     #[must_use]
     pub fn without(&self, peer: PeerId) -> Self {
-        let mut peers = self.peers.clone();
-        let size = if peers.remove(&peer) { self.size - 1 } else { self.size };
+        let peers = self.iter().filter(|member| *member != peer).collect();
+        let size = self.size - usize::from(self.contains(&peer));
         Self { peers, size }
     }
 

@@ -1,13 +1,15 @@
 //! The subjects that the node subscribes to.
 
-use std::collections::BTreeSet;
+#![expect(clippy::disallowed_types, reason = "the set is never iterated")]
+
+use std::collections::{BTreeSet, HashSet};
 
 use jetwake::subject::Subject;
 
 /// The subjects of `Subscribe` commands. Each is literal or has `*` as its last token.
 #[derive(Debug, Default)]
 pub struct Interest {
-    literal: BTreeSet<Subject>,
+    literal: HashSet<Subject>,
     /// The prefixes of the wildcard subjects, including the last dot.
     prefixes: BTreeSet<Vec<u8>>,
 }

@@ -1,0 +1,98 @@
+//! Lends the node's shared state to one group for a step, and does the work that follows from it.
+
+use super::{Node, borrow_context};
+use super::group::{Group, StateMachine};
+use super::info::Names;
+use crate::context::Context;
+use crate::ids::{GroupId, LoadId};
+
+/// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// The leader queued a proposal. The flush that sends it, or the response that makes room for
+    /// that flush, settles the group.
+    Queued,
+    /// A heartbeat or its response changed only the time of the last contact. A leader settles
+    /// whenever it sends a heartbeat, and a follower at the first one after any other step.
+    Contact,
+    Any,
+}
+
+impl Node {
+    /// Runs a step on the group that issued this load.
+    pub(super) fn with_load(&mut self, load: LoadId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
+        if let Some(group) = self.out.take_load(load) {
+            self.with(group, step);
+        }
+    }
+
+    /// Runs a step on one group, then settles the group and updates the node's indexes of it.
+    pub(super) fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
+        self.with_names(id, |group, cx, _| step(group, cx));
+    }
+
+    /// Like `with`, for a step that needs the names of servers.
+    pub(super) fn with_names(
+        &mut self,
+        id: GroupId,
+        step: impl FnOnce(&mut Group, &mut Context<'_>, Names<'_>),
+    ) {
+        let mut step = Some(step);
+        self.run_step(id, &mut |group, cx, names| {
+            if let Some(step) = step.take() {
+                step(group, cx, names);
+            }
+            Effect::Any
+        });
+    }
+
+    /// Runs a step once, and then the work that its effect requires.
+    pub(super) fn run_step(
+        &mut self,
+        id: GroupId,
+        step: &mut dyn FnMut(&mut Group, &mut Context<'_>, Names<'_>) -> Effect,
+    ) {
+        let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
+        let mut context = borrow_context!(self, group.account);
+        let names = Names { of_peers: &self.peers, cluster: &self.cluster };
+        match step(group, &mut context, names) {
+            Effect::Queued => {
+                if group.raft.has_to_flush(&self.config.limits) {
+                    self.unflushed.insert(id);
+                }
+                return;
+            }
+            Effect::Contact if group.leading.is_some() => return,
+            Effect::Contact if group.at_rest => {
+                group.raft.note_leader(self.now);
+                let deadline = group.raft.deadline().into_iter().chain(group.other_deadline);
+                return self.timers.set(id, deadline.min());
+            }
+            effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
+        }
+        group.settle(&mut context);
+        let after = group.stored_by_type();
+        let before = core::mem::replace(&mut group.charged, after);
+        self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
+        context.pace.count_stored(before, after);
+        if group.resize(&mut context) {
+            self.resized.push(id);
+        }
+        match &group.machine {
+            StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
+            _ => self.pace.uncounted.remove(&id),
+        };
+        if self.pace.options.leadership_changes {
+            group.announce_leadership(&mut self.out);
+        }
+        group.other_deadline = group.deadline_besides_raft();
+        self.timers.set(id, group.raft.deadline().into_iter().chain(group.other_deadline).min());
+        if group.raft.has_to_flush(&self.config.limits) {
+            self.unflushed.insert(id);
+        }
+        self.note_for_service(id);
+        self.note_for_delivery(id);
+        self.note_for_retention(id);
+        self.note_for_sourcing(id);
+    }
+}
