@@ -7,9 +7,10 @@ use bytes::Bytes;
 use jetwake::command::{Command, Destination};
 use jetwake::config::{Config, GroupConfig, GroupKind};
 use jetwake::event::{Event, Opened, Request};
-use jetwake::ids::{GroupId, GroupName, PeerId, RequestId};
+use jetwake::ids::{GroupId, GroupName, PeerId, RequestId, WriteId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
+use jetwake::subject::Subject;
 use jetwake::time::Time;
 
 const GROUP: GroupId = GroupId(0);
@@ -18,10 +19,16 @@ const GROUP: GroupId = GroupId(0);
 pub struct ThreeNodes {
     nodes: Vec<Server>,
     now: Time,
-    events: VecDeque<(usize, Event)>,
+    queue: VecDeque<(usize, Queued)>,
     answered: u64,
     leader: usize,
     requests: u64,
+}
+
+/// What waits for a node. An `Event` is several times as large, and a driver does not queue those.
+enum Queued {
+    Message(PeerId, Subject, Option<Subject>, Bytes),
+    Written(WriteId),
 }
 
 struct Server {
@@ -65,15 +72,14 @@ impl ThreeNodes {
                 timers: Timers::default(),
                 groups: vec![group.clone()],
             };
-            let node = Node::new(config).expect("the configuration is sound");
+            let mut node = Node::new(config).expect("the configuration is sound");
+            node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: Opened::default() });
             Server { peer: PeerId::from_name(name), node, handed: Handed::default() }
         };
         let nodes: Vec<_> = (1..).zip(&names).map(server).collect();
-        let events = (0..3)
-            .map(|node| (node, Event::Opened { group: GROUP, disk: Opened::default() }))
-            .collect();
+        let queue = VecDeque::new();
         let mut cluster =
-            Self { nodes, now: Time::ZERO, events, answered: 0, leader: 0, requests: 0 };
+            Self { nodes, now: Time::ZERO, queue, answered: 0, leader: 0, requests: 0 };
         cluster.deliver();
         while !cluster.elected() {
             let deadlines = cluster.nodes.iter().enumerate();
@@ -82,7 +88,7 @@ impl ThreeNodes {
                 .min()
                 .expect("an election is due");
             cluster.now = when;
-            cluster.events.push_back((node, Event::DeadlineReached));
+            cluster.nodes[node].node.handle(when, Event::DeadlineReached);
             cluster.deliver();
         }
         cluster
@@ -124,18 +130,24 @@ impl ThreeNodes {
             for place in 0..self.nodes.len() {
                 self.drain(place);
             }
-            if self.events.is_empty() {
+            if self.queue.is_empty() {
                 return;
             }
-            while let Some((place, event)) = self.events.pop_front() {
+            while let Some((place, queued)) = self.queue.pop_front() {
+                let event = match queued {
+                    Queued::Message(from, subject, reply, payload) => {
+                        Event::Received { from: Some(from), subject, reply, payload }
+                    }
+                    Queued::Written(through) => Event::Written { through },
+                };
                 self.nodes[place].node.handle(self.now, event);
             }
         }
     }
 
-    fn deliver_to(&mut self, peer: PeerId, event: Event) {
+    fn deliver_to(&mut self, peer: PeerId, message: Queued) {
         let place = self.nodes.iter().position(|server| server.peer == peer);
-        self.events.push_back((place.expect("peers are the three"), event));
+        self.queue.push_back((place.expect("peers are the three"), message));
     }
 
     fn drain(&mut self, place: usize) {
@@ -143,14 +155,14 @@ impl ThreeNodes {
         while let Some(command) = self.nodes[place].node.poll() {
             match command {
                 Command::Send { to: Destination::Peers(peers), subject, reply, payload } => {
-                    let (from, peers) = (Some(self.nodes[place].peer), &*peers);
+                    let (from, peers) = (self.nodes[place].peer, &*peers);
                     let (last, others) = peers.split_last().expect("somebody gets it");
                     for peer in others {
                         let (subject, reply, payload) =
                             (subject.clone(), reply.clone(), payload.clone());
-                        self.deliver_to(*peer, Event::Received { from, subject, reply, payload });
+                        self.deliver_to(*peer, Queued::Message(from, subject, reply, payload));
                     }
-                    self.deliver_to(*last, Event::Received { from, subject, reply, payload });
+                    self.deliver_to(*last, Queued::Message(from, subject, reply, payload));
                 }
                 Command::Write { id, .. } => written = Some(id),
                 Command::Answer { .. } => self.answered += 1,
@@ -162,7 +174,7 @@ impl ThreeNodes {
             }
         }
         if let Some(through) = written {
-            self.events.push_back((place, Event::Written { through }));
+            self.queue.push_back((place, Queued::Written(through)));
         }
     }
 }
