@@ -109,4 +109,9 @@ canaries! {
     EndsByOwnClock = 54, "Each replica expires messages by its own clock";
     SnapshotForgotten = 55, "A store forgets that it is missing a snapshot's messages and continues with the log";
     ReadWithoutQuorum = 56, "A deposed leader answers a linearizable read without asking a quorum";
+    ResumeSkipsMessage = 57, "A consumer's new leader resumes one message too late";
+    AckConfirmedEarly = 58, "An ack is confirmed before it is committed";
+    PendingIgnoresUncommitted = 59, "Uncommitted deliveries do not count towards max_ack_pending";
+    RemovedBeforeAckCommits = 60, "A work queue removes a message before its ack is committed";
+    StaleRefusal = 61, "A deposed leader refuses an expected sequence without asking a quorum";
 }

@@ -1,12 +1,15 @@
 //! Linearizable reads: each waits until Raft has confirmed the leadership, and is then answered
-//! from this replica.
+//! from this replica. The refusal of a conditional publish is such a read.
 
 use alloc::collections::VecDeque;
+
+use bytes::Bytes;
 
 use super::group::{Group, StateMachine};
 use super::plain::index_answer;
 use super::{error_answer, refusal};
-use crate::command::Success;
+use crate::canary::inject_bug;
+use crate::command::{Answer, Success};
 use crate::context::Context;
 use crate::event::{Query, Request};
 use crate::ids::RequestId;
@@ -16,7 +19,14 @@ use crate::wire::ApiError;
 /// A group's waiting reads, in the order of their arrival, which is also the order in which they
 /// become readable.
 #[derive(Debug, Default)]
-pub(super) struct Queries(VecDeque<(RequestId, ReadIndex, Query)>);
+pub(super) struct Queries(VecDeque<(RequestId, ReadIndex, Waiting)>);
+
+#[derive(Debug)]
+enum Waiting {
+    Query(Query),
+    /// The response to a publish that expects another last message.
+    Refusal(Bytes),
+}
 
 impl Group {
     /// Queues a linearizable read, unless `max_waiting` are queued already.
@@ -35,19 +45,36 @@ impl Group {
             self.raft.begin_read(context).map_err(refusal)
         };
         match begun {
-            Ok(read) => self.queries.0.push_back((id, read, query)),
+            Ok(read) => self.queries.0.push_back((id, read, Waiting::Query(query))),
             Err(error) => context.out.answer(id, error_answer(error)),
         }
     }
 
     /// Answers the reads that have become readable, and fails those whose leadership has ended.
     pub(super) fn settle_queries(&mut self, context: &mut Context<'_>) {
+        self.queue_refusals(context);
         while let Some((_, read, _)) = self.queries.0.front()
             && let readable @ (Ok(true) | Err(_)) = self.raft.is_readable(*read)
-            && let Some((id, _, query)) = self.queries.0.pop_front()
+            && let Some((id, _, waiting)) = self.queries.0.pop_front()
         {
-            match readable {
-                Ok(_) => self.answer_query(context, id, query),
+            match (readable, waiting) {
+                (Ok(_), Waiting::Query(query)) => self.answer_query(context, id, query),
+                (Ok(_), Waiting::Refusal(json)) => context.out.answer(id, Answer::Json(json)),
+                (Err(error), _) => context.out.answer(id, error_answer(refusal(error))),
+            }
+        }
+    }
+
+    /// Begins a read for each of the stream's refusals. The backlog of NATS clients bounds them.
+    fn queue_refusals(&mut self, context: &mut Context<'_>) {
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
+        while let Some((id, json)) = stream.unconfirmed.pop_front() {
+            inject_bug!(context.limits, StaleRefusal, {
+                context.out.answer(id, Answer::Json(json));
+                continue;
+            });
+            match self.raft.begin_read(context) {
+                Ok(read) => self.queries.0.push_back((id, read, Waiting::Refusal(json))),
                 Err(error) => context.out.answer(id, error_answer(refusal(error))),
             }
         }

@@ -139,6 +139,8 @@ pub struct Stream {
     last_catchup: Option<CatchupProgress>,
     /// Proposals that the stream itself originates.
     proposals: VecDeque<Proposal>,
+    /// Refusals that hold only if a quorum confirms this leadership. The group takes them.
+    pub(crate) unconfirmed: VecDeque<(crate::ids::RequestId, Bytes)>,
     /// A shared buffer for publish acks.
     answers: BytesMut,
     notices: VecDeque<Notice>,
@@ -331,6 +333,7 @@ impl Stream {
             snapshot_waiting: None,
             last_catchup: None,
             proposals: VecDeque::new(),
+            unconfirmed: VecDeque::new(),
             answers: BytesMut::new(),
             notices: VecDeque::new(),
         }

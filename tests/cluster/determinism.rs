@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Groups, Options, attempt};
+use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
 
 const SHORT: Duration = Duration::from_secs(20);
 
@@ -28,7 +28,16 @@ fn the_same_seed_gives_the_same_commands_of_a_long_run() {
     same(Groups::Plain, Duration::from_secs(121));
 }
 
+#[test]
+fn the_same_seed_gives_the_same_commands_with_jetstream_clients() {
+    same_with(jetwake_sim::jetstream::attempt, Groups::Meta, Duration::from_secs(2));
+}
+
 fn same(groups: Groups, time: Duration) {
+    same_with(attempt, groups, time);
+}
+
+fn same_with(attempt: fn(u64, &Options, Detail) -> Outcome, groups: Groups, time: Duration) {
     let options = &Options { machines: 3, time, groups, digest: true, ..Options::default() };
     let mut digests = Vec::new();
     for seed in [3, 4, 6] {

@@ -7,7 +7,9 @@
 use core::time::Duration;
 
 use jetwake_sim::coverage::Coverage;
-use jetwake_sim::workload::{Groups, Options, run};
+use jetwake_sim::jetstream;
+use jetwake_sim::story::Detail;
+use jetwake_sim::workload::{Groups, Options, Outcome, run};
 
 fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
@@ -15,10 +17,15 @@ fn number(name: &str) -> Option<u64> {
 }
 
 fn play(test: &str, options: &Options) -> Coverage {
-    play_from(1, test, options)
+    play_from(1, test, options, run)
 }
 
-fn play_from(first: u64, test: &str, options: &Options) -> Coverage {
+fn play_from(
+    first: u64,
+    test: &str,
+    options: &Options,
+    run: fn(u64, &Options) -> Outcome,
+) -> Coverage {
     let mut coverage = Coverage::default();
     let (first, seeds) = match number("JETWAKE_SEED") {
         Some(seed) => (seed, 1),
@@ -79,7 +86,7 @@ fn plain_groups_keep_every_rule() {
 fn streams_keep_every_rule() {
     let options = of(Groups::Stream);
     // Earlier seeds see everything but messages that end by themselves.
-    let coverage = play_from(21, "streams_keep_every_rule", &options);
+    let coverage = play_from(21, "streams_keep_every_rule", &options, run);
     assert_covers(
         &coverage,
         &[
@@ -118,6 +125,32 @@ fn groups_that_come_and_go_keep_every_rule() {
             "copies let go",
             "copies of what was removed",
             "publishes acknowledged",
+        ],
+    );
+}
+
+#[test]
+fn jetstream_clients_get_what_is_promised() {
+    let options = Options { time: Duration::from_secs(4), ..Options::default() };
+    let run = |seed, options: &_| {
+        jetstream::attempt(seed, options, Detail::from_environment(Detail::Events))
+    };
+    let coverage = play_from(1, "jetstream_clients_get_what_is_promised", &options, run);
+    assert_covers(
+        &coverage,
+        &[
+            "acks confirmed",
+            "crashes",
+            "dead letters",
+            "key writes accepted",
+            "key writes refused",
+            "leaf connections lost",
+            "messages mirrored",
+            "messages pulled",
+            "messages pushed",
+            "messages redelivered",
+            "messages removed from work queues",
+            "messages sourced",
         ],
     );
 }

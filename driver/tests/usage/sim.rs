@@ -27,7 +27,7 @@ fn bad_arguments_are_named_with_what_was_expected() {
         (&["--minutes=-1"], "found \"-1\", expected minutes, such as 10 or 0.5"),
         (&["--nodes", "0"], "0 is not in 1..=9"),
         (&["--seeds", "0"], "number would be zero for non-zero type"),
-        (&["--groups", "many"], "[possible values: plain, stream, mixed, meta]"),
+        (&["--groups", "many"], "[possible values: plain, stream, mixed, meta, jetstream]"),
     ];
     for (arguments, expected) in cases {
         let output = sim(arguments);

@@ -34,6 +34,18 @@ pub(in crate::stream) enum Refusal {
     Duplicate(Sequence),
 }
 
+impl Refusal {
+    /// Whether the stream's last message differs from the one that the publisher expects.
+    pub(super) fn is_conflict(&self) -> bool {
+        let conflicts = [
+            ApiError::STREAM_WRONG_LAST_SEQUENCE,
+            ApiError::STREAM_WRONG_LAST_SEQUENCE_CONSTANT,
+            ApiError::STREAM_WRONG_LAST_MSG_ID,
+        ];
+        matches!(self, Self::Error(error) if conflicts.iter().any(|conflict| error.is(conflict)))
+    }
+}
+
 impl From<ApiError> for Refusal {
     fn from(error: ApiError) -> Self {
         Self::Error(error)

@@ -218,7 +218,19 @@ impl Stream {
                 proposal.traced = trace != Trace::None;
                 return Some(proposal);
             }
-            Err(refused) => self.refusal_of(&refused),
+            Err(refused) => match self.refusal_of(&refused) {
+                // A deposed leader may still receive a NATS client's message, which its successor
+                // receives too, and stores.
+                Answer::Json(json)
+                    if refused.is_conflict()
+                        && trace == Trace::None
+                        && context.out.clients.owns(request) =>
+                {
+                    self.unconfirmed.push_back((request, json));
+                    return None;
+                }
+                answer => answer,
+            },
         };
         self.not_stored(context, (request, trace), answer);
         None

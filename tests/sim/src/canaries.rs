@@ -3,11 +3,14 @@
 use jetwake::canary::Canary;
 use jetwake::time::Duration;
 
+use crate::jetstream;
 use crate::story::Detail;
 use crate::workload::{Groups, Options, attempt};
 
 /// From this number on, the defects are those of streams.
 const OF_STREAMS: u8 = 35;
+/// From this number on, only JetStream clients can reach the defects.
+const OF_JETSTREAM: u8 = 57;
 
 /// What came of the search for one planted defect.
 #[derive(Clone, Debug)]
@@ -30,6 +33,7 @@ pub fn hunt(canary: Canary, first: u64, seeds: u64, options: &Options) -> Hunt {
         let moves = canary == Canary::GoneBeforeCaughtUp;
         options.groups = if moves { Groups::Meta } else { Groups::Stream };
     }
+    let attempt = if canary.number() >= OF_JETSTREAM { jetstream::attempt } else { attempt };
     let mut hunt = Hunt { canary, seeds: 0, simulated: Duration::ZERO, found: None };
     for seed in (first..).take(usize::try_from(seeds).unwrap_or(usize::MAX)) {
         let outcome = attempt(seed, &options, Detail::None);

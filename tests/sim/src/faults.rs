@@ -321,6 +321,9 @@ impl Cluster {
         let victim = Machine(dice.place(machines.len()));
         let other =
             Machine((victim.0 + 1 + dice.place(machines.len().max(2) - 1)) % machines.len());
+        if self.disturb_leaves(fault, (group, victim), lasts) {
+            return;
+        }
         match fault {
             Fault::Crash => {
                 // Hardly ever by chance: the middle of a catchup.

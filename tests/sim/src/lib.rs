@@ -7,6 +7,7 @@
 //!   end lets the cluster settle. Every rule of [`checkers`] is checked meanwhile.
 //! * [`lone::Lone`] is for situations of one node: a test plays its peers, its disk and the clock.
 //! * [`workload::run`] plays one seed: load, faults that the seed draws, healing, checks.
+//! * [`jetstream::attempt`] does the same with JetStream clients and a NATS server.
 //!
 //! Nothing here reads a clock, an environment that changes a run, or a hash map's order; a run has
 //! no threads. The same seed does the same, byte for byte.
@@ -40,6 +41,7 @@ pub mod dice;
 pub mod disk;
 pub mod faults;
 pub mod history;
+pub mod jetstream;
 pub mod known;
 pub mod ledger;
 pub mod log;

@@ -111,6 +111,7 @@ impl Member {
             | Command::Store { group, .. }
             | Command::SyncStore { group, .. }
             | Command::Read { group, .. }
+            | Command::ReadSummaries { group, .. }
             | Command::Apply { group, .. }
             | Command::ApplySnapshot { group, .. }
             | Command::ApplySnapshotPart { group, .. }

@@ -135,6 +135,11 @@ pub fn rollup(header: &Bytes) -> Option<Bytes> {
     value_behind(header, b"\r\nNats-Rollup:")
 }
 
+/// The `Nats-Stream-Source` of a header block.
+pub(crate) fn stream_source(header: &Bytes) -> Option<Bytes> {
+    value_behind(header, b"\r\nNats-Stream-Source:")
+}
+
 /// Whether a stream left this message itself, where a subject had ended.
 pub fn is_marker(header: &Bytes) -> bool {
     value_behind(header, b"\r\nNats-Marker-Reason:").is_some()

@@ -37,7 +37,7 @@ pub fn shrink(outcome: &Outcome, options: &Options, most: usize) -> Shrunk {
 }
 
 /// Like [`shrink`], for the runs of one seed that `attempt` plays.
-pub(crate) fn shrink_with(
+pub fn shrink_with(
     outcome: &Outcome,
     options: &Options,
     most: usize,

@@ -164,7 +164,6 @@ pub(crate) fn attempt_with(
         // What is applied waits for each message that a slow store takes.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
-    let machines = setup.machines;
     let mut cluster = Cluster::new(dice.bits(), setup);
     if let Some(new_replicas) = application {
         cluster.add_application(new_replicas(&cluster.setup().limits), dice);
@@ -175,6 +174,36 @@ pub(crate) fn attempt_with(
             cluster.add_reader(of_reads);
         }
     }
+    finish(seed, cluster, plan, options)
+}
+
+/// Runs a seed once with JetStream clients, which reach the nodes through a NATS server. It ignores
+/// [`Options::groups`].
+pub fn attempt_jetstream(seed: u64, options: &Options, detail: Detail) -> Outcome {
+    let options = &Options { groups: Groups::Meta, ..options.clone() };
+    let mut dice = Dice::new(seed);
+    let mut setup = draw_setup(options, &mut dice);
+    setup.timers = quick_timers();
+    if dice.chance(200_000) {
+        setup.limits.consumer_steps = 8 << dice.below(3);
+    }
+    draw_parts(&mut setup, &mut dice);
+    draw_losses(&mut setup, &mut dice);
+    draw_meta(&mut setup, options);
+    draw_comparisons(&mut setup, &mut dice);
+    spare_long_runs(&mut setup, options.time);
+    (setup.detail, setup.digest) = (detail, options.digest);
+    let mut plan = FaultPlan::drawn(&options.faults, &setup, &mut dice);
+    // It displaces most other faults, so fewer runs have it than elsewhere.
+    if options.faults.len() == 1 || dice.chance(300_000) {
+        plan.leaves_behind(&options.faults, &mut dice);
+    }
+    finish(seed, Cluster::with_jetstream(setup, &mut dice), plan, options)
+}
+
+/// Injects the faults, lets the cluster settle, and collects the result.
+fn finish(seed: u64, mut cluster: Cluster, mut plan: FaultPlan, options: &Options) -> Outcome {
+    let machines = cluster.setup().machines;
     let mut strikes = Vec::new();
     let played = AssertUnwindSafe(|| play(&mut cluster, &mut plan, options, &mut strikes));
     let died = catch_unwind(played).err();

@@ -17,8 +17,9 @@ use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use jetwake::time::Time;
 use jetwake_sim::coverage::{Coverage, STATES};
 use jetwake_sim::faults::{self, Fault};
+use jetwake_sim::jetstream;
 use jetwake_sim::report::Report;
-use jetwake_sim::shrink::shrink;
+use jetwake_sim::shrink::shrink_with;
 use jetwake_sim::story::Detail;
 use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
 
@@ -119,11 +120,16 @@ enum Kind {
     Mixed,
     /// A meta group that creates and deletes streams and consumers.
     Meta,
+    /// JetStream clients, which create streams and consumers, publish, consume and write keys through
+    /// a NATS server.
+    Jetstream,
 }
 
 impl Kind {
-    const fn of(groups: Groups) -> Self {
-        match groups {
+    /// The kind of a run with these options, which shrinking may have narrowed.
+    const fn narrowed(self, options: &Options) -> Self {
+        match options.groups {
+            _ if matches!(self, Self::Jetstream) => self,
             Groups::Plain => Self::Plain,
             Groups::Stream => Self::Stream,
             Groups::Mixed => Self::Mixed,
@@ -136,7 +142,7 @@ impl Kind {
             Self::Plain => Groups::Plain,
             Self::Stream => Groups::Stream,
             Self::Mixed => Groups::Mixed,
-            Self::Meta => Groups::Meta,
+            Self::Meta | Self::Jetstream => Groups::Meta,
         }
     }
 
@@ -146,7 +152,20 @@ impl Kind {
             Self::Stream => "stream",
             Self::Mixed => "mixed",
             Self::Meta => "meta",
+            Self::Jetstream => "jetstream",
         }
+    }
+
+    fn attempt(self, seed: u64, options: &Options, detail: Detail) -> Outcome {
+        match self {
+            Self::Jetstream => jetstream::attempt(seed, options, detail),
+            _ => attempt(seed, options, detail),
+        }
+    }
+
+    /// The states that the summary lists.
+    const fn states(self) -> &'static [&'static str] {
+        if matches!(self, Self::Jetstream) { jetstream::STATES } else { STATES }
     }
 }
 
@@ -177,6 +196,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 /// The combined results of all runs.
 #[derive(Default)]
 struct Total {
+    states: &'static [&'static str],
     seeds: u64,
     violations: usize,
     simulated: Duration,
@@ -199,6 +219,11 @@ impl Total {
         }
     }
 
+    /// The states that no run has reached.
+    fn missing(&self) -> Vec<&'static str> {
+        self.states.iter().copied().filter(|state| self.coverage.get(state) == 0).collect()
+    }
+
     fn json(&self) -> serde_json::Value {
         let hours = (self.simulated.as_secs_f64() / 3.6).round() / 1e3;
         let failing: Vec<_> = self.failing.iter().map(|outcome| outcome.seed).collect();
@@ -214,7 +239,7 @@ impl Total {
 
 /// Runs the command.
 pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
-    let SimArguments { seed, seeds, json, .. } = arguments;
+    let SimArguments { seed, seeds, json, groups: kind, .. } = arguments;
     let options = arguments.options();
     let first = seed.unwrap_or(1);
     if let Some(numbers) = &arguments.canaries {
@@ -232,20 +257,20 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
     let started = clock.now();
-    let total = run_seeds(first, count, &options, clock, &interrupt);
+    let total = run_seeds(first, count, (kind, &options), clock, &interrupt);
     let _ = std::panic::take_hook();
     print(&total, clock.now().since(started), json)?;
     let last = first.saturating_add(count - 1);
     if arguments.story {
         let detail = Detail::from_environment(Detail::Events);
-        print_text(json, &attempt(last, &options, detail).record)?;
+        print_text(json, &kind.attempt(last, &options, detail).record)?;
     }
     let (report_seed, report_options) = match total.failing.first() {
-        Some(outcome) => (outcome.seed, explain(outcome, &options, json)?),
+        Some(outcome) => (outcome.seed, explain(outcome, kind, &options, json)?),
         None => (last, options),
     };
     if let Some(file) = &arguments.report {
-        write_report(report_seed, &report_options, file)?;
+        write_report(report_seed, kind, &report_options, file)?;
     }
     if json {
         writeln!(std::io::stdout(), "{}", total.json())?;
@@ -260,11 +285,11 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
 }
 
 /// Repeats a run with every message recorded, and writes its HTML report.
-fn write_report(seed: u64, options: &Options, file: &Path) -> Result<(), Failure> {
+fn write_report(seed: u64, kind: Kind, options: &Options, file: &Path) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
-    let outcome = attempt(seed, options, Detail::Messages);
+    let outcome = kind.attempt(seed, options, Detail::Messages);
     let _ = std::panic::take_hook();
-    let rerun = command(seed, outcome.machines, options);
+    let rerun = command(seed, outcome.machines, kind, options);
     let title = format!("jetwake sim, seed {seed}");
     let report = Report { title: &title, command: &rerun, record: &outcome.record };
     std::fs::write(file, report.to_html()).with_context(|| file.display().to_string())?;
@@ -304,13 +329,13 @@ impl Interrupt {
 fn run_seeds(
     first: u64,
     count: u64,
-    options: &Options,
+    (kind, options): (Kind, &Options),
     clock: Clock,
     interrupt: &Interrupt,
 ) -> Total {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(0);
-    let mut total = Total::default();
+    let mut total = Total { states: kind.states(), ..Total::default() };
     let mut progress = Progress::new(count, clock);
     thread::scope(|scope| {
         let (sender, outcomes) = mpsc::channel();
@@ -323,7 +348,7 @@ fn run_seeds(
                     let Some(seed) = first.checked_add(offset).filter(|_| more) else {
                         return;
                     };
-                    let outcome = attempt(seed, options, Detail::None);
+                    let outcome = kind.attempt(seed, options, Detail::None);
                     if sender.send(outcome).is_err() {
                         return;
                     }
@@ -333,7 +358,7 @@ fn run_seeds(
         drop(sender);
         for outcome in outcomes {
             if let Some(violation) = outcome.violations.first() {
-                let command = command(outcome.seed, outcome.machines, options);
+                let command = command(outcome.seed, outcome.machines, kind, options);
                 progress.println(&format!(
                     "seed {} violates an invariant: {violation}\n  reproduce: {command}",
                     outcome.seed
@@ -404,14 +429,14 @@ impl Progress {
 
 fn progress_line(total: &Total, count: u64, elapsed: Duration) -> String {
     let injected = total.coverage.faults().filter(|(_, times)| *times > 0).count();
-    let reached = STATES.len() - total.coverage.missing().count();
+    let reached = total.states.len() - total.missing().len();
     format!(
         "{} of {count} seeds, {} simulated seconds per second, {injected} of {} kinds of fault, \
          {reached} of {} states, {} violations",
         total.seeds,
         HumanCount(rate(total, elapsed)),
         faults::ALL.len(),
-        STATES.len(),
+        total.states.len(),
         total.violations,
     )
 }
@@ -440,9 +465,9 @@ fn print(total: &Total, elapsed: Duration, json: bool) -> std::io::Result<()> {
     );
     let faults = total.coverage.faults().map(|(fault, times)| (fault.name(), times));
     let _ = writeln!(text, "\nfaults injected:\n{}", columns(faults.collect()));
-    let states = STATES.iter().map(|state| (*state, total.coverage.get(state)));
+    let states = total.states.iter().map(|state| (*state, total.coverage.get(state)));
     let _ = writeln!(text, "states reached:\n{}", columns(states.collect()));
-    let missing: Vec<_> = total.coverage.missing().collect();
+    let missing = total.missing();
     if !missing.is_empty() {
         let _ = writeln!(text, "states not reached (untested): {}", missing.join(", "));
     }
@@ -462,10 +487,10 @@ fn columns(counts: Vec<(&str, u64)>) -> String {
 }
 
 /// Returns the command that reproduces a run.
-fn command(seed: u64, machines: usize, options: &Options) -> String {
+fn command(seed: u64, machines: usize, kind: Kind, options: &Options) -> String {
     let mut command = format!("jetwake sim --seed {seed} --nodes {machines}");
     let minutes = options.time.as_secs_f64() / 60.0;
-    let groups = Kind::of(options.groups).name();
+    let groups = kind.narrowed(options).name();
     let _ = write!(command, " --minutes {minutes} --groups {groups}");
     if options.faults.len() < faults::ALL.len() {
         let names: Vec<_> = options.faults.iter().map(|fault| fault.name()).collect();
@@ -479,11 +504,17 @@ fn command(seed: u64, machines: usize, options: &Options) -> String {
 }
 
 /// Shrinks a failing run and prints its event log. Returns the options of the shrunk run.
-fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<Options> {
+fn explain(
+    outcome: &Outcome,
+    kind: Kind,
+    options: &Options,
+    json: bool,
+) -> std::io::Result<Options> {
     std::panic::set_hook(Box::new(|_| {}));
     // A run with --strikes has been shrunk already.
     let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
-    let shrunk = shrink(outcome, options, tries);
+    let attempt = |options: &Options, detail| kind.attempt(outcome.seed, options, detail);
+    let shrunk = shrink_with(outcome, options, tries, &attempt);
     let _ = std::panic::take_hook();
     let mut text = String::new();
     let _ = writeln!(
@@ -492,9 +523,10 @@ fn explain(outcome: &Outcome, options: &Options, json: bool) -> std::io::Result<
         outcome.seed, shrunk.tries
     );
     let _ = writeln!(text, "{}", shrunk.outcome.story);
-    let rerun = command(outcome.seed, shrunk.options.machines, &shrunk.options);
+    let rerun = command(outcome.seed, shrunk.options.machines, kind, &shrunk.options);
     let _ = writeln!(text, "shrunk run:   {rerun}");
-    let _ = writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, options));
+    let _ =
+        writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, kind, options));
     print_text(json, &text)?;
     Ok(shrunk.options)
 }

@@ -85,6 +85,8 @@ impl Cluster {
         let mut plan = ClientPlan { group, ..workload::draw_client(&mut dice) };
         plan.root = NAMES.into_iter().find(|name| *name == stream).unwrap_or(plan.root);
         match &kind {
+            // The model does not know a mirror's delete ranges.
+            GroupKind::Stream(config) if config.mirror.is_some() => {}
             GroupKind::Stream(config) => history.reference = Some(Reference::new(config.clone())),
             _ => plan.deliveries = Some(workload::draw_deliveries(&mut dice)),
         }
@@ -92,9 +94,12 @@ impl Cluster {
             GroupKind::Stream(_) => "groups of streams assigned",
             _ => "groups of consumers assigned",
         });
-        self.groups.push(kind);
+        self.groups.push(kind.clone());
         self.histories.push(history);
-        self.add_client(plan);
+        match &mut self.jetstream {
+            Some(jetstream) => jetstream.promises.begin(group, &kind),
+            None => drop(self.add_client(plan)),
+        }
     }
 
     /// Nobody can write there any more, and nobody is answered.

@@ -48,6 +48,7 @@ impl Cluster {
         }
         self.coverage.count("starts");
         self.tell(machine, None, |_| Kind::Started);
+        self.start_leaf(machine);
         for group in 0..self.setup.groups.len() {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
@@ -96,6 +97,7 @@ impl Cluster {
         // Nothing that was begun for the dead process may reach the next one.
         self.incarnations[machine.0] += 1;
         self.requests.retain(|_, pending| pending.machine != machine);
+        self.end_leaf(machine);
         let wreck = self.disks[machine.0].crash();
         for (group, change) in &wreck.durable {
             self.became_durable(machine, *group, change);

@@ -46,7 +46,7 @@ enum Step {
 impl Cluster {
     /// A follower of a stream is left behind by the others, one of which is slow to apply.
     pub(crate) fn leave_behind(&mut self, group: GroupId, lasts: Duration, dice: &mut Dice) {
-        let stream = matches!(self.setup.groups[group.0 as usize], GroupKind::Stream(_));
+        let stream = matches!(self.groups[group.0 as usize], GroupKind::Stream(_));
         let Some(leader) = self.leader(group).filter(|_| stream) else { return };
         let follows = |machine: &Machine| *machine != leader && self.is_up(*machine);
         let mut followers: Vec<_> = self.members_of(group).into_iter().filter(follows).collect();

@@ -12,8 +12,10 @@ mod clients;
 mod control;
 mod falsify;
 mod health;
+mod leaves;
 mod left_behind;
 mod perform;
+mod promises;
 mod reader;
 mod rot;
 mod scale;
@@ -95,6 +97,7 @@ pub struct Cluster {
     requested: u64,
     reader: reader::Reader,
     application: Option<Box<application::Application>>,
+    jetstream: Option<Box<leaves::JetStream>>,
     ledger: Ledger,
     inboxes: Inboxes,
     checkers: Checkers,
@@ -126,6 +129,7 @@ enum Due {
     Relief(Relief),
     ReaderActs,
     ApplicationActs,
+    JetStream(Box<leaves::Step>),
     ClientActs(usize),
     ClientHears(usize, RequestId, Told),
     ClientGivesUp(usize, RequestId),
@@ -153,18 +157,19 @@ enum Asker {
 impl Cluster {
     /// A cluster whose every machine is started.
     pub fn new(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, None)
+        Self::create(seed, setup, None, None)
     }
 
     /// The same, with groups as `jetwake node` runs them: see [`Event::SelfManaged`].
     pub fn self_managed(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, Some(BTreeMap::new()))
+        Self::create(seed, setup, Some(BTreeMap::new()), None)
     }
 
     fn create(
         seed: u64,
         setup: Setup,
         own_settings: Option<BTreeMap<Machine, StreamConfig>>,
+        jetstream: Option<Box<leaves::JetStream>>,
     ) -> Self {
         let mut dice = Dice::new(seed);
         let machines = setup.machines;
@@ -202,6 +207,7 @@ impl Cluster {
             requested: 0,
             reader: reader::Reader::default(),
             application: None,
+            jetstream,
             ledger,
             inboxes,
             checkers: Checkers::new(&setup.limits),
@@ -367,6 +373,7 @@ impl Cluster {
             Due::Relief(relief) => self.relieve(relief),
             Due::ReaderActs => self.reader_acts(),
             Due::ApplicationActs => self.application_acts(),
+            Due::JetStream(step) => self.step_jetstream(*step),
             Due::ClientActs(client) => self.client_acts(client),
             Due::ClientHears(client, id, told) => self.client_hears(client, id, told),
             Due::ClientGivesUp(client, id) => self.client_gives_up(client, id),
@@ -456,6 +463,7 @@ impl Cluster {
         self.follow_assigned(machine, &node);
         let lives = self.drain(machine, &mut node);
         self.follow_bounded(machine, &node);
+        self.follow_promises(machine, &node);
         self.tell_ended_catchups(machine, &node, &before);
         if lives {
             let slack = self.dice.duration(&(Duration::ZERO..self.setup.slack));
@@ -548,7 +556,10 @@ impl Cluster {
                 self.trace.add(self.now, machine, &command);
             }
             self.look(machine, &Seen::Commanded(&command));
-            self.perform(machine, command);
+            match command {
+                Command::Client(command) => self.send_on_leaf(machine, node, command),
+                command => self.perform(machine, command),
+            }
         }
         true
     }

@@ -50,6 +50,9 @@ impl Cluster {
             }
             Command::Store { id, group, change, mark } => {
                 self.applies(machine, group, touched(&mark));
+                if let Some(jetstream) = &mut self.jetstream {
+                    jetstream.promises.store(group, &change);
+                }
                 let told = self.record.keeps(Detail::Messages);
                 if let Some(what) = told.then(|| wording::store_change(&change, &mark)).flatten() {
                     self.tell_at(Detail::Messages, Some(machine), Some(group), |_| {
@@ -63,7 +66,8 @@ impl Cluster {
                 let work = self.disks[machine.0].sync_store(now, group, through);
                 self.try_disk(machine, work);
             }
-            Command::Read { id, group, first, last, messages, bytes } => {
+            Command::Read { id, group, first, last, messages, bytes }
+            | Command::ReadSummaries { id, group, first, last, messages, bytes } => {
                 let most = (messages, bytes);
                 let work = self.disks[machine.0].read(now, id, group, (first, last), most);
                 self.try_disk(machine, work);

@@ -67,12 +67,12 @@ impl Cluster {
         standing.any(|status| status.change.is_some() || status.joining.is_some())
     }
 
-    /// The groups whose disks go bad. Where streams are assigned it is the meta group alone: a disk may hold the
-    /// only copy of a stream.
+    /// The groups whose disks go bad. Where streams are resized at any time, it is the meta group
+    /// alone: a disk may come to hold the only copy of a stream.
     fn rotting(&self) -> Vec<GroupId> {
         match self.assigned.meta {
-            Some(meta) => vec![meta],
-            None => self.groups().collect(),
+            Some(meta) if self.jetstream.is_none() => vec![meta],
+            _ => self.groups().collect(),
         }
     }
 

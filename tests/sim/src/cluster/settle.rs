@@ -27,14 +27,16 @@ use crate::record::Kind;
 use crate::records::StreamMessage;
 
 /// What is said of a cluster that does not come to rest.
-const PROGRESS: &str = "progress once the faults are over";
+pub(super) const PROGRESS: &str = "progress once the faults are over";
+/// The rule that a stream has every message that it acknowledged.
+pub(super) const KEPT: &str = "acknowledged messages are kept";
 
 /// How often a snapshot is asked for at the end, until it is the newest.
 const SNAPSHOTS: usize = 5;
 /// How often it is seen who is furthest behind, while somebody waits.
 const LOOK_BEHIND: Duration = Duration::from_millis(20);
 /// How often patience begins anew, at most.
-const PATIENCES: u32 = 10;
+pub(super) const PATIENCES: u32 = 10;
 /// How many messages are published once more to each leader at the end.
 const KNOWN: usize = 5;
 
@@ -109,6 +111,7 @@ impl Cluster {
     /// the clients, and checks all that must hold at the end; whether it holds.
     pub fn settle(&mut self) -> bool {
         self.heal();
+        self.settle_promises();
         self.settle_assigned();
         let patience = self.patience();
         // With writes going on there is nothing to compare yet, but there must be a leader, what is
@@ -156,6 +159,7 @@ impl Cluster {
             cluster.groups().all(true_and_healthy)
         });
         if self.violations.is_empty() {
+            self.check_responses();
             self.check_end();
         }
         self.count_gone();
@@ -230,7 +234,7 @@ impl Cluster {
 
     /// An operator starts a server again whose group stands aside: what went bad while faults struck is
     /// found when it is read, which may be late. Once, as who stands aside again does not come to rest.
-    fn restart_who_stands_aside(&mut self, restarted: &mut BTreeSet<Machine>) {
+    pub(super) fn restart_who_stands_aside(&mut self, restarted: &mut BTreeSet<Machine>) {
         for machine in self.machines() {
             if self.stands_aside(machine) && restarted.insert(machine) {
                 self.crash(machine);
@@ -409,8 +413,11 @@ impl Cluster {
         }
         for replica in &replicas {
             let history = &self.histories[group.0 as usize];
-            acked_kept::check(replica.machine, &replica.contents, history)
-                .map_err(|what| ("acknowledged messages are kept", what))?;
+            // JetStream clients keep their own history.
+            if self.jetstream.is_none() {
+                acked_kept::check(replica.machine, &replica.contents, history)
+                    .map_err(|what| (KEPT, what))?;
+            }
             no_duplicates::check(replica.machine, &replica.contents)
                 .map_err(|what| ("no message is held twice", what))?;
             check_batches(replica, history).map_err(|what| ("batches are whole", what))?;

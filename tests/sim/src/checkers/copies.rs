@@ -1,0 +1,100 @@
+//! A mirror ends equal to its origin, and a source has each message once and in its origin's order.
+//!
+//! Removals do not reach a copy. So it may have a message that its origin has removed, or lack it.
+
+use jetwake::ids::Sequence;
+
+use super::acked_kept::Contents;
+use crate::records::{self, StreamMessage};
+
+pub(crate) const MIRROR: &str = "a mirror ends equal to its origin";
+pub(crate) const SOURCE: &str = "a source has each message once and in order";
+
+/// A stream that is copied.
+pub(crate) struct Origin<'a> {
+    pub(crate) name: &'a str,
+    /// Every message that it ever stored.
+    pub(crate) stored: &'a Contents,
+    /// The messages that it still has, and that the copy selects.
+    pub(crate) wanted: Vec<Sequence>,
+    /// Whether a fault has changed a message's payload on a replica.
+    pub(crate) is_falsified: &'a dyn Fn(Sequence) -> bool,
+}
+
+impl Origin<'_> {
+    /// Checks copies, each with its sequence in the origin, in the order of the copying stream.
+    fn check<'m>(
+        &self,
+        copies: impl Iterator<Item = (Sequence, &'m StreamMessage)>,
+        keeps_times: bool,
+    ) -> Result<(), String> {
+        let (name, mut seen) = (self.name, Vec::new());
+        for (sequence, copy) in copies {
+            if let Some(previous) = seen.last().filter(|previous| **previous >= sequence) {
+                return Err(format!("message {sequence} of {name} follows message {previous}"));
+            }
+            seen.push(sequence);
+            let original = self.stored.get(&sequence);
+            let is_copy = original.is_some_and(|original| {
+                original.subject == copy.subject
+                    && (original.payload == copy.payload || (self.is_falsified)(sequence))
+                    && (original.timestamp == copy.timestamp || !keeps_times)
+            });
+            if !is_copy {
+                return Err(format!("message {sequence} of {name} is {original:?}, not {copy:?}"));
+            }
+        }
+        match self.wanted.iter().find(|wanted| seen.binary_search(wanted).is_err()) {
+            Some(missing) => Err(format!("message {missing} of {name} is missing")),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_mirror(&self, mirror: &Contents) -> Result<(), String> {
+        self.check(mirror.iter().map(|(sequence, message)| (*sequence, message)), true)
+    }
+
+    pub(crate) fn check_source(&self, merged: &Contents) -> Result<(), String> {
+        let copies = merged.values().filter_map(|message| {
+            let field = records::stream_source(&message.header)?;
+            let mut words = str::from_utf8(&field).ok()?.split(' ');
+            words.next().filter(|origin| *origin == self.name)?;
+            Some((Sequence::new(words.next()?.parse().ok()?), message))
+        });
+        self.check(copies, false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Stores copies of these messages of the origin under consecutive sequences.
+    fn contents(originals: &[u64]) -> Contents {
+        let message = |(sequence, original): (u64, &u64)| {
+            let header = format!("NATS/1.0\r\nNats-Stream-Source: O {original} > >\r\n\r\n").into();
+            let (sequence, payload) = (Sequence::new(sequence), original.to_string().into());
+            (
+                sequence,
+                StreamMessage { sequence, timestamp: 0, subject: "s".into(), header, payload },
+            )
+        };
+        (1..).zip(originals).map(message).collect()
+    }
+
+    #[test]
+    fn finds_lost_repeated_reordered_and_renumbered_messages() {
+        let (stored, wanted) = (&contents(&[1, 2, 3]), [1, 3].map(Sequence::new).into());
+        let origin = Origin { name: "O", stored, wanted, is_falsified: &|_| false };
+        for (copies, is_mirror, is_source) in [
+            (&[1, 2, 3][..], true, true),
+            (&[1, 3], false, true),
+            (&[1, 2], false, false),
+            (&[1, 3, 2], false, false),
+            (&[1, 2, 3, 3], false, false),
+        ] {
+            assert_eq!(origin.check_mirror(&contents(copies)).is_ok(), is_mirror, "{copies:?}");
+            assert_eq!(origin.check_source(&contents(copies)).is_ok(), is_source, "{copies:?}");
+        }
+    }
+}

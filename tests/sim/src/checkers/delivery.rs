@@ -1,0 +1,233 @@
+//! The promises of a consumer, checked against its committed log, the messages that its leaders
+//! send, and the acks of its clients.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use jetwake::ids::{Sequence, Term};
+use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp};
+
+use crate::jetstream::server::Connection;
+
+pub(crate) const AT_LEAST_ONCE: &str = "a matching message is delivered at least once";
+pub(crate) const CONFIRMED: &str = "a confirmed ack ends a message's deliveries";
+pub(crate) const BOUNDS: &str = "deliveries have no gaps and keep the consumer's limits";
+pub(crate) const WORK_QUEUE: &str = "a work queue removes the messages with a committed ack";
+
+/// A broken rule, and how it was broken.
+pub(crate) type Broken = (&'static str, String);
+
+/// The fields of an ack subject.
+#[derive(Debug)]
+pub(crate) struct Delivery<'a> {
+    pub(crate) consumer: &'a str,
+    pub(crate) count: u64,
+    pub(crate) message: Sequence,
+    /// The consumer sequence.
+    number: u64,
+}
+
+impl<'a> Delivery<'a> {
+    pub(crate) fn parse(subject: &'a [u8]) -> Option<Self> {
+        let mut tokens = str::from_utf8(subject).ok()?.strip_prefix("$JS.ACK.")?.split('.').skip(1);
+        let consumer = tokens.next()?;
+        let mut number = || tokens.next()?.parse().ok();
+        let (count, message) = (number()?, Sequence::new(number()?));
+        Some(Self { consumer, count, message, number: number()? })
+    }
+}
+
+/// The history of one consumer.
+#[derive(Debug, Default)]
+pub(crate) struct Deliveries {
+    pub(crate) config: ConsumerConfig,
+    /// From the log: the last message that was delivered.
+    last: Sequence,
+    /// From the log: the unacknowledged messages, each with its first consumer sequence.
+    pending: BTreeMap<Sequence, Sequence>,
+    /// From the log: the number of deliveries of each message.
+    counts: BTreeMap<Sequence, u64>,
+    /// From the log: the acknowledged messages.
+    acked: BTreeSet<Sequence>,
+    /// The number of times that a leader sent each message.
+    sent: BTreeMap<Sequence, u64>,
+    /// The last consumer sequence of each leadership. A leader drops deliveries while it has no
+    /// connection, so each connection starts anew.
+    numbers: BTreeMap<(Term, Connection), u64>,
+    /// The first term in which a leader confirmed each message's ack.
+    confirmed: BTreeMap<Sequence, Term>,
+    /// The messages that a client has acknowledged or terminated.
+    pub(crate) answered: BTreeSet<Sequence>,
+}
+
+impl Deliveries {
+    pub(crate) fn new(config: ConsumerConfig) -> Self {
+        Self { config, ..Self::default() }
+    }
+
+    fn max_deliver(&self) -> u64 {
+        u64::try_from(self.config.max_deliver).ok().filter(|max| *max > 0).unwrap_or(u64::MAX)
+    }
+
+    /// The messages whose acks also acknowledge this one.
+    fn covering(&self, message: Sequence) -> std::ops::RangeInclusive<Sequence> {
+        message..=if self.config.ack_policy == AckPolicy::All { Sequence::MAX } else { message }
+    }
+
+    /// Follows a committed step.
+    pub(crate) fn commit(&mut self, step: &ConsumerOp) -> Result<(), Broken> {
+        match *step {
+            ConsumerOp::Delivered { consumer, stream, count, .. } => {
+                if count > 1 && self.pending.get(&stream) == Some(&consumer) {
+                    // The step ends the message's deliveries.
+                    self.pending.remove(&stream);
+                    return Ok(());
+                }
+                if stream > self.last && self.config.ack_policy != AckPolicy::None {
+                    self.pending.insert(stream, consumer);
+                }
+                self.last = self.last.max(stream);
+                let known = self.counts.entry(stream).or_default();
+                *known = count.max(*known);
+            }
+            ConsumerOp::Acks { stream, .. } => {
+                if self.pending.remove(&stream).is_some()
+                    && self.config.ack_policy == AckPolicy::All
+                {
+                    self.pending = self.pending.split_off(&stream);
+                }
+                self.acked.insert(stream);
+            }
+            _ => {}
+        }
+        let (pending, max) = (self.pending.len() as i64, self.config.max_ack_pending);
+        if max > 0 && pending > max {
+            return Err((BOUNDS, format!("{pending} messages are pending; the limit is {max}")));
+        }
+        Ok(())
+    }
+
+    /// Checks a delivery as its leader sends it.
+    pub(crate) fn send(
+        &mut self,
+        by: (Term, Connection),
+        delivery: &Delivery<'_>,
+    ) -> Result<(), Broken> {
+        let Delivery { count, message, number, .. } = *delivery;
+        // A deposed leader may learn late of a commit that precedes the ack. Its delivery is like
+        // one that the network delays.
+        if self.confirmed.range(self.covering(message)).any(|(_, term)| *term <= by.0) {
+            return Err((CONFIRMED, format!("message {message} is delivered after its ack")));
+        }
+        let previous = self.numbers.insert(by, number);
+        if let Some(previous) = previous.filter(|previous| previous + 1 != number) {
+            return Err((BOUNDS, format!("consumer sequence {number} follows {previous}")));
+        }
+        let sent = self.sent.entry(message).or_default();
+        *sent += 1;
+        let (times, max) = (count.max(*sent), self.max_deliver());
+        if times > max {
+            return Err((BOUNDS, format!("message {message} is sent {times} times, of {max}")));
+        }
+        let committed = self.counts.get(&message).is_some_and(|known| *known >= count);
+        if !committed && self.config.ack_policy != AckPolicy::None {
+            return Err((BOUNDS, format!("delivery {count} of message {message} is uncommitted")));
+        }
+        Ok(())
+    }
+
+    /// Checks the confirmation of an ack as a leader sends it.
+    pub(crate) fn confirm(&mut self, term: Term, message: Sequence) -> Result<(), Broken> {
+        let first = self.confirmed.entry(message).or_insert(term);
+        *first = term.min(*first);
+        match self.pending.keys().find(|pending| self.covering(**pending).contains(&message)) {
+            Some(pending) => Err((
+                CONFIRMED,
+                format!("the ack of {message} is confirmed, but the log has {pending} as pending"),
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Whether a client has acknowledged the message, and the log has committed that.
+    pub(crate) fn is_acked(&self, message: Sequence) -> bool {
+        self.acked.contains(&message) && self.answered.contains(&message)
+    }
+
+    /// Whether the consumer has done what it owes for a message.
+    pub(crate) fn has_delivered(&self, message: Sequence) -> bool {
+        let count = self.counts.get(&message).copied().unwrap_or(0);
+        match self.config.ack_policy {
+            // A delivery counts once it is committed, even if a crash keeps it from being sent.
+            AckPolicy::None if self.config.max_deliver > 0 => message <= self.last,
+            AckPolicy::None => self.sent.contains_key(&message),
+            _ if self.pending.contains_key(&message) => false,
+            _ if count >= self.max_deliver() => true,
+            // With the policy `all`, a client may acknowledge a message that it has missed.
+            _ => count > 0 && self.answered.range(self.covering(message)).next().is_some(),
+        }
+    }
+
+    /// The first message that awaits an ack.
+    pub(crate) fn first_pending(&self) -> Option<Sequence> {
+        self.pending.keys().next().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::dice::Dice;
+    use crate::jetstream::server::Server;
+    use crate::network::Machine;
+
+    const FIRST: Sequence = Sequence::new(1);
+
+    /// Commits and sends a delivery, and returns the rule that this breaks.
+    fn deliver(
+        to: &mut Deliveries,
+        term: u64,
+        (number, message, count): (u64, u64, u64),
+    ) -> &'static str {
+        let (consumer, stream) = (Sequence::new(number), Sequence::new(message));
+        let by = (Term::new(term), Server::new(1, Dice::new(1)).connection(Machine(0)));
+        let committed = to.commit(&ConsumerOp::Delivered { consumer, stream, count, timestamp: 0 });
+        let delivery = Delivery { consumer: "c", count, message: stream, number };
+        committed.and_then(|()| to.send(by, &delivery)).err().map_or("", |(rule, _)| rule)
+    }
+
+    fn with_one_delivery() -> Deliveries {
+        let (ack_policy, max_deliver, max_ack_pending) = (AckPolicy::Explicit, 2, 2);
+        let config =
+            ConsumerConfig { ack_policy, max_deliver, max_ack_pending, ..Default::default() };
+        let mut deliveries = Deliveries::new(config);
+        assert_eq!(deliver(&mut deliveries, 2, (1, 1, 1)), "");
+        deliveries
+    }
+
+    #[test]
+    fn finds_gaps_and_exceeded_limits() {
+        for (term, second, last, rule) in [
+            (2, (2, 2, 1), (3, 1, 2), ""),
+            (3, (2, 2, 1), (4, 1, 2), ""),
+            (2, (2, 2, 1), (4, 1, 2), BOUNDS),
+            (2, (2, 2, 1), (3, 3, 1), BOUNDS),
+            (3, (2, 1, 2), (3, 1, 2), BOUNDS),
+        ] {
+            let mut deliveries = with_one_delivery();
+            assert_eq!(deliver(&mut deliveries, 2, second), "");
+            assert_eq!(deliver(&mut deliveries, term, last), rule, "{second:?} {last:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_deposed_leader_may_deliver_after_a_confirmation() {
+        assert!(with_one_delivery().confirm(Term::new(2), FIRST).is_err(), "it is uncommitted");
+        for (term, rule) in [(1, ""), (2, CONFIRMED), (3, CONFIRMED)] {
+            let mut deliveries = with_one_delivery();
+            deliveries.commit(&ConsumerOp::Acks { consumer: FIRST, stream: FIRST }).unwrap();
+            assert!(!deliveries.has_delivered(FIRST), "no client sent the ack");
+            deliveries.confirm(Term::new(2), FIRST).unwrap();
+            assert_eq!(deliver(&mut deliveries, term, (2, 1, 2)), rule);
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! A key's history of creates and updates is linearizable.
+//!
+//! Revisions order the writes of a key, so no search is needed. A stored write must expect the
+//! revision before it. A refused write must never be stored, and the revision in its refusal must
+//! not be older than one that any client knew before the write began.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+pub(crate) const RULE: &str = "a key's history is linearizable";
+
+/// The first response to a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Response {
+    /// It is stored with this revision.
+    Stored(u64),
+    /// It is refused, because the key has this revision.
+    Found(u64),
+    /// It is refused, because another write is in flight.
+    Conflict,
+}
+
+#[derive(Debug)]
+struct Write {
+    key: Bytes,
+    expected: u64,
+    /// The key's latest revision in any response before the write began.
+    floor: u64,
+    response: Option<Response>,
+}
+
+/// The writes of all clients, by their publish numbers.
+#[derive(Debug, Default)]
+pub(crate) struct KeyHistory {
+    writes: BTreeMap<u64, Write>,
+    floors: BTreeMap<Bytes, u64>,
+}
+
+impl KeyHistory {
+    pub(crate) fn begin(&mut self, number: u64, key: Bytes, expected: u64) {
+        let floor = self.floors.get(&key).copied().unwrap_or(0);
+        self.writes.insert(number, Write { key, expected, floor, response: None });
+    }
+
+    pub(crate) fn end(&mut self, number: u64, response: Response) {
+        let Some(write) = self.writes.get_mut(&number) else { return };
+        write.response = Some(response);
+        if let Response::Stored(revision) | Response::Found(revision) = response {
+            let floor = self.floors.entry(write.key.clone()).or_default();
+            *floor = revision.max(*floor);
+        }
+    }
+
+    /// Checks the responses against the bucket: the publish number of every revision that it ever had.
+    pub(crate) fn check(&self, stored: &BTreeMap<u64, u64>) -> Result<(), String> {
+        let mut latest = BTreeMap::new();
+        for (revision, number) in stored {
+            let write =
+                self.writes.get(number).ok_or(format!("nobody wrote revision {revision}"))?;
+            let previous = latest.insert(&write.key, *revision).unwrap_or(0);
+            if write.expected != previous
+                || write.response.is_some_and(|response| response != Response::Stored(*revision))
+            {
+                return Err(format!("revision {revision} follows {previous}, and is {write:?}"));
+            }
+        }
+        for (number, write) in &self.writes {
+            let key_of = |revision| Some(&self.writes.get(stored.get(&revision)?)?.key);
+            let possible = match write.response {
+                Some(Response::Stored(revision)) => stored.get(&revision) == Some(number),
+                Some(Response::Found(revision)) => {
+                    let existed = revision == 0 || key_of(revision) == Some(&write.key);
+                    existed && revision >= write.floor && revision != write.expected
+                }
+                Some(Response::Conflict) | None => true,
+            };
+            if !possible {
+                return Err(format!("no order of the writes explains write {number}: {write:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Response::{Conflict, Found, Stored};
+    use super::*;
+
+    #[test]
+    fn finds_lost_updates_and_stale_or_false_refusals() {
+        // Writes 1 and 2 are stored as revisions 1 and 2. Write 3 follows them.
+        for (expected, response, is_stored, linearizable) in [
+            (2, Some(Stored(3)), true, true),
+            (2, None, true, true),
+            (1, Some(Found(2)), false, true),
+            (2, Some(Conflict), false, true),
+            (1, Some(Stored(3)), true, false),
+            (2, Some(Stored(3)), false, false),
+            (2, Some(Conflict), true, false),
+            (2, Some(Found(1)), false, false),
+            (2, Some(Found(2)), false, false),
+            (2, Some(Found(7)), false, false),
+        ] {
+            let mut history = KeyHistory::default();
+            let writes = [(0, Some(Stored(1))), (1, Some(Stored(2))), (expected, response)];
+            for (number, (expected, response)) in (1..).zip(writes) {
+                history.begin(number, "key".into(), expected);
+                response.into_iter().for_each(|response| history.end(number, response));
+            }
+            let stored = (1..=2 + u64::from(is_stored)).map(|number| (number, number)).collect();
+            let checked = history.check(&stored);
+            assert_eq!(checked.is_ok(), linearizable, "{expected} {response:?}: {checked:?}");
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Connects the nodes to the NATS server of a JetStream run, and disturbs those connections.
+
+use jetwake::command::ClientCommand;
+use jetwake::event::{ClientEvent, ClientMessage, Event};
+use jetwake::ids::GroupId;
+use jetwake::options::{ClientOptions, Options, ServerOptions};
+use jetwake::time::{Duration, Time};
+
+use super::perform::CONTRACT;
+use super::promises::Promises;
+use super::{Cluster, Due};
+use crate::dice::Dice;
+use crate::faults::Fault;
+use crate::jetstream::clients::Clients;
+use crate::jetstream::plan::Plan;
+use crate::jetstream::server::{Connection, Frame, Server};
+use crate::network::Machine;
+use crate::numbers::Member;
+use crate::record::Kind;
+use crate::setup::Setup;
+use crate::story::Detail;
+
+/// The interval at which a node tries to connect.
+const RECONNECT: Duration = Duration::from_millis(20);
+
+/// Everything that a JetStream run adds to a cluster.
+#[derive(Debug)]
+pub(super) struct JetStream {
+    dice: Dice,
+    pub(super) server: Server,
+    pub(super) clients: Clients,
+    pub(super) promises: Promises,
+}
+
+/// A scheduled step of a JetStream run.
+#[derive(Debug)]
+pub(super) enum Step {
+    Arrival(Connection, Frame),
+    /// A process notices that it has lost its connection, and cannot connect before a time.
+    Notice {
+        machine: Machine,
+        incarnation: u32,
+        until: Time,
+    },
+    Connect {
+        machine: Machine,
+        incarnation: u32,
+        until: Time,
+    },
+    ClientsAct,
+    Publish(ClientMessage),
+}
+
+impl Cluster {
+    /// A cluster whose only configured group is the meta group, and whose nodes serve JetStream
+    /// clients.
+    pub(crate) fn with_jetstream(setup: Setup, dice: &mut Dice) -> Self {
+        let mut server = Server::new(setup.machines, dice.fork());
+        let plan = Plan::draw(setup.machines, dice);
+        let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
+        let promises = Promises::default();
+        let jetstream = Box::new(JetStream { dice: dice.fork(), server, clients, promises });
+        let mut cluster =
+            Self::create(dice.bits(), setup, Some(Default::default()), Some(jetstream));
+        cluster.schedule(Time::ZERO, Step::ClientsAct);
+        cluster
+    }
+
+    fn schedule(&mut self, at: Time, step: Step) {
+        self.agenda.put(at, Due::JetStream(Box::new(step)));
+    }
+
+    /// Schedules what the server and the clients have sent.
+    fn flush_jetstream(&mut self) {
+        let Some(JetStream { server, clients, .. }) = self.jetstream.as_deref_mut() else { return };
+        clients.reached.drain(..).for_each(|state| self.coverage.count(state));
+        let frames = server.sent.drain(..).map(|(at, on, frame)| (at, Step::Arrival(on, frame)));
+        let messages = clients.outbox.drain(..);
+        let messages = messages.map(|(delay, message)| (self.now + delay, Step::Publish(message)));
+        for (at, step) in frames.chain(messages) {
+            self.agenda.put(at, Due::JetStream(Box::new(step)));
+        }
+    }
+
+    /// Gives a new process the events that `jetwake node --jetstream --nats-leaf` begins with.
+    pub(super) fn start_leaf(&mut self, machine: Machine) {
+        let Some(jetstream) = &mut self.jetstream else { return };
+        jetstream.server.close(machine);
+        let mut options = Options::default();
+        (options.erase_messages, options.read_summaries) = (true, true);
+        (options.repair_logs, options.quick_rejoin) = (true, true);
+        options.server = Some(ServerOptions::default());
+        options.clients = Some(ClientOptions::default());
+        let names = self.machines().iter().map(Machine::to_string).collect();
+        self.deliver(machine, Event::Options(Box::new(options)));
+        self.deliver(machine, Event::ServersNamed(names));
+        let (incarnation, until) = (self.incarnations[machine.0], self.now);
+        self.schedule(self.now + RECONNECT, Step::Connect { machine, incarnation, until });
+    }
+
+    /// Closes the connection of a process that has died. Its last output may still arrive.
+    pub(super) fn end_leaf(&mut self, machine: Machine) {
+        let Some(JetStream { server, dice, .. }) = self.jetstream.as_deref_mut() else { return };
+        match dice.chance(500_000) {
+            true => server.send(self.now, machine, Frame::Close),
+            false => drop(server.close(machine)),
+        }
+        self.flush_jetstream();
+    }
+
+    pub(super) fn send_on_leaf(&mut self, machine: Machine, node: &Member, command: ClientCommand) {
+        self.check_client_command(machine, node, &command);
+        if let ClientCommand::Publish(message) | ClientCommand::Deliver { message, .. } = &command {
+            self.tell_at(Detail::Messages, Some(machine), None, |_| {
+                Kind::Reported(format!("sends to clients: {}", describe(message)))
+            });
+        }
+        let Some(jetstream) = &mut self.jetstream else { return };
+        jetstream.server.send(self.now, machine, Frame::ToServer(command));
+        self.flush_jetstream();
+    }
+
+    pub(super) fn step_jetstream(&mut self, step: Step) {
+        let Some(jetstream) = self.jetstream.as_deref_mut() else { return };
+        let (now, JetStream { server, clients, promises, .. }) = (self.now, jetstream);
+        match step {
+            Step::Arrival(connection, _) if !server.is_open(connection) => {}
+            Step::Arrival(Connection { machine, .. }, Frame::Close) => drop(server.close(machine)),
+            Step::Arrival(Connection { machine, .. }, Frame::ToNode(event)) => {
+                if let ClientEvent::Message(message) = &event {
+                    self.tell_at(Detail::Messages, Some(machine), None, |_| {
+                        Kind::Asked(describe(message))
+                    });
+                }
+                self.deliver(machine, Event::Client(event));
+            }
+            Step::Arrival(Connection { machine, .. }, Frame::ToServer(command)) => {
+                match server.perform(machine, command) {
+                    Ok(all) => {
+                        all.iter().for_each(|(to, message)| clients.receive(now, *to, message))
+                    }
+                    Err(what) => self.violate(CONTRACT, what),
+                }
+            }
+            Step::Notice { machine, incarnation, .. }
+            | Step::Connect { machine, incarnation, .. }
+                if self.incarnations[machine.0] != incarnation => {}
+            Step::Notice { machine, incarnation, until } => {
+                self.deliver(machine, Event::Client(ClientEvent::Disconnected));
+                self.schedule(now + RECONNECT, Step::Connect { machine, incarnation, until });
+            }
+            Step::Connect { machine, until, .. }
+                if now < until || self.processes[machine.0].paused =>
+            {
+                self.schedule(now + RECONNECT, step);
+            }
+            Step::Connect { machine, .. } => {
+                server.connect(now, machine);
+                self.tell(machine, None, |_| Kind::Reported("connects to the NATS server".into()));
+                self.deliver(
+                    machine,
+                    Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }),
+                );
+            }
+            Step::ClientsAct => {
+                clients.draining = self.healed;
+                let pause = clients.act(now, server);
+                self.schedule(now + pause, Step::ClientsAct);
+            }
+            Step::Publish(message) => {
+                promises.client_publishes(&message);
+                server.publish(now, &message);
+            }
+        }
+        self.flush_jetstream();
+    }
+
+    /// Extends a fault to the connections of the NATS server. Returns true if that replaces the fault.
+    pub(crate) fn disturb_leaves(
+        &mut self,
+        fault: Fault,
+        (group, victim): (GroupId, Machine),
+        lasts: Duration,
+    ) -> bool {
+        if self.jetstream.is_none() {
+            return false;
+        }
+        let (now, until, leader) = (self.now, self.now + lasts, self.leader(group));
+        let Some(jetstream) = self.jetstream.as_deref_mut() else { return false };
+        let JetStream { server, clients, dice, .. } = jetstream;
+        let machine = leader.filter(|_| dice.chance(500_000)).unwrap_or(victim);
+        match fault {
+            Fault::Members => clients.resize(self.setup.machines),
+            _ if dice.chance(400_000) => {}
+            Fault::CutOneWay | Fault::Isolate | Fault::Partition if server.close(machine) => {
+                let (incarnation, notice) =
+                    (self.incarnations[machine.0], Duration::ZERO..lasts / 2);
+                let at = now + dice.duration(&notice);
+                self.note(Some(machine), "leaf connections lost");
+                self.schedule(at, Step::Notice { machine, incarnation, until });
+            }
+            Fault::Clog | Fault::SlowLink => {
+                server.clog(machine, until);
+                for (at, congested) in [(now + lasts / 2, true), (until, false)] {
+                    let frame = Frame::ToNode(ClientEvent::Congested(congested));
+                    server.sent.push((at, server.connection(machine), frame));
+                }
+                self.note(Some(machine), "leaf connections clogged");
+            }
+            Fault::Weather | Fault::Replay => clients.disconnect_worker(now, until, server),
+            _ => {}
+        }
+        self.flush_jetstream();
+        fault == Fault::Members
+    }
+}
+
+fn describe(message: &ClientMessage) -> String {
+    let ClientMessage { subject, reply, header, payload } = message;
+    let parts = [subject, reply, header, payload].into_iter().filter(|part| !part.is_empty());
+    let parts = parts.map(|part| part[..part.len().min(200)].escape_ascii().to_string());
+    parts.collect::<Vec<_>>().join(" ")
+}

@@ -1,0 +1,345 @@
+//! The JetStream clients of a run. Client 0 administers, publishes and writes keys; the others are
+//! workers, two for each consumer. They are connected to the server without delay.
+//!
+//! Every publish has a number, which starts its payload. None is retried, and none has a
+//! `Nats-Msg-Id`, which would hide a source's duplicates.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use jetwake::event::ClientMessage;
+use jetwake::time::{Duration, Time};
+use serde_json::{Value, json};
+
+use super::plan::{ORDERS, Plan};
+use super::server::{Server, Subscription};
+use crate::checkers::key_history::{KeyHistory, Response};
+use crate::dice::Dice;
+
+/// The prefix of the inboxes for confirmations of acks. The ack's subject follows it.
+pub(crate) const CONFIRMATIONS: &str = "_INBOX.app.ack.";
+/// The interval at which an API request is repeated until it succeeds.
+const RETRY: Duration = Duration::from_millis(300);
+const KEYS: usize = 2;
+/// The `err_code`s of a wrong expected sequence: with the actual one, and without.
+const WRONG_LAST_SEQUENCE: u64 = 10071;
+const WRONG_LAST_SEQUENCE_CONSTANT: u64 = 10164;
+
+/// A request that awaits its response.
+#[derive(Debug)]
+enum Request {
+    /// A change through the API, by its subject.
+    Change(String),
+    Publish,
+    Delete,
+    Write {
+        key: usize,
+    },
+}
+
+#[derive(Debug)]
+struct Worker {
+    subscription: Subscription,
+    /// The subject for pulls; `None` for a push consumer.
+    next: Option<Bytes>,
+    acks: bool,
+    subscribed: bool,
+    /// A worker without a subscription returns at this time. One with it pulls again.
+    waits_until: Time,
+    /// The messages that its last pull may still yield.
+    wanted: u64,
+}
+
+/// The state of all clients.
+#[derive(Debug)]
+pub(crate) struct Clients {
+    dice: Dice,
+    plan: Plan,
+    /// The mean time between two publishes.
+    pub(crate) interval: Duration,
+    /// The changes that have not succeeded yet, by subject, each with the time of its next attempt.
+    changes: BTreeMap<String, (Value, Time)>,
+    requests: BTreeMap<u64, Request>,
+    numbered: u64,
+    /// The sequence and the number of each acknowledged publish.
+    pub(crate) acknowledged: Vec<(u64, u64)>,
+    /// Each key's latest revision in any response.
+    revisions: [u64; KEYS],
+    workers: Vec<Worker>,
+    /// Whether the faults are over. Clients then write nothing, and acknowledge everything.
+    pub(crate) draining: bool,
+    /// The created consumers, each with the number of the first publish after its creation.
+    pub(crate) created: BTreeMap<String, u64>,
+    pub(crate) keys: KeyHistory,
+    /// The messages to publish, each after a delay. The cluster takes them.
+    pub(crate) outbox: Vec<(Duration, ClientMessage)>,
+    /// The states that were reached. The cluster takes them.
+    pub(crate) reached: Vec<&'static str>,
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+impl Clients {
+    pub(crate) fn new(plan: Plan, slowest: Duration, server: &mut Server, mut dice: Dice) -> Self {
+        for subject in ["_INBOX.app.>", "$JS.EVENT.ADVISORY.CONSUMER.MAX_DELIVERIES.>"] {
+            server.subscribe(Time::ZERO, 0, (subject.into(), Bytes::new()), true);
+        }
+        let create = |config: &Value| {
+            (format!("STREAM.CREATE.{}", text(&config["name"])), (config.clone(), Time::ZERO))
+        };
+        let worker = |(at, config): (usize, &Value)| {
+            let name = text(&config["durable_name"]);
+            let pushed = config["deliver_subject"].as_str();
+            let subject = pushed.map_or(format!("_INBOX.worker.{at}"), String::from);
+            let next = format!("$JS.API.CONSUMER.MSG.NEXT.{ORDERS}.{name}");
+            Worker {
+                subscription: (subject.into(), text(&config["deliver_group"]).to_owned().into()),
+                next: pushed.is_none().then(|| next.into()),
+                acks: config["ack_policy"] != "none",
+                subscribed: false,
+                waits_until: Time::ZERO,
+                wanted: 0,
+            }
+        };
+        let twice = plan.consumers.iter().flat_map(|config| [config, config]);
+        Self {
+            interval: Duration::from_millis(40 << dice.below(3)).max(slowest),
+            changes: plan.streams.iter().map(create).collect(),
+            workers: twice.enumerate().map(worker).collect(),
+            requests: BTreeMap::new(),
+            numbered: 0,
+            acknowledged: Vec::new(),
+            revisions: [0; KEYS],
+            draining: false,
+            created: BTreeMap::new(),
+            keys: KeyHistory::default(),
+            outbox: Vec::new(),
+            reached: Vec::new(),
+            plan,
+            dice,
+        }
+    }
+
+    /// The subject of a change that has not succeeded yet.
+    pub(crate) fn unfinished(&self) -> Option<&String> {
+        self.changes.keys().next()
+    }
+
+    /// Asks for another number of replicas for a stream, unless a change is under way.
+    pub(crate) fn resize(&mut self, machines: usize) {
+        if self.changes.is_empty() {
+            let at = self.dice.place(self.plan.streams.len());
+            let config = &mut self.plan.streams[at];
+            config["num_replicas"] = (1 + self.dice.place(machines.min(5))).into();
+            let subject = format!("STREAM.UPDATE.{}", text(&config["name"]));
+            self.changes.insert(subject, (config.clone(), Time::ZERO));
+        }
+    }
+
+    /// Disconnects a worker until a time. It misses the messages that are on their way.
+    pub(crate) fn disconnect_worker(&mut self, now: Time, until: Time, server: &mut Server) {
+        let at = self.dice.place(self.workers.len());
+        let worker = &mut self.workers[at];
+        (worker.subscribed, worker.waits_until) = (false, until);
+        server.subscribe(now, at + 1, worker.subscription.clone(), false);
+    }
+
+    /// Does all that is due, and returns the time until the next turn.
+    pub(crate) fn act(&mut self, now: Time, server: &mut Server) -> Duration {
+        let mut due = Vec::new();
+        for (subject, (body, next)) in self.changes.iter_mut().filter(|(_, it)| it.1 <= now) {
+            *next = now + RETRY;
+            due.push((subject.clone(), body.to_string()));
+        }
+        for (subject, body) in due {
+            self.request(format!("$JS.API.{subject}"), "", body, Request::Change(subject));
+        }
+        for at in 0..self.workers.len() {
+            self.work(now, at, server);
+        }
+        if self.draining {
+            return Duration::from_millis(20);
+        }
+        self.write();
+        self.dice.duration(&(Duration::ZERO..self.interval * 2))
+    }
+
+    fn request(&mut self, subject: String, header: &str, payload: String, request: Request) {
+        let message = ClientMessage {
+            subject: subject.into(),
+            reply: format!("_INBOX.app.{}", self.numbered).into(),
+            header: header.to_owned().into(),
+            payload: payload.into(),
+        };
+        self.requests.insert(self.numbered, request);
+        self.numbered += 1;
+        self.outbox.push((Duration::ZERO, message));
+    }
+
+    fn write(&mut self) {
+        let race = self.dice.chance(200_000);
+        if self.dice.chance(400_000) {
+            let key = self.dice.place(KEYS);
+            for _ in 0..=u8::from(race) {
+                // Zero creates the key.
+                let expected = if self.dice.chance(100_000) { 0 } else { self.revisions[key] };
+                let subject = format!("$KV.B.{key}");
+                self.keys.begin(self.numbered, subject.clone().into(), expected);
+                let header =
+                    format!("NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {expected}\r\n\r\n");
+                self.request(
+                    subject,
+                    &header,
+                    format!("{} ", self.numbered),
+                    Request::Write { key },
+                );
+            }
+        } else if self.dice.chance(30_000) && self.plan.streams[0]["retention"] == "limits" {
+            let sequence = self
+                .acknowledged
+                .last()
+                .map_or(0, |last| last.0)
+                .saturating_sub(self.dice.below(5));
+            let body = json!({ "seq": sequence, "no_erase": race }).to_string();
+            self.request(format!("$JS.API.STREAM.MSG.DELETE.{ORDERS}"), "", body, Request::Delete);
+        } else {
+            for _ in 0..if race { 4 } else { 1 } {
+                let subject = format!("orders.{}", self.dice.below(3));
+                let payload = format!("{} {}", self.numbered, "x".repeat(self.dice.place(200)));
+                self.request(subject, "", payload, Request::Publish);
+            }
+        }
+    }
+
+    fn work(&mut self, now: Time, at: usize, server: &mut Server) {
+        let worker = &mut self.workers[at];
+        if now < worker.waits_until {
+            return;
+        }
+        if !std::mem::replace(&mut worker.subscribed, true) {
+            server.subscribe(now, at + 1, worker.subscription.clone(), true);
+        }
+        let Some(subject) = worker.next.clone() else { return };
+        let expires = Duration::from_millis(200 << self.dice.below(3));
+        (worker.wanted, worker.waits_until) = (1 << self.dice.below(5), now + expires);
+        let body = match self.dice.chance(100_000) {
+            true => json!({ "batch": worker.wanted, "no_wait": true }),
+            false => json!({ "batch": worker.wanted, "expires": expires.as_nanos() as u64 }),
+        };
+        let (reply, payload) = (worker.subscription.0.clone(), body.to_string().into());
+        let pull = ClientMessage { subject, reply, payload, ..ClientMessage::default() };
+        self.outbox.push((Duration::ZERO, pull));
+    }
+
+    pub(crate) fn receive(&mut self, now: Time, client: usize, message: &ClientMessage) {
+        match client.checked_sub(1) {
+            Some(worker) => self.consume(now, worker, message),
+            None if message.subject.starts_with(b"$JS.EVENT.") => self.reached.push("dead letters"),
+            None if message.subject.starts_with(CONFIRMATIONS.as_bytes()) => {
+                self.reached.push("acks confirmed");
+            }
+            None => self.read_response(message),
+        }
+    }
+
+    fn consume(&mut self, now: Time, at: usize, message: &ClientMessage) {
+        let worker = &mut self.workers[at];
+        let is_status = message.reply.is_empty();
+        worker.wanted = if is_status { 0 } else { worker.wanted.saturating_sub(1) };
+        if worker.wanted == 0 {
+            worker.waits_until = now;
+        }
+        if is_status {
+            let changed = message.header.starts_with(b"NATS/1.0 409 Leadership Change");
+            return self.reached.extend(changed.then_some("pulls ended by a leader change"));
+        }
+        self.reached.push(if worker.next.is_some() {
+            "messages pulled"
+        } else {
+            "messages pushed"
+        });
+        let (body, confirmed) = match self.dice.below(20) {
+            _ if !worker.acks => return,
+            _ if self.draining => ("+ACK", true),
+            0 => return,
+            1 => ("-NAK", false),
+            2 => (r#"-NAK {"delay":50000000}"#, false),
+            3 => ("+WPI", false),
+            4 => ("+TERM", true),
+            5..10 => ("+ACK", false),
+            _ => ("+ACK", true),
+        };
+        // A slow worker's ack races with the redelivery.
+        let slowest = if !self.draining && self.dice.chance(100_000) { 500 } else { 10 };
+        let delay = self.dice.duration(&(Duration::ZERO..Duration::from_millis(slowest)));
+        let reply = confirmed.then(|| [CONFIRMATIONS.as_bytes(), &message.reply].concat().into());
+        let (subject, reply) = (message.reply.clone(), reply.unwrap_or_default());
+        let ack = ClientMessage { subject, reply, payload: body.into(), header: Bytes::new() };
+        self.outbox.push((delay, ack));
+    }
+
+    /// Like a real client, it takes only the first response to a request.
+    fn read_response(&mut self, message: &ClientMessage) {
+        let number = last_number(&String::from_utf8_lossy(&message.subject));
+        let Some((number, request)) = number.and_then(|it| self.requests.remove_entry(&it)) else {
+            return;
+        };
+        let response: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
+        let (sequence, error) = (response["seq"].as_u64().unwrap_or(0), &response["error"]);
+        match request {
+            Request::Write { key } => {
+                let (response, revision) = match error["err_code"].as_u64() {
+                    None => (Response::Stored(sequence), sequence),
+                    Some(WRONG_LAST_SEQUENCE) => {
+                        let found = last_number(text(&error["description"])).unwrap_or(u64::MAX);
+                        (Response::Found(found), found)
+                    }
+                    Some(WRONG_LAST_SEQUENCE_CONSTANT) => (Response::Conflict, 0),
+                    Some(_) => return,
+                };
+                self.revisions[key] = self.revisions[key].max(revision);
+                self.keys.end(number, response);
+                let accepted = error.is_null();
+                self.reached.push(if accepted {
+                    "key writes accepted"
+                } else {
+                    "key writes refused"
+                });
+            }
+            _ if !error.is_null() => {}
+            Request::Publish => {
+                self.acknowledged.push((sequence, number));
+                self.reached.push("publishes acknowledged");
+            }
+            Request::Delete => self.reached.push("messages deleted"),
+            Request::Change(subject) => self.changed(&subject),
+        }
+    }
+
+    fn changed(&mut self, subject: &str) {
+        let Some((body, _)) = self.changes.remove(subject) else { return };
+        self.requests.retain(|_, other| !matches!(other, Request::Change(same) if same == subject));
+        if let Some(name) = body["config"]["durable_name"].as_str() {
+            self.created.insert(name.into(), self.numbered);
+            return self.reached.push("consumers created");
+        }
+        let created = subject.starts_with("STREAM.CREATE.");
+        self.reached.push(if created { "streams created" } else { "streams changed" });
+        for config in self.plan.consumers.iter().filter(|_| created && body["name"] == ORDERS) {
+            let subject = format!("CONSUMER.CREATE.{ORDERS}.{}", text(&config["durable_name"]));
+            let body = json!({ "stream_name": ORDERS, "config": config });
+            self.changes.insert(subject, (body, Time::ZERO));
+        }
+    }
+}
+
+fn last_number(text: &str) -> Option<u64> {
+    text.rsplit(['.', ' ']).next()?.parse().ok()
+}
+
+/// The number of the publish that a payload came from.
+pub(crate) fn publish_number(payload: &[u8]) -> Option<u64> {
+    str::from_utf8(payload).ok()?.split(' ').next()?.parse().ok()
+}
