@@ -14,6 +14,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::acks::{Acks, deliveries};
+use super::held::Held;
 use super::inboxes::Inboxes;
 use super::outgoing::{Outgoing, with_field};
 use super::pacing::Pacing;
@@ -80,6 +81,7 @@ pub(super) struct Dispatcher {
     pub(super) pulls: Pulls,
     pub(super) push: Option<Push>,
     pub(super) acks: Acks,
+    pub(super) held: Held,
     pub(super) outgoing: Outgoing,
     pub(super) inboxes: Option<Inboxes>,
     /// Responses that precede any further delivery, each with the step that it waits for.
@@ -120,6 +122,7 @@ impl Dispatcher {
             pulls: Pulls::default(),
             push: None,
             acks: Acks::default(),
+            held: Held::default(),
             outgoing: Outgoing::default(),
             inboxes: None,
             responses: VecDeque::new(),
@@ -145,6 +148,9 @@ impl Dispatcher {
     pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
         let now = turn.context.now;
         self.position(turn);
+        if [self.held.until, self.acks.deadline()].into_iter().flatten().any(|time| time <= now) {
+            self.apply_held(turn);
+        }
         self.outgoing.release(turn);
         let responded = self.respond(turn);
         self.run_timers(turn);
@@ -172,8 +178,10 @@ impl Dispatcher {
             _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
             _ => None,
         };
+        self.limit_held(turn);
         let deadlines = [
             resume,
+            self.held.until,
             self.pulls.deadline().filter(|_| turn.is_connected()),
             self.acks.deadline(),
             self.push.as_ref().and_then(Push::deadline),
@@ -212,7 +220,7 @@ impl Dispatcher {
             });
             (self.reader, self.delivered) = (Some(reader), turn.consumer.projected().delivered);
         }
-        self.acks = Acks::default();
+        (self.acks, self.held) = Default::default();
         self.acks.review(now);
         if !core::mem::replace(&mut self.serving, true) {
             if turn.consumer.config().replay_policy == ReplayPolicy::Original {
@@ -453,6 +461,7 @@ impl Dispatcher {
         if !self.serving || matches!(self.responses.front(), Some((_, Task::Serving))) {
             return;
         }
+        self.apply_held(turn);
         self.pulls.drop_unheard(turn);
         self.acks.drop_removed(turn);
         if let Some(push) = &mut self.push {

@@ -9,6 +9,7 @@
 // those that wait for a commit.
 mod acks;
 mod dispatcher;
+mod held;
 mod inboxes;
 mod interest;
 mod outgoing;
@@ -118,6 +119,12 @@ impl Node {
 
     /// Handles a client's message to a subject that a consumer subscribes to.
     pub(super) fn delivery_message(&mut self, id: GroupId, message: &ClientMessage) {
+        if let Some(dispatcher) = self.delivery.dispatchers.get_mut(&id) {
+            let is_first = dispatcher.held.until.is_none();
+            if dispatcher.hold(self.now, message) {
+                return self.delivery.due.extend(is_first.then_some(id));
+            }
+        }
         self.review_consumer(id);
         self.dispatch(id, &mut |dispatcher, turn| dispatcher.handle(turn, message));
         self.delivery.due.insert(id);
@@ -167,6 +174,7 @@ impl Node {
     pub(super) fn delivery_stopping(&mut self) {
         for id in self.delivery.dispatchers.keys().copied().collect::<Vec<_>>() {
             self.dispatch(id, &mut |dispatcher, turn| {
+                dispatcher.apply_held(turn);
                 if turn.is_alone() {
                     dispatcher.pulls.end_all(&mut dispatcher.outgoing, "409 Server Shutdown");
                     dispatcher.outgoing.release(turn);

@@ -48,6 +48,7 @@ impl Dispatcher {
     /// Handles a message to one of the [`subscriptions`].
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) {
         let ClientMessage { subject, reply, header, payload } = message;
+        self.apply_held(turn);
         let is = |prefix: &str| subject.starts_with(prefix.as_bytes());
         if is("$JS.ACK.") {
             if self.acknowledge(turn, message).is_none() {

@@ -158,3 +158,39 @@ fn a_message_that_the_application_acknowledges_is_not_redelivered() {
     client.servers.step("S", "C", ConsumerAction::Acknowledge { sequence: first, delivery: first });
     client.script("pull a => a:2 #2 +0");
 }
+
+#[test]
+fn the_acks_of_a_large_batch_wait_briefly_to_share_a_record() {
+    let mut client = Client::new();
+    client.script(r#"consumer {"ack_wait":1000000000}"#);
+    (0..310).for_each(|_| _ = client.servers.client_queue("s.a", "", "", ""));
+    client.script("wait 1");
+    client.step("pull", "a 300");
+    assert_eq!(client.take().len(), 300);
+    let leader = client.leader();
+    let group = client.servers.consumer_group(leader, "S", "C").expect("it runs there");
+    let applied = |client: &Client| client.servers.node(leader).applied(group).expect("it is open");
+    let before = applied(&client);
+    client.script("ack 1 \n ack 2 \n ack 3");
+    assert_eq!(applied(&client), before);
+    client.script("pull a => a:301 #301 +9");
+    assert_eq!(applied(&client), before.plus(1));
+    client.script("ack 4 \n wait 30");
+    assert_eq!(applied(&client), before.plus(2));
+    client.script(
+        r#"ack 5
+        ack 5 -NAK
+        pull a => a:302 #302 +8
+        ack 6
+        ask 7 => a:confirmed
+        info => {"ack_floor":{"stream_seq":7}}
+        wait 960
+        ack 8
+        wait 15
+        pull a => a:9 #303 +8 x2"#,
+    );
+    // The last ack does not wait.
+    (9..=302).for_each(|sequence| client.script(&format!("ack {sequence}")));
+    let consumer = client.servers.node(leader).consumer(group).expect("it is open");
+    assert!(consumer.state().pending.is_empty());
+}
