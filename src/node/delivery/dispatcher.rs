@@ -23,6 +23,7 @@ use super::push::Push;
 use super::reader::{MAX_READ, Reader};
 use super::turn::{Source, Task, Turn, positive};
 use super::watch::Await;
+use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::consumer::LiveInfo;
 use crate::event::ClientMessage;
@@ -205,7 +206,9 @@ impl Dispatcher {
         let Some(Source { index, applied, required }) = turn.source else { return };
         let now = turn.context.now;
         if self.serving || turn.consumer.is_started() {
-            self.reader = Some(Reader::resume(turn.consumer.config(), delivered.stream.next()));
+            let next = delivered.stream.next();
+            inject_bug!(turn.context.limits, ResumeSkipsMessage, next = next.next());
+            self.reader = Some(Reader::resume(turn.consumer.config(), next));
         } else {
             // The client that created the consumer expects it to know the messages published before.
             let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
@@ -333,6 +336,11 @@ impl Dispatcher {
         }
         let reader = self.reader.as_mut().ok_or(Stop::Behind)?;
         let unacknowledged = turn.consumer.projected().pending.len();
+        inject_bug!(
+            limits,
+            PendingIgnoresUncommitted,
+            unacknowledged = turn.consumer.state().pending.len()
+        );
         let first_due = self.acks.due.iter().next();
         match first_due {
             Some(due) if due > index.last() => return Err(Stop::Behind),

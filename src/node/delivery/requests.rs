@@ -15,6 +15,7 @@ use super::outgoing::send_status;
 use super::pulls::NO_MESSAGES;
 use super::reader::first_at_start_time;
 use super::turn::{Advisory, Task, Turn};
+use crate::canary::inject_bug;
 use crate::event::{ClientMessage, ConsumerAction};
 use crate::ids::Sequence;
 use crate::node::service::check_api_level;
@@ -137,6 +138,9 @@ impl Dispatcher {
             Ack::Done | Ack::Next(_) => {
                 Acks::sample(turn, &ack);
                 self.acks.acknowledge(turn, ack.stream);
+                inject_bug!(turn.context.limits, RemovedBeforeAckCommits, {
+                    turn.consumer.released.acked.insert(ack.stream);
+                });
             }
             Ack::Nak(delay) => self.acks.reject(turn, &ack, &payload.slice_ref(delay)),
             Ack::InProgress => self.acks.postpone(turn, ack.stream, None),
@@ -150,7 +154,9 @@ impl Dispatcher {
         } else if accepted && !reply.is_empty() {
             // If the ack changed nothing, an earlier step that may be uncommitted has its effect.
             let confirmation = ClientMessage { subject: reply.clone(), ..ClientMessage::default() };
-            self.outgoing.publish(turn.consumer.steps_proposed(), confirmation);
+            let step = turn.consumer.steps_proposed();
+            inject_bug!(turn.context.limits, AckConfirmedEarly, step = 0);
+            self.outgoing.publish(step, confirmation);
         }
         accepted.then_some(())
     }
