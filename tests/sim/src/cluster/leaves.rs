@@ -175,6 +175,21 @@ impl Cluster {
         self.flush_jetstream();
     }
 
+    /// Whether a delivery, or a client's message other than a pull, is on its way.
+    pub(super) fn has_client_traffic(&self) -> bool {
+        self.agenda.any(|due| match due {
+            Due::JetStream(step) => match &**step {
+                Step::Publish(message)
+                | Step::Arrival(_, Frame::ToNode(ClientEvent::Message(message))) => {
+                    !message.subject.starts_with(b"$JS.API.CONSUMER.MSG.NEXT.")
+                }
+                Step::Arrival(_, Frame::ToServer(ClientCommand::Deliver { .. })) => true,
+                _ => false,
+            },
+            _ => false,
+        })
+    }
+
     /// Extends a fault to the connections of the NATS server. Returns true if that replaces the fault.
     pub(crate) fn disturb_leaves(
         &mut self,

@@ -189,11 +189,6 @@ impl Cluster {
         if let Some(subject) = clients.unfinished() {
             return Err((PROGRESS, format!("{subject} does not succeed")));
         }
-        // No record may be committed after the checks.
-        let idle = |group: &GroupId| self.agrees(*group) && self.all_is_committed(*group);
-        if let Some((name, _)) = promises.streams.iter().find(|(_, group)| !idle(group)) {
-            return Err((PROGRESS, format!("{name} has no leader, or uncommitted records")));
-        }
         let group = promises.streams[ORDERS];
         let orders = self.reference(group).expect("every assigned stream has a model");
         let retention = orders.config().retention;
@@ -231,7 +226,12 @@ impl Cluster {
                 return Err((rule, format!("{} of {wanted} messages are copied", copy.last())));
             }
         }
-        Ok(())
+        // Nothing may change the streams after these checks.
+        let idle = |group| self.agrees(group) && self.all_is_committed(group);
+        match self.groups().all(idle) && !self.has_client_traffic() {
+            true => Ok(()),
+            false => Err((PROGRESS, "the clients or the groups do not come to rest".into())),
+        }
     }
 
     /// Checks the store of a copy's leader, and returns the number of messages that it must have had.

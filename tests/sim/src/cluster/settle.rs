@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use jetwake::command::Answer;
 use jetwake::config::GroupKind;
+use jetwake::consumer::Consumer;
 use jetwake::event::{Request, Standing};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, Sequence};
 use jetwake::raft::{Catchup, Status};
@@ -439,7 +440,7 @@ impl Cluster {
         for machine in self.members_of(group) {
             let file = self.newest_snapshot(machine, group).map_err(|what| (PROGRESS, what))?;
             let state = match file {
-                Some(file) => read_consumer(&file, &name)
+                Some(file) => read_consumer(&file, &name, config)
                     .map_err(|what| (PROGRESS, format!("{machine} of {group}: {what}")))?,
                 None => ConsumerState::default(),
             };
@@ -581,10 +582,16 @@ impl Cluster {
     }
 }
 
-fn read_consumer(file: &Bytes, name: &GroupName) -> Result<ConsumerState, String> {
+fn read_consumer(
+    file: &Bytes,
+    name: &GroupName,
+    config: &ConsumerConfig,
+) -> Result<ConsumerState, String> {
     let snapshot = RaftSnapshot::decode(file, name).map_err(|error| error.to_string())?;
-    let state = ConsumerState::decode(&snapshot.data).map_err(|error| error.to_string())?;
-    Ok(state.0)
+    // In a work queue, a list of acknowledged messages may precede the state.
+    let mut consumer = Consumer::new(config.clone());
+    consumer.install(Index::ZERO, &snapshot.data).map_err(|error| error.to_string())?;
+    Ok(consumer.state().clone())
 }
 
 /// Every batch is whole, but for what clients asked to remove.
