@@ -3,7 +3,7 @@
 //! * [`ApiRequest::parse`] parses a request, and [`refusal`] encodes an error response.
 //! * [`check_stream`] applies nats-server's rules and defaults to a stream configuration,
 //!   [`check_update`] validates a change to one, and [`check_config`] rejects the features that
-//!   jetwake does not support.
+//!   need the meta group, or that jetwake does not support.
 //! * [`Change`] names a membership change that a client requests.
 //!
 //! The JSON documents themselves are in [`wire`](crate::wire).

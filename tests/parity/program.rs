@@ -13,11 +13,12 @@ const PROGRAM: [&str; 5] =
     ["driver/src", "driver/tokio/src", "driver/net/src", "driver/disk/src", "tools/src"];
 
 /// Entry points of the core, and the features that a node runs only through them.
-const ENTRY_POINTS: [(&str, &[u16]); 3] = [
-    ("GroupKind::Meta", &[1696, 1697, 1698, 1699, 1700, 1701, 1702, 1703, 1732, 1746, 1748, 1750]),
+const ENTRY_POINTS: [(&str, &[u16]); 2] = [
+    (
+        "GroupKind::Meta",
+        &[1696, 1697, 1698, 1699, 1700, 1701, 1702, 1703, 1732, 1735, 1746, 1748, 1750],
+    ),
     (".catchup_bytes()", &[1738]),
-    // Alternates are a stream's mirrors.
-    ("api_reply(", &[1735]),
 ];
 
 /// Checks the column's value, `used`, for the feature that `items` implement.

@@ -10,7 +10,8 @@
 //! A subject that begins with a capital letter is below `$JS.API.`. The fields after `~` are JSON
 //! pointers to values that differ by intention; the line fails if one of them is the same. The line
 //! `advisories N` compares the next N advisories of the stream `WATCHED`, and `leader SUBJECT`
-//! repeats an info request until the response names a leader.
+//! repeats an info request until the response names a leader. `until POINTER VALUE SUBJECT` repeats
+//! one until the response has that value.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -25,7 +26,8 @@ use super::bed::{self, PATIENCE, api, nats_tool};
 use super::leaf::{Layout, Rig, eventually};
 
 /// Fields whose values are times or ids. Only their presence is compared, and whether a time is zero.
-const VOLATILE: [&str; 12] = [
+const VOLATILE: [&str; 13] = [
+    "active",
     "created",
     "ts",
     "first_ts",
@@ -87,6 +89,20 @@ impl Pair {
                         eventually("a leader", async || {
                             let info = api(client, subject, &json!({})).await?;
                             info["cluster"]["leader"].as_str().map(drop).ok_or(info.clone())
+                        })
+                        .await;
+                    }
+                    continue;
+                }
+                Some(("until", rest)) => {
+                    let [pointer, value, subject] = rest.split(' ').collect::<Vec<_>>()[..] else {
+                        panic!("{line}: expected a pointer, a value and a subject");
+                    };
+                    for client in &self.clients {
+                        eventually(line, async || {
+                            let info = api(client, subject, &json!({})).await?;
+                            let found = info.pointer(pointer).map(Value::to_string);
+                            (found.as_deref() == Some(value)).then_some(()).ok_or(info)
                         })
                         .await;
                     }
@@ -182,6 +198,17 @@ fn normalized(mut value: Value) -> Value {
                 *field = match key.as_str() {
                     _ if field == "0001-01-01T00:00:00Z" => continue,
                     "leader" => json!(true),
+                    // Within one cluster, nats-server lists them in random order.
+                    "alternates" | "sources" if field.is_array() => {
+                        let mut all = field.as_array().cloned().unwrap_or_default();
+                        all.sort_by_key(|one| one["name"].to_string());
+                        normalized(all.into())
+                    }
+                    "cluster" if field.is_string() => json!(true),
+                    // The last word is the hash of the origin's creation time.
+                    "Nats-Stream-Source" => {
+                        json!(field.as_str().and_then(|text| Some(text.rsplit_once(' ')?.0)))
+                    }
                     "replicas" => json!(count(field)),
                     "cluster" if field.is_object() => {
                         let named = |name: &str| field[name].is_string();

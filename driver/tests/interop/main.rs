@@ -24,6 +24,7 @@ mod lead;
 mod leaders;
 mod leaf;
 mod member;
+mod migration;
 mod mixed;
 mod nodes;
 mod observe;

@@ -12,6 +12,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::holds::Holder;
 use crate::command::{Command, Destination, Message, Report};
 use crate::ids::{PeerId, Sequence};
 use crate::node::Node;
@@ -44,6 +45,9 @@ pub(super) struct Request {
     pub(super) start_time: Option<i64>,
     pub(super) filters: Vec<String>,
     pub(super) max_bytes: u64,
+    pub(super) holder: Holder,
+    /// The sequence through which the link's stream has committed what it wants.
+    pub(super) committed: Sequence,
 }
 
 /// The state of the origin that a batch of messages comes with.

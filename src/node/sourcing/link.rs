@@ -37,6 +37,16 @@ enum Item {
     Confirm(Bytes),
 }
 
+/// Messages that were proposed together.
+#[derive(Debug)]
+struct Run {
+    messages: u64,
+    /// The stream's last sequence after them.
+    through: Sequence,
+    /// The sequence of the last one in the origin.
+    origin: Sequence,
+}
+
 /// The link from a stream's leader to one origin.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -55,8 +65,9 @@ pub(super) struct Link {
     queue: VecDeque<Item>,
     queued_messages: u64,
     queued_bytes: u64,
-    /// Runs of proposed messages: the stream's last sequence after each, and its length.
-    proposed: VecDeque<(Sequence, u64)>,
+    proposed: VecDeque<Run>,
+    /// The origin's sequence through which everything is stored.
+    pub(super) committed: Sequence,
     /// The origin's messages after `received`.
     pending: u64,
     heard: Option<Time>,
@@ -106,6 +117,7 @@ impl Link {
             queued_messages: 0,
             queued_bytes: 0,
             proposed: VecDeque::new(),
+            committed: received,
             pending: 0,
             heard: None,
             error: None,
@@ -153,7 +165,8 @@ impl Link {
         }
         let recreated = !self.is_mirror && !self.identity.is_empty() && !identity.is_empty();
         if recreated {
-            self.received = Sequence::ZERO;
+            (self.received, self.committed) = (Sequence::ZERO, Sequence::ZERO);
+            self.proposed.iter_mut().for_each(|run| run.origin = Sequence::ZERO);
         }
         self.identity = identity.into();
         self.push(Item::Identity(identity.into()));
@@ -216,7 +229,7 @@ impl Link {
 
     /// Proposes queued messages while the stream has room. A refused message stays first.
     pub(super) fn propose(&mut self, stream: &mut Stream, raft: &mut Raft, cx: &mut Context<'_>) {
-        let before = self.queued_messages;
+        let (mut messages, mut origin) = (0, Sequence::ZERO);
         while self.has_work(cx.now)
             && stream.has_room_for_copies(cx.limits)
             && let Some(item) = self.queue.front()
@@ -238,7 +251,9 @@ impl Link {
             match result {
                 Ok(()) => {
                     self.queued_bytes -= item.bytes();
-                    self.queued_messages -= u64::from(matches!(item, Item::Message(_)));
+                    if let Item::Message(message) = item {
+                        (messages, origin) = (messages + 1, message.sequence);
+                    }
                     self.queue.pop_front();
                     self.refusal = None;
                 }
@@ -248,8 +263,9 @@ impl Link {
                 }
             }
         }
-        if before > self.queued_messages {
-            self.proposed.push_back((stream.copied_through(), before - self.queued_messages));
+        if messages > 0 {
+            self.queued_messages -= messages;
+            self.proposed.push_back(Run { messages, through: stream.copied_through(), origin });
         }
     }
 
@@ -275,8 +291,13 @@ impl Link {
 
     /// The state for stream info, given the stream's last stored sequence.
     pub(super) fn progress(&mut self, last: Sequence) -> Progress {
-        while self.proposed.pop_front_if(|(through, _)| *through <= last).is_some() {}
-        let proposed: u64 = self.proposed.iter().map(|(_, count)| count).sum();
+        while let Some(run) = self.proposed.pop_front_if(|run| run.through <= last) {
+            self.committed = run.origin;
+        }
+        let proposed: u64 = self.proposed.iter().map(|run| run.messages).sum();
+        if self.queued_messages + proposed == 0 {
+            self.committed = self.received;
+        }
         Progress {
             lag: self.pending.saturating_add(self.queued_messages + proposed),
             heard: self.heard,

@@ -8,9 +8,11 @@
 //! * `pull` fetches from an origin in this cluster, where `serve` responds. `exchange` has their
 //!   messages.
 //! * `external` consumes an origin in another JetStream, over the leaf connection.
+//! * `holds` tells an origin's retention what its links still need.
 
 mod exchange;
 mod external;
+mod holds;
 mod link;
 mod pull;
 mod serve;
@@ -30,7 +32,7 @@ use super::group::{Group, StateMachine};
 use super::timers::Timers;
 use super::{Node, Wake};
 use crate::cluster::alternates::stream_alternates;
-use crate::cluster::assignments::Change;
+use crate::cluster::assignments::{Change, StreamKey};
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::internal::client_link::Route;
@@ -52,6 +54,7 @@ pub(super) struct Sourcing {
     copiers: BTreeMap<GroupId, Copier>,
     /// For each local origin, the links that it serves, by their node and id.
     sessions: BTreeMap<GroupId, BTreeMap<(PeerId, u64), Session>>,
+    holds: holds::Holds,
     due: BTreeSet<GroupId>,
     timers: Timers,
 }
@@ -108,13 +111,11 @@ impl Copier {
         }
         let old = core::mem::take(&mut self.links).into_iter();
         let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
-        // What a leaf publishes does not come back to its own cluster.
-        let own = format!("$JS.{domain}.API");
         let start = |source: &StreamSource| {
             let link = Link::new(stream, source);
             let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
             kept.unwrap_or_else(|| match &source.external {
-                Some(external) if external.api != own && !external.api.is_empty() => {
+                Some(external) if !is_local(source, domain) => {
                     (link, Transport::External(External::new(external.clone())))
                 }
                 _ => (link, Transport::Pull(Pull::default())),
@@ -134,6 +135,13 @@ impl Copier {
             });
         deadlines.flatten().min()
     }
+}
+
+/// Whether an origin is in this cluster. It may be named by the cluster's own domain, but what a leaf
+/// publishes does not come back to its cluster.
+fn is_local(source: &StreamSource, domain: &str) -> bool {
+    let is_own = |api: &str| api.is_empty() || api == format!("$JS.{domain}.API");
+    source.external.as_ref().is_none_or(|external| is_own(&external.api))
 }
 
 fn stream_of(group: &Group) -> Option<&Stream> {
@@ -162,10 +170,16 @@ impl Node {
         }
     }
 
-    /// Starts to take exchanges when the first stream with an origin is assigned, wherever it runs.
+    /// Follows a change of assignments. The node starts to take exchanges when the first stream with
+    /// an origin is assigned, wherever it runs.
     pub(super) fn reassign_sourcing(&mut self, change: &Change) {
-        if let Change::StreamAssigned(key) | Change::StreamUpdated(key) = change
-            && let (None, Some(meta)) = (&self.sourcing.subject, self.meta)
+        let (Change::StreamAssigned(key) | Change::StreamUpdated(key) | Change::StreamRemoved(key)) =
+            change
+        else {
+            return;
+        };
+        self.reassign_holds(key);
+        if let (None, Some(meta)) = (&self.sourcing.subject, self.meta)
             && let Some(assigned) = self.assignments().and_then(|all| all.stream(key))
             && let config = &assigned.assignment.config
             && (config.mirror.is_some() || !config.sources.is_empty())
@@ -225,7 +239,7 @@ impl Node {
             self.stop_copier(id);
             return self.step_copier(id);
         }
-        let (term, account) = (term?, key.account.clone());
+        let (term, key) = (term?, key.clone());
         let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
         if copier.revision != Some(stream.revision()) {
             copier.reconfigure(stream, &self.config.domain);
@@ -235,7 +249,7 @@ impl Node {
             if has_work && stream.has_room_for_copies(&self.config.limits) {
                 self.propose_copies(id, &mut copier);
             }
-            self.request_copies(id, &account, &mut copier);
+            self.request_copies(id, &key, &mut copier);
             self.report_progress(id, &mut copier);
         }
         let deadline = copier.deadline();
@@ -264,12 +278,12 @@ impl Node {
     }
 
     /// Sends the requests that are due.
-    fn request_copies(&mut self, id: GroupId, account: &str, copier: &mut Copier) {
+    fn request_copies(&mut self, id: GroupId, key: &StreamKey, copier: &mut Copier) {
         let (count, mut requests) = (copier.links.len(), Vec::new());
         for (link, transport) in &mut copier.links {
             link.retry_at.take_if(|time| *time <= self.now);
             match transport {
-                Transport::Pull(pull) => self.step_pull((id, account, count), link, pull),
+                Transport::Pull(pull) => self.step_pull((id, key, count), link, pull),
                 Transport::External(external) => {
                     let (clients, random) = (&self.out.clients, &mut self.random);
                     requests.extend(external.step(link, self.now, clients, random));

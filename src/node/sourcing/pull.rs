@@ -66,7 +66,7 @@ impl Node {
     /// Sends a link's request if it is due. The stream has `links` of them.
     pub(super) fn step_pull(
         &mut self,
-        (group, account, links): (GroupId, &str, usize),
+        (group, own, links): (GroupId, &StreamKey, usize),
         link: &mut Link,
         pull: &mut Pull,
     ) {
@@ -74,7 +74,7 @@ impl Node {
             return;
         }
         pull.due = self.now + RETRY;
-        let key = StreamKey { account: account.into(), name: link.source.name.clone() };
+        let key = StreamKey { account: own.account.clone(), name: link.source.name.clone() };
         let (identity, mut peers) = match self.locate(&key) {
             Ok(_) if link.has_bad_filter() => return,
             Ok(found) => found,
@@ -108,6 +108,8 @@ impl Node {
             identity,
             start_time: time.map(|time| time.unix_nanos().unwrap_or(beyond(time))),
             filters: link.filters.clone(),
+            holder: (own.name.clone(), link.key.clone()),
+            committed: link.committed,
             max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
         };
         let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));

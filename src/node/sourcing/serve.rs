@@ -55,7 +55,8 @@ impl Session {
 
 impl Node {
     /// The index of a replica that may serve a node's request. A follower serves only this node,
-    /// while it is current and is known to have reached the start.
+    /// while it is current and is known to have reached the start, and not if the leader must hear
+    /// of the link's progress.
     fn servable(&self, id: GroupId, to: PeerId, request: &Request) -> Option<&StreamIndex> {
         let group = self.group_at(id)?;
         let index = stream_of(group).filter(|stream| stream.is_current())?.index();
@@ -65,6 +66,7 @@ impl Node {
                 && group.has(self.me)
                 && request.ticket.from <= index.last().next()
                 && request.start_time.is_none()
+                && !self.has_holds(id)
         };
         (group.leading.is_some() || to == self.me && follows()).then_some(index)
     }
@@ -101,6 +103,7 @@ impl Node {
         };
         let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
         let from = from.max(by_time.unwrap_or_default()).max(index.first());
+        self.release_hold(id, &request, request.committed);
         let sessions = self.sourcing.sessions.entry(id).or_default();
         let old = sessions.remove(&key);
         if sessions.len() >= MAX_SESSIONS {
@@ -192,13 +195,18 @@ impl Node {
                     self.sourcing.due.insert(id);
                     return true;
                 }
-                if now < until {
-                    return true;
-                }
+
                 // As in nats-server, a filtered mirror ends at its last match.
                 let all = session.request.filters.is_empty();
                 let through = if all { index.last() } else { from.previous().min(index.last()) };
-                (session.batch(index, through, now), Vec::new())
+                let (batch, last) =
+                    ((now >= until).then(|| session.batch(index, through, now)), index.last());
+                if session.request.committed.next() >= ticket.from {
+                    // The link has stored every match.
+                    self.release_hold(id, &session.request, last);
+                }
+                let Some(batch) = batch else { return true };
+                (batch, Vec::new())
             }
         };
         let goes_on = matches!(exchange, Exchange::Batch(_));

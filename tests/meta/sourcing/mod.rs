@@ -1,5 +1,6 @@
 //! Mirrors, sources and republishing, in simulated time.
 
+mod external;
 mod failures;
 
 use jetwake::event::Request;

@@ -1,0 +1,217 @@
+//! Mirrors and sources between jetwake and a real JetStream, as `docs/migration.md` describes them.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use async_nats::jetstream::{self, Context, kv, stream};
+use async_nats::{Client, ConnectOptions, HeaderMap};
+use serde_json::{Value, json};
+
+use super::bed::nats_tool;
+use super::leaf::{Layout, Rig, eventually};
+
+const PAGE: &str = include_str!("../../../docs/migration.md");
+
+/// The page's code blocks in one language.
+fn blocks(language: &str) -> impl Iterator<Item = &'static str> {
+    PAGE.split("```").skip(1).step_by(2).filter_map(move |block| block.strip_prefix(language))
+}
+
+/// A JetStream in the domain `hub`, and three nodes in the domain `edge`.
+fn two_domains() -> Option<Rig> {
+    let config = "jetstream { store_dir: STORE, domain: hub }".into();
+    Rig::spawn(Layout { config, ..Layout::of(3) }.flags(&["--domain", "edge"]))
+}
+
+async fn create(js: &Context, config: Value) {
+    let subject = format!("STREAM.CREATE.{}", config["name"].as_str().expect("it has a name"));
+    eventually("the stream is created", async || {
+        let response: Value =
+            js.request(subject.clone(), &config).await.map_err(|e| json!(e.to_string()))?;
+        response.get("error").cloned().map_or(Ok(()), Err)
+    })
+    .await;
+}
+
+/// Waits until a stream's info satisfies a condition.
+async fn await_info(js: &Context, stream: &str, holds: impl Fn(&Value) -> bool) {
+    eventually(stream, async || {
+        let info = js.request(format!("STREAM.INFO.{stream}"), &json!({})).await;
+        let info: Value = info.map_err(|error| json!(error.to_string()))?;
+        if holds(&info) { Ok(()) } else { Err(info) }
+    })
+    .await;
+}
+
+async fn get(js: &Context, stream: &str, sequence: u64) -> Value {
+    let request = json!({ "seq": sequence });
+    let get =
+        async || js.request::<_, _, Value>(format!("STREAM.MSG.GET.{stream}"), &request).await;
+    eventually("a response", get).await["message"].take()
+}
+
+/// Publishes a message with an id until it is acknowledged, and returns its sequence.
+async fn publish(client: &Client, subject: &str, number: u64, payload: &str) -> u64 {
+    let mut headers = HeaderMap::new();
+    headers.insert("Nats-Msg-Id", number.to_string());
+    let js = jetstream::new(client.clone());
+    eventually("an acknowledgement", async || {
+        js.publish_with_headers(subject.to_owned(), headers.clone(), payload.to_owned().into())
+            .await?
+            .await
+    })
+    .await
+    .sequence
+}
+
+#[tokio::test]
+async fn the_documented_commands_move_a_live_stream_in_and_out() {
+    let Some(rig) = two_domains() else { return };
+    let client = rig.client(0).await;
+    let [hub, edge] = ["hub", "edge"].map(|name| jetstream::with_domain(client.clone(), name));
+    create(&edge, json!({ "name": "READY", "num_replicas": 3 })).await;
+    create(&hub, json!({ "name": "ORDERS", "subjects": ["orders.>"] })).await;
+    for number in 1..=3 {
+        publish(&client, "orders.new", number, &number.to_string()).await;
+    }
+    let before = get(&hub, "ORDERS", 3).await;
+    let tool = nats_tool().expect("Go was found before");
+    let home = tempfile::tempdir().expect("a temporary directory");
+    let script = format!(
+        "nats() {{ {tool:?} --timeout 30s \"$@\"; }}
+        nats consumer add ORDERS SHIPPING --pull --defaults
+        nats consumer next ORDERS SHIPPING --ack
+        {}",
+        blocks("sh\n").collect::<String>()
+    );
+    let mut shell = tokio::process::Command::new("bash");
+    shell.args(["-exc", &script]).env("NATS_URL", rig.url(0)).kill_on_drop(true);
+    shell.current_dir(home.path()).env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
+    let done = AtomicBool::new(false);
+    let commands = async {
+        let output = tokio::time::timeout(Duration::from_secs(180), shell.output()).await;
+        let output = output.expect("the commands end").expect("bash runs");
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        assert!(output.status.success() && text.contains("\nsame\n"), "{text}");
+        done.store(true, Ordering::Relaxed);
+    };
+    let publisher = async {
+        let mut number = 3;
+        loop {
+            let last = done.load(Ordering::Relaxed);
+            number += 1;
+            assert_eq!(publish(&client, "orders.new", number, &number.to_string()).await, number);
+            if last {
+                return number;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    let ((), count) = tokio::join!(commands, publisher);
+    await_info(&hub, "ORDERS", |info| info["state"]["messages"] == count).await;
+    assert_eq!(get(&hub, "ORDERS", 3).await, before);
+    let moved = edge.get_stream("ORDERS").await.expect("the stream");
+    for sequence in 1..=moved.cached_info().state.last_sequence {
+        assert_eq!(get(&hub, "ORDERS", sequence).await, get(&edge, "ORDERS", sequence).await);
+    }
+    let consumer = moved.consumer_info("SHIPPING").await.expect("the consumer");
+    assert_eq!(consumer.delivered.stream_sequence, 1);
+}
+
+#[tokio::test]
+async fn mirrors_and_sources_in_both_directions_survive_kills() {
+    let Some(mut rig) = two_domains() else { return };
+    let client = rig.client(0).await;
+    let sides = ["hub", "edge"].map(|name| (name, jetstream::with_domain(client.clone(), name)));
+    for ((name, js), replicas) in sides.iter().zip([1, 3]) {
+        create(
+            js,
+            json!({ "name": "O", "subjects": [format!("{name}.>")], "num_replicas": replicas }),
+        )
+        .await;
+        for number in 1..=3 {
+            publish(&client, &format!("{name}.a"), number, "early").await;
+        }
+        js.get_stream("O").await.expect("the stream").delete_message(2).await.expect("a delete");
+    }
+    for ((_, js), (from, replicas)) in sides.iter().zip([("edge", 1), ("hub", 3)]) {
+        let mut origin = json!({ "name": "O", "external": { "api": format!("$JS.{from}.API") } });
+        create(js, json!({ "name": "M", "mirror": origin, "num_replicas": replicas })).await;
+        origin["subject_transforms"] = json!([{ "src": "*.a", "dest": "a" }]);
+        create(js, json!({ "name": "S", "sources": [origin], "num_replicas": replicas })).await;
+    }
+    for node in 0..3 {
+        rig.kill(node);
+        for (name, _) in &sides {
+            publish(&client, &format!("{name}.a"), 4 + 2 * node as u64, "late").await;
+            publish(&client, &format!("{name}.b"), 5 + 2 * node as u64, "late").await;
+        }
+        await_info(&sides[1].1, "M", |info| info["state"]["last_seq"] == 5 + 2 * node).await;
+        rig.run(node);
+    }
+    for ((_, js), (_, other)) in sides.iter().zip(sides.iter().rev()) {
+        await_info(js, "M", |info| info["state"]["last_seq"] == 9).await;
+        for sequence in 1..=9 {
+            assert_eq!(get(js, "M", sequence).await, get(other, "O", sequence).await);
+        }
+        await_info(js, "S", |info| info["state"]["last_seq"] == 5).await;
+        let source = js.get_stream("S").await.expect("the stream");
+        for (sequence, origin) in (1..).zip(["1", "3", "4", "6", "8"]) {
+            let message = source.get_raw_message(sequence).await.expect("a message");
+            let field = message.headers.get("Nats-Stream-Source").expect("it names its origin");
+            let fields: Vec<&str> = field.as_str().split(' ').collect();
+            assert_eq!((message.subject.as_str(), &fields[1..4]), ("a", &[origin, "*.a", "a"][..]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_bucket_is_mirrored_from_another_domain() {
+    let Some(rig) = two_domains() else { return };
+    let client = rig.client(0).await;
+    let [hub, edge] = ["hub", "edge"].map(|name| jetstream::with_domain(client.clone(), name));
+    let config = kv::Config { bucket: "B".into(), ..Default::default() };
+    let bucket = hub.create_key_value(config).await.expect("a bucket");
+    bucket.put("kept", "1".into()).await.expect("a put");
+    bucket.put("purged", "2".into()).await.expect("a put");
+    let external =
+        Some(stream::External { api_prefix: "$JS.hub.API".into(), delivery_prefix: None });
+    let origin = stream::Source { name: "B".into(), external, ..Default::default() };
+    let config = kv::Config { bucket: "M".into(), mirror: Some(origin), ..Default::default() };
+    let mirror = eventually("a mirror", async || edge.create_key_value(config.clone()).await).await;
+    mirror.put("kept", "3".into()).await.expect("a put reaches the origin");
+    bucket.purge("purged").await.expect("a purge");
+    await_info(&edge, "KV_M", |info| info["state"]["last_seq"] == 4).await;
+    hub.delete_key_value("B").await.expect("the origin is deleted");
+    let get = async |key: &str| {
+        let subject = format!("$JS.edge.API.DIRECT.GET.KV_M.$KV.B.{key}");
+        client.request(subject, "".into()).await.expect("a response").payload
+    };
+    assert_eq!([get("kept").await, get("purged").await], ["3", ""]);
+    await_info(&edge, "KV_M", |info| info["mirror"]["error"]["err_code"] == 10059).await;
+}
+
+#[tokio::test]
+async fn a_stream_of_another_account_is_mirrored_with_flow_control() {
+    let accounts =
+        blocks("text\n").find(|block| block.starts_with("accounts")).expect("the example");
+    let config = format!("jetstream {{ store_dir: STORE }}\n{accounts}");
+    let layout = Layout { config, url_prefix: "nats://new:new@".into(), ..Layout::of(1) };
+    let Some(rig) = Rig::spawn(layout) else { return };
+    let connect = async |user: &str| {
+        let options = ConnectOptions::with_user_and_password(user.into(), user.into());
+        options.connect(rig.url(0)).await.expect("a connection")
+    };
+    let client = connect("old").await;
+    let (old, new) = (jetstream::new(client.clone()), jetstream::new(connect("new").await));
+    create(&old, json!({ "name": "O", "subjects": ["o.>"] })).await;
+    // Three times the origin's first flow control window.
+    for number in 1..=60 {
+        publish(&client, "o.a@b", number, &"x".repeat(100_000)).await;
+    }
+    let external = json!({ "api": "JS.old.API", "deliver": "deliver.new" });
+    create(&new, json!({ "name": "M", "mirror": { "name": "O", "external": external } })).await;
+    await_info(&new, "M", |info| info["state"]["messages"] == 60 && info["mirror"]["lag"] == 0)
+        .await;
+    assert_eq!(get(&new, "M", 60).await, get(&old, "O", 60).await);
+}

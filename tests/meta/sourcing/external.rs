@@ -1,0 +1,114 @@
+//! Links to another JetStream, which the test plays.
+
+use super::*;
+use crate::rig::nats::json;
+
+/// The other JetStream's side of one link.
+struct Origin {
+    servers: Servers,
+    deliver: String,
+}
+
+impl Origin {
+    /// Creates the stream `S`, which copies the external stream `O` as its `mirror` or `sources`.
+    fn new(field: &str) -> Self {
+        let mut servers = Servers::serving(3);
+        servers.listen("$JS.>", "");
+        let origin = json!({ "name": "O", "external": { "api": "$JS.hub.API" } });
+        let origin = if field == "mirror" { origin } else { json!([origin]) };
+        create(&mut servers, json!({ "name": "S", field: origin, "num_replicas": 3 }));
+        Self { servers, deliver: String::new() }
+    }
+
+    /// Waits for a request for a consumer, responds to it, and returns its first sequence.
+    fn respond(&mut self, identity: &str, response: &str) -> Value {
+        for _ in 0..100 {
+            if let Some(request) = self.servers.received("$JS.hub.API.CONSUMER.CREATE.O").pop() {
+                let header = format!("NATS/1.0\r\nNats-Stream-Identity: {identity}\r\n\r\n");
+                assert_eq!(
+                    self.servers.client_send(&text(&request.reply), "", &header, response),
+                    1
+                );
+                let config = &json(&request)["config"];
+                self.deliver = config["deliver_subject"].as_str().expect("it is text").into();
+                return config["opt_start_seq"].clone();
+            }
+            self.servers.wait(Duration::from_millis(100));
+        }
+        panic!("no request for a consumer");
+    }
+
+    fn accept(&mut self, identity: &str) -> Value {
+        self.respond(identity, r#"{"delivered":{"consumer_seq":0,"stream_seq":0}}"#)
+    }
+
+    fn deliver(&mut self, consumer: u64, stream: u64) {
+        let reply = format!("$JS.ACK.O.a@b.1.{stream}.{consumer}.1767225600000000000.7@o.{stream}");
+        self.servers.client_send(&self.deliver, &reply, "", "data");
+    }
+
+    fn status(&mut self, reply: &str, text: &str) {
+        self.servers.client_send(&self.deliver, reply, &format!("NATS/1.0 {text}\r\n\r\n"), "");
+    }
+}
+
+#[test]
+fn a_link_starts_again_at_its_position_whenever_it_misses_something() {
+    let faults: [fn(&mut Origin); 5] = [
+        |origin| origin.deliver(3, 99),
+        |origin| {
+            origin.status("", "100 Idle Heartbeat\r\nNats-Last-Consumer: 2\r\nNats-Last-Stream: 99")
+        },
+        |origin| origin.status("", "409 Consumer Deleted"),
+        |_silence| {},
+        |origin| drop(origin.servers.js("STREAM.LEADER.STEPDOWN.S", "")),
+    ];
+    let mut origin = Origin::new("mirror");
+    for (next, fault) in (1..).step_by(2).zip(faults) {
+        assert_eq!(origin.accept("A"), next);
+        origin.deliver(1, next + 1);
+        assert_eq!(info(&mut origin.servers, "S")["mirror"]["lag"], 7);
+        fault(&mut origin);
+    }
+    assert_eq!(origin.accept("A"), 11);
+    assert_eq!(listing(&mut origin.servers, "S"), "2:o.2 4:o.4 6:o.6 8:o.8 10:o.10");
+}
+
+#[test]
+fn a_link_answers_flow_control_and_no_other_reply_subject() {
+    let mut origin = Origin::new("mirror");
+    origin.accept("A");
+    origin.status("$JS.FC.O.C.1", "100 FlowControl Request");
+    for stalled in ["$JS.FC.O.C.2", "$JS.other.3"] {
+        let text = format!(
+            "100 Idle Heartbeat\r\nNats-Last-Consumer: 0\r\nNats-Consumer-Stalled: {stalled}"
+        );
+        origin.status("", &text);
+    }
+    origin.status("$JS.other.4", "100 FlowControl Request");
+    let answered = origin.servers.received("$JS.FC.>").into_iter().map(|one| one.subject);
+    assert_eq!(answered.collect::<Vec<_>>(), ["$JS.FC.O.C.1", "$JS.FC.O.C.2"]);
+    assert_eq!(origin.servers.received("$JS.other.*"), []);
+}
+
+#[test]
+fn a_source_reports_bad_responses_and_starts_over_with_a_new_origin() {
+    let mut origin = Origin::new("sources");
+    for (response, why) in [
+        (
+            r#"{"error":{"code":404,"err_code":10059,"description":"stream not found"}}"#,
+            "stream not found",
+        ),
+        ("[", "the JetStream at $JS.hub.API sent an invalid response"),
+    ] {
+        origin.respond("A", response);
+        assert_eq!(info(&mut origin.servers, "S")["sources"][0]["error"]["description"], why);
+    }
+    origin.accept("A");
+    origin.deliver(1, 5);
+    origin.servers.restart_as_they_are();
+    origin.servers.wait_for("a leader", |servers| servers.stream_leader("S").is_some());
+    assert_eq!([origin.accept("B"), origin.accept("B")], [6, 1]);
+    origin.deliver(1, 1);
+    assert_eq!(listing(&mut origin.servers, "S"), "1:o.5 2:o.1");
+}
