@@ -43,7 +43,10 @@ impl Plan {
             let filter = one_of(dice, ["", "", "orders.1"]);
             origins.push(json!({ "name": ORDERS, "filter_subject": filter }));
         }
-        streams.push(json!({ "name": "MIRROR", "mirror": dice.pick(&origins) }));
+        let origin = &origins[dice.place(origins.len())];
+        // The server copies this from an origin that exists, which would change a repeated request.
+        let direct = origin["name"] == BUCKET;
+        streams.push(json!({ "name": "MIRROR", "mirror": origin, "mirror_direct": direct }));
         // With a limit, the positions in the origins must outlast the messages.
         let max_msgs = one_of(dice, [-1, -1, 1]);
         streams.push(json!({ "name": "MERGED", "sources": origins, "max_msgs": max_msgs }));
