@@ -476,17 +476,24 @@ fn an_incomplete_stream_is_hidden_and_is_removed_whoever_dies() {
 
 #[test]
 fn a_restore_is_not_acknowledged_without_a_quorum() {
-    let (mut servers, archive) = (Servers::serving(3), archive(20, 40_000));
-    let subject = begin_restore(&mut servers, &config(json!({})));
-    send(&mut servers, &subject, &archive[..600_000]);
-    servers.wait(SECOND);
-    let leader = servers.stream_leader("S").expect("a leader");
-    servers.cut_off(leader, true);
-    let response = upload(&mut servers, &subject, &archive[600_000..]).expect("a response");
-    assert_eq!(response["error"]["description"], "restore failed: the stream's leader changed");
-    servers.cut_off(leader, false);
-    servers.wait(20 * SECOND);
-    assert_absent(&mut servers);
+    let archive = archive(20, 40_000);
+    for (pause, why) in
+        [(0, "the stream's leader changed"), (6, "the client sent no chunk for five seconds")]
+    {
+        let mut servers = Servers::serving(3);
+        let subject = begin_restore(&mut servers, &config(json!({})));
+        send(&mut servers, &subject, &archive[..600_000]);
+        servers.wait(SECOND);
+        let leader = servers.stream_leader("S").expect("a leader");
+        servers.cut_off(leader, true);
+        send(&mut servers, &subject, &archive[600_000..]);
+        servers.wait(pause * SECOND);
+        let response = send(&mut servers, &subject, &[]).expect("a response");
+        assert_eq!(response["error"]["description"], format!("restore failed: {why}"));
+        servers.cut_off(leader, false);
+        servers.wait(20 * SECOND);
+        assert_absent(&mut servers);
+    }
 }
 
 #[test]

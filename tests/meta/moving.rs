@@ -580,3 +580,19 @@ fn who_was_alone_once_does_not_begin_the_group_anew() {
     servers.loses_additions = false;
     wait_for_places(&mut servers, 2, 10);
 }
+
+#[test]
+fn a_client_evacuates_a_stream_from_its_only_server() {
+    let mut servers = Servers::serving(2);
+    servers.js("STREAM.CREATE.S", r#"{"name":"S"}"#);
+    servers.js_publish("S", "one");
+    let from = servers.stream_leader("S").expect("a leader");
+    let mut evacuate = |peer: usize| {
+        servers.js("STREAM.PEER.EVACUATE.S", &format!(r#"{{"peer":"n{}"}}"#, peer + 1))
+    };
+    assert_eq!(evacuate(1 - from)["error"]["err_code"], 10040);
+    let kind = "io.nats.jetstream.api.v1.stream_evacuate_peer_response";
+    assert_eq!(evacuate(from), serde_json::json!({"type": kind, "success": true}));
+    servers.wait_for("the move", |servers| servers.stream_leader("S") == Some(1 - from));
+    assert_eq!(servers.js_publish("S", "two")["seq"], 2);
+}

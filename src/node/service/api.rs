@@ -84,6 +84,7 @@ impl<'a> Call<'a> {
             ["STREAM", "MSG", "DELETE", stream] => (T::MessageDelete, stream, ""),
             ["STREAM", "LEADER", "STEPDOWN", stream] => (T::StreamLeaderStepDown, stream, ""),
             ["STREAM", "PEER", "REMOVE", stream] => (T::StreamRemovePeer, stream, ""),
+            ["STREAM", "PEER", "EVACUATE", stream] => (T::StreamEvacuatePeer, stream, ""),
             ["CONSUMER", "CREATE", stream, ..] | ["CONSUMER", "DURABLE", "CREATE", stream, _] => {
                 (T::ConsumerCreate, stream, "")
             }
@@ -213,7 +214,10 @@ impl Node {
         use ResponseType as T;
         let Call { kind, stream, .. } = call;
         let configured = self.service.configured_streams().iter().any(|one| one.name == stream);
-        let changes = matches!(kind, T::StreamUpdate | T::StreamDelete | T::StreamRemovePeer);
+        let changes = matches!(
+            kind,
+            T::StreamUpdate | T::StreamDelete | T::StreamRemovePeer | T::StreamEvacuatePeer
+        );
         let of_meta = matches!(
             kind,
             T::StreamCreate | T::StreamRestore | T::MetaLeaderStepDown | T::MetaServerRemove
@@ -279,7 +283,14 @@ impl Node {
             }
             T::MetaServerRemove => self.serve_server_removal(group, message),
             kind => {
-                let (subject, payload) = (message.subject.clone(), message.payload.clone());
+                let subject = match kind {
+                    // A removal already keeps the replica until its successor has caught up.
+                    T::StreamEvacuatePeer => {
+                        format!("{API}STREAM.PEER.REMOVE.{}", call.stream).into()
+                    }
+                    _ => message.subject.clone(),
+                };
+                let payload = message.payload.clone();
                 let request = Request::Api { client: Bytes::new(), subject, payload };
                 self.forward_to_group(group, (message, kind), request);
                 Ok(())

@@ -185,7 +185,10 @@ impl Node {
             (Some(kind), None) if is_change(kind) && core::str::from_utf8(&reply).is_ok() => {
                 self.await_group_response(reply, kind, json);
             }
-            (Some(kind @ ResponseType::MetaServerRemove), None) => {
+            (
+                Some(kind @ (ResponseType::MetaServerRemove | ResponseType::StreamEvacuatePeer)),
+                None,
+            ) => {
                 self.respond(&reply, kind, ApiResponse::success(kind).to_bytes());
             }
             (Some(kind), None) => self.respond(&reply, kind, json),

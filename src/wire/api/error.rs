@@ -163,6 +163,9 @@ pub enum ResponseType {
     /// Any request without a specific type, such as one from an account without JetStream.
     #[serde(rename = "io.nats.jetstream.api.v1.system_response")]
     System,
+    /// Move a stream's replica off a server.
+    #[serde(rename = "io.nats.jetstream.api.v1.stream_evacuate_peer_response")]
+    StreamEvacuatePeer,
 }
 
 /// A response that carries only success or an error. A response with additional fields can still be

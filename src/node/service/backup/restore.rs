@@ -79,6 +79,8 @@ pub(super) struct Restore {
     started: Time,
     /// The time of the last progress.
     active: Time,
+    /// The time since which the client may send its next chunk.
+    heard: Time,
     bytes: u64,
 }
 
@@ -262,6 +264,7 @@ impl Restore {
         }
         if self.starved || self.reader.buffered() < INPUT_WINDOW {
             for subject in self.unanswered.drain(..) {
+                self.heard = node.now;
                 let _ =
                     node.out.publish_to_clients(ClientMessage { subject, ..Default::default() });
             }
@@ -270,17 +273,17 @@ impl Restore {
         if self.consumers.is_empty() && !self.ready.is_empty() && self.propose_at <= node.now {
             self.propose(node)?;
         }
-        let is_committed = self.weight == 0 && self.ready.is_empty();
-        if self.starved && self.closing.is_some() {
+        if self.closing.is_none() {
+            if self.unanswered.is_empty() && node.now.since(self.heard) >= CLIENT_TIMEOUT {
+                return Err(failure("the client sent no chunk for five seconds"));
+            }
+        } else if self.starved {
             self.reader.finish().map_err(failure)?;
-            if is_committed && stored >= self.last {
+            if self.weight == 0 && self.ready.is_empty() && stored >= self.last {
                 return Ok(true);
             }
         }
         match (node.now.since(self.active), self.consumers.keys().next()) {
-            (idle, _) if idle >= CLIENT_TIMEOUT && is_committed && self.closing.is_none() => {
-                Err(failure("the client sent no chunk for five seconds"))
-            }
             (idle, _) if idle < STALL_TIMEOUT => Ok(false),
             (_, Some(name)) => Err(failure(format!("consumer {name:?} has no leader"))),
             (_, None) => Err(failure("the stream commits no messages")),
@@ -446,6 +449,7 @@ impl Node {
             ending: Backoff::default(),
             started: self.now,
             active: self.now,
+            heard: self.now,
             bytes: 0,
         };
         self.service.transfers.restores.insert(id, restore);
