@@ -338,13 +338,15 @@ impl Node {
         while let Some((subject, reply, payload)) = self.out.next_own() {
             self.receive(Some(self.me), &subject, reply, &payload);
         }
-        self.follow_assignments();
-        self.follow_meta_membership();
-        self.report_resized();
-        self.replace_meta_log();
-        self.open_blank();
-        self.erase_removed_replicas();
-        self.report_server();
+        if self.meta.is_some() {
+            self.follow_assignments();
+            self.follow_meta_membership();
+            self.report_resized();
+            self.replace_meta_log();
+            self.open_blank();
+            self.erase_removed_replicas();
+            self.report_server();
+        }
         while let Some((group, token)) = self.budget.woken() {
             self.with(group, |group, cx| group.budget_available(cx, token));
         }

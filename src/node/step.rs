@@ -1,8 +1,8 @@
 //! Lends the node's shared state to one group for a step, and does the work that follows from it.
 
-use super::{Node, borrow_context};
 use super::group::{Group, StateMachine};
 use super::info::Names;
+use super::{Node, borrow_context};
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId};
 
@@ -20,7 +20,11 @@ pub(super) enum Effect {
 
 impl Node {
     /// Runs a step on the group that issued this load.
-    pub(super) fn with_load(&mut self, load: LoadId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
+    pub(super) fn with_load(
+        &mut self,
+        load: LoadId,
+        step: impl FnOnce(&mut Group, &mut Context<'_>),
+    ) {
         if let Some(group) = self.out.take_load(load) {
             self.with(group, step);
         }
@@ -92,7 +96,9 @@ impl Node {
         }
         self.note_for_service(id);
         self.note_for_delivery(id);
-        self.note_for_retention(id);
-        self.note_for_sourcing(id);
+        if self.meta.is_some() {
+            self.note_for_retention(id);
+            self.note_for_sourcing(id);
+        }
     }
 }

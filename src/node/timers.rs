@@ -17,13 +17,13 @@ pub(super) struct Timers {
 impl Timers {
     /// Replaces a group's deadline.
     pub(super) fn set(&mut self, group: GroupId, deadline: Option<(Time, Wake)>) {
+        if self.by_group.get(&group) == deadline.as_ref() {
+            return;
+        }
         let before = match deadline {
             Some(deadline) => self.by_group.insert(group, deadline),
             None => self.by_group.remove(&group),
         };
-        if before == deadline {
-            return;
-        }
         if let Some((time, wake)) = before {
             self.by_time.remove(&(time, group, wake));
         }
