@@ -105,6 +105,8 @@ pub(crate) fn allow_for_writes(info: &mut ClusterInfo, catchups: &CatchupPeers, 
     for replica in &mut info.replicas {
         let writing = (1..=in_flight as u64).contains(&replica.lag) && replica.active < WRITE_TIME;
         let complete = replica.peer.is_some_and(|peer| catchups.lag(peer) == 0);
+        // Clients show zero as "not seen".
+        replica.active = replica.active.max(i64::from(!replica.offline));
         replica.current |= writing && complete && !replica.offline;
     }
 }

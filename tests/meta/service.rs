@@ -232,6 +232,8 @@ fn the_info_of_a_single_replica_has_no_raft_fields() {
             let cluster = info["cluster"].as_object().expect("an object");
             assert!(cluster.contains_key("name") && cluster.contains_key("leader"), "{info}");
             assert_eq!(cluster.len(), fields, "{info}");
+            let mut followers = info["cluster"]["replicas"].as_array().into_iter().flatten();
+            assert!(followers.all(|one| one["offline"] == true || one["active"] != 0), "{info}");
         }
     }
     let mut standalone = Servers::serving(1);

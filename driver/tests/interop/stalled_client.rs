@@ -39,6 +39,8 @@ async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_cons
         rig.server_log(0).contains("Slow Consumer").then_some(()).ok_or(rounds)
     })
     .await;
+    // The server would keep the subscription until its blocked write times out.
+    drop(stalled);
     eventually("the end of its pull", async || {
         let info = client.ask(b"$JS.API.CONSUMER.INFO.S.stalled", b"", b"");
         (info["num_waiting"] == 0 && info["num_ack_pending"] == 8).then_some(()).ok_or(info)
