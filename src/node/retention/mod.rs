@@ -65,6 +65,8 @@ struct Retained {
     releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
     orphans: BTreeSet<Sequence>,
+    /// The last sequence that all of its mirrors and sources have copied, if it has any.
+    copied: Option<Sequence>,
     leading: Option<Leading>,
 }
 
@@ -113,10 +115,14 @@ fn is_removed(index: &StreamIndex, sequence: Sequence) -> bool {
 }
 
 /// Drops the removed messages from the front of a set, and copies stored ones until `batch` is full.
-fn take_acked(acked: &mut BTreeSet<Sequence>, index: &StreamIndex, batch: &mut Vec<Sequence>) {
+fn take_acked(
+    acked: &mut BTreeSet<Sequence>,
+    (index, end): (&StreamIndex, Sequence),
+    batch: &mut Vec<Sequence>,
+) {
     let mut next = Sequence::ZERO;
     while batch.len() < MAX_BATCH
-        && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= index.last())
+        && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
     {
         match index.get(sequence) {
             Some(_) => batch.push(sequence),
@@ -175,6 +181,8 @@ impl Retained {
         if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
             return Next::WaitForBarrier;
         }
+        // The sweep finds what a mirror or source holds once that has copied it.
+        own.swept = own.swept.min(self.removable(index).next());
         own.batch.retain(|sequence| index.get(*sequence).is_some());
         if own.barrier.take().is_some() {
             self.keep_unneeded(&mut own.batch, index, groups);
@@ -217,10 +225,11 @@ impl Retained {
         index: &StreamIndex,
         groups: &mut Slots,
     ) -> bool {
-        take_acked(&mut self.orphans, index, batch);
+        let end = self.removable(index);
+        take_acked(&mut self.orphans, (index, end), batch);
         self.releasing.retain(|id| {
             consumer_mut(groups, *id).is_some_and(|consumer| {
-                take_acked(&mut consumer.released.acked, index, batch);
+                take_acked(&mut consumer.released.acked, (index, end), batch);
                 !consumer.released.acked.is_empty()
             })
         });
@@ -237,7 +246,7 @@ impl Retained {
     ) -> bool {
         let releasing = core::mem::take(&mut self.releasing);
         // An unfiltered consumer needs every message after its position, and releases it later.
-        let mut end = index.last();
+        let mut end = self.removable(index);
         for Interest { filters, replica, .. } in self.consumers.values() {
             let consumer = replica.and_then(|id| consumer_mut(groups, id));
             if filters.matches_all() {
@@ -282,12 +291,18 @@ impl Retained {
         left == 0 || restart || !self.releasing.is_empty()
     }
 
+    /// The last sequence that mirrors and sources let the stream remove.
+    fn removable(&self, index: &StreamIndex) -> Sequence {
+        self.copied.map_or(index.last(), |copied| copied.min(index.last()))
+    }
+
     /// Keeps the stored messages that no consumer needs.
     fn keep_unneeded(&self, batch: &mut Vec<Sequence>, index: &StreamIndex, groups: &Slots) {
         let replica = |id: GroupId| match &groups.get(id.0 as usize)?.as_ref()?.machine {
             StateMachine::Consumer(consumer) => Some(&**consumer),
             _ => None,
         };
+        batch.retain(|sequence| *sequence <= self.removable(index));
         batch.retain(|sequence| {
             let Some((subject, _)) = index.subject_of(*sequence) else { return false };
             !self.consumers.values().any(|interest| {
@@ -411,8 +426,10 @@ impl Node {
     }
 
     fn step_retention(&mut self, id: GroupId) {
+        let copied = self.copied_by_all(id);
         let Retention { streams, barriers, .. } = &mut self.retention;
         let Some(retained) = streams.get_mut(&id) else { return };
+        retained.copied = copied;
         // The step reads the stream while it changes the consumers.
         let Some(group) = self.groups.get_mut(id.0 as usize).and_then(Option::take) else { return };
         let mut next = Next::Wait;
