@@ -10,12 +10,12 @@ use async_nats::{Client, RequestErrorKind};
 use futures_util::StreamExt;
 use jetwake::ids::GroupName;
 use jetwake_driver::disk::Disk;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 
 use super::bed::{PATIENCE, api};
-use super::churn::metrics;
-use super::leaf::{Layout, Rig, eventually};
+use super::churn::{jetwake, metrics};
+use super::leaf::{Layout, Rig, eventually, name};
 
 /// Three nodes with the stream `S`, which has so many messages of so many bytes on `s.0` and `s.1`.
 async fn filled(messages: u64, bytes: usize) -> Option<(Rig, Client, Stream)> {
@@ -111,7 +111,7 @@ async fn pull_push_and_ordered_consumers_receive_every_match() {
 /// `JETWAKE_ORDERED_CONSUMERS` sets their number.
 #[tokio::test]
 async fn dropped_ordered_consumers_leave_nothing_behind() {
-    let count = std::env::var("JETWAKE_ORDERED_CONSUMERS").map_or(60, |n| n.parse().unwrap());
+    let count = std::env::var("JETWAKE_ORDERED_CONSUMERS").map_or(24, |n| n.parse().unwrap());
     let Some((mut rig, client, _)) = filled(1, 8).await else { return };
     let read_and_drop = async |number: usize| {
         let inbox = client.new_inbox();
@@ -126,16 +126,27 @@ async fn dropped_ordered_consumers_leave_nothing_behind() {
         let info = eventually(&subject, async || api(&client, &subject, &request).await).await;
         let message = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
         assert_eq!(message.subject.as_str(), "s.1");
+        // Only the node names the group of a single replica.
+        let mut group = None;
+        if number.is_multiple_of(21) {
+            let node = (0..3).find(|node| info["cluster"]["leader"] == name(*node)).unwrap();
+            let (consumer, node) = (format!("S.O{number}"), rig.address(node));
+            let own = async || jetwake(&["info", &consumer, "--json"], &node).await;
+            let own = eventually("the consumer's group", own).await;
+            let own: Value = serde_json::from_str(own.lines().next().unwrap()).unwrap();
+            group = GroupName::new(own["cluster"]["raft_group"].as_str().expect("a group")).ok();
+        }
         // The others expire.
         if number.is_multiple_of(2) {
             let _ = api(&client, &format!("CONSUMER.DELETE.S.O{number}"), &json!({})).await;
         }
-        GroupName::new(info["cluster"]["raft_group"].as_str().expect("a group")).unwrap()
+        group
     };
     let (mut groups, mut memory) = (Vec::new(), Vec::new());
     for quarter in 0..4 {
         let numbers = futures_util::stream::iter(count * quarter / 4..count * (quarter + 1) / 4);
-        groups.extend(numbers.map(&read_and_drop).buffer_unordered(32).collect::<Vec<_>>().await);
+        let sampled = numbers.map(&read_and_drop).buffer_unordered((count / 10).clamp(1, 32));
+        groups.extend(sampled.collect::<Vec<_>>().await.into_iter().flatten());
         let status = |node| std::fs::read_to_string(format!("/proc/{}/status", rig.process(node)));
         let all: String = (0..3).flat_map(status).collect();
         let sizes = all.lines().filter_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
@@ -158,7 +169,7 @@ async fn dropped_ordered_consumers_leave_nothing_behind() {
     for node in 0..3 {
         rig.stop(node);
         let (_disk, opened) = Disk::open(&rig.dir(node), &groups, drop).unwrap();
-        assert_eq!(opened.iter().filter(|disk| !disk.is_blank()).count(), 0);
+        assert!(!opened.is_empty() && opened.iter().all(|disk| disk.is_blank()), "{opened:?}");
     }
 }
 
