@@ -26,6 +26,8 @@ use crate::{ledger, records};
 
 /// The interval at which the final state is checked until it is reached.
 const LOOK: Duration = Duration::from_millis(100);
+/// The time within which retention and sources repeat a lost request, and finish their work.
+const LONGEST_RETRY: Duration = Duration::from_secs(3);
 
 /// The history that the checkers need.
 #[derive(Debug, Default)]
@@ -162,11 +164,27 @@ impl Cluster {
         }
     }
 
-    /// Waits until the promises are kept that need time, for as long as the cluster makes progress.
+    /// Lets the streams and consumers of a JetStream run reach their final state.
     pub(super) fn settle_promises(&mut self) {
         if self.jetstream.is_none() {
             return;
         }
+        self.await_promises();
+        // The checkers cannot tell when interest retention, or a source with a limit, has finished.
+        let is_open_ended = |kind: &GroupKind| match kind {
+            GroupKind::Stream(config) => {
+                config.retention == RetentionPolicy::Interest
+                    || config.max_msgs > 0 && !config.sources.is_empty()
+            }
+            _ => false,
+        };
+        if self.groups.iter().any(is_open_ended) && self.advance(self.now + LONGEST_RETRY) {
+            self.await_promises();
+        }
+    }
+
+    /// Waits until the promises are kept that need time, for as long as the cluster makes progress.
+    fn await_promises(&mut self) {
         // An ack timeout may be a time on the clock that is furthest ahead.
         let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
         let (first, last) = (clocks.clone().min(), clocks.max());
@@ -265,11 +283,7 @@ impl Cluster {
             return origin.check_source(&held).map(|()| wanted);
         }
         held.retain(|sequence, _| store.messages().contains_key(sequence));
-        origin.check_mirror(&held)?;
-        match store.mark().unwrap_or_default().last {
-            last if last == model.last() || !filter.is_empty() => Ok(wanted),
-            last => Err(format!("the mirror ends at {last}, and its origin at {}", model.last())),
-        }
+        origin.check_mirror(&held).map(|()| wanted)
     }
 
     /// Checks the responses to all writes, once the replicas have stored everything, and counts

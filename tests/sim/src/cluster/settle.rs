@@ -1,7 +1,7 @@
 //! The end of a run: the faults are over, the cluster comes to rest, and what it holds is held
 //! against what the clients were told.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use jetwake::command::Answer;
@@ -436,7 +436,7 @@ impl Cluster {
         config: &ConsumerConfig,
     ) -> Result<(), (&'static str, String)> {
         let name = self.numbers.name(group);
-        let mut first = None;
+        let mut first = BTreeMap::new();
         for machine in self.members_of(group) {
             let file = self.newest_snapshot(machine, group).map_err(|what| (PROGRESS, what))?;
             let state = match file {
@@ -447,7 +447,10 @@ impl Cluster {
             let told = &self.histories[group.0 as usize].deliveries;
             told.check(config, &state)
                 .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
-            let (one, same) = first.get_or_insert_with(|| (machine, state.clone()));
+            // JetStream workers go on pulling, which may add a step between two snapshots.
+            let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
+            let index = snapshot.map(|it| it.index).filter(|_| self.jetstream.is_some());
+            let (one, same) = first.entry(index).or_insert_with(|| (machine, state.clone()));
             if *same != state {
                 let what = format!("{one} of {group} is in {same:?}, and {machine} in {state:?}");
                 return Err(("replicas are identical", what));
