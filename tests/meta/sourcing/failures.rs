@@ -91,3 +91,36 @@ fn a_source_starts_over_with_a_new_origin_and_a_mirror_reports_it() {
     let why = "the origin ends at sequence 1, but the mirror at 2";
     assert_eq!(info(&mut servers, "M")["mirror"]["error"]["description"], why);
 }
+
+#[test]
+fn an_interest_stream_or_work_queue_keeps_what_is_not_copied_yet() {
+    for retention in ["interest", "workqueue"] {
+        let mut servers = Servers::serving(3);
+        let origin =
+            json!({ "name": "O", "subjects": ["o.>"], "retention": retention, "num_replicas": 3 });
+        create(&mut servers, origin);
+        let sources = json!([{ "name": "O", "filter_subject": "o.a" }]);
+        create(
+            &mut servers,
+            json!({ "name": "S", "sources": sources, "max_msgs": 1, "discard": "new" }),
+        );
+        let consumer =
+            r#"{"stream_name":"O","config":{"durable_name":"C","ack_policy":"explicit"}}"#;
+        servers.js("CONSUMER.CREATE.O.C", consumer);
+        let consume = |servers: &mut Servers, tokens: &str| {
+            for token in tokens.split(' ') {
+                publish(servers, token);
+                let delivery = servers.request("$JS.API.CONSUMER.MSG.NEXT.O.C", "", "");
+                servers.request(&text(&delivery.expect("a delivery").reply), "", "");
+            }
+        };
+        consume(&mut servers, "a a b");
+        assert!(listing(&mut servers, "O").ends_with("2:o.a 3:o.b"), "{retention}");
+        servers.js("STREAM.PURGE.S", "");
+        assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], ["2:o.a", ""]);
+        consume(&mut servers, "a");
+        assert_eq!(listing(&mut servers, "O"), "4:o.a");
+        servers.js("STREAM.DELETE.S", "");
+        assert_eq!(listing(&mut servers, "O"), "", "{retention}");
+    }
+}
