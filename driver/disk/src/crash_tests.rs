@@ -499,6 +499,7 @@ fn writes_wait_for_room_while_reads_go_on() {
         let events = run(&mut rig, &workload, 0);
         let last_write = workload.steps.len() - 2;
         assert!(durable(&events) < last_write && events.contains(&Event::DiskFull(true)));
+        assert!(events.contains(&Event::DiskExhausted(true)));
         assert_eq!(rig.settle(), []);
         assert!(rig.contents() == workload.result());
         let mut full = cut_power(&rig);
@@ -509,6 +510,7 @@ fn writes_wait_for_room_while_reads_go_on() {
             rig.volume.files().capacity = Some(100_000);
             let events = rig.settle();
             assert!(durable(&events) == last_write && events.contains(&Event::DiskFull(false)));
+            assert!(events.contains(&Event::DiskExhausted(false)));
             assert!(Rig::start(cut_power(&rig)).contents() == workload.result());
         } else {
             assert!(matches!(rig.engine.drain(), Err(Failure::Full(_))));

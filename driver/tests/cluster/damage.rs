@@ -93,7 +93,10 @@ fn publish(cluster: &Cluster, lines: std::ops::Range<usize>) {
     drop(input);
     let told = publishing.wait_with_output().expect("it ends");
     let told = String::from_utf8(told.stdout).expect("text");
-    assert!(told.starts_with(&format!("stored {count} at sequence ")), "{told}");
+    // After an election, some are sent again.
+    let all =
+        [format!("stored {count} at sequence "), format!("{count} acknowledged at sequence ")];
+    assert!(all.iter().any(|all| told.starts_with(all)), "{told}");
 }
 
 #[test]

@@ -34,7 +34,10 @@ impl Rig {
         let (sender, events) = channel();
         let (disk, opened) = Disk::open(folder, groups, move |event| {
             // These depend on the time that a test takes.
-            if !matches!(event, Event::Corrupt { .. } | Event::CompactLog(_)) {
+            if !matches!(
+                event,
+                Event::Corrupt { .. } | Event::CompactLog(_) | Event::DiskExhausted(_)
+            ) {
                 let _ = sender.send(event);
             }
         })

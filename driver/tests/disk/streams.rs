@@ -13,7 +13,7 @@ use jetwake::ids::{RequestId, Sequence};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::options::Options;
-use jetwake::status::Health;
+use jetwake::status::Role;
 use jetwake::time::Time;
 use jetwake::wire::StreamConfig;
 use jetwake_driver::disk::{Disk, usage};
@@ -68,7 +68,10 @@ impl Member {
         (options.erase_messages, options.read_summaries) = (true, read_summaries);
         member.handle(Event::Options(Box::new(options)));
         member.handle(Event::Opened { group: A, disk: opened.remove(0) });
-        member.run_until(|member| member.node.health(A, member.now) == Some(Health::Healthy));
+        member.run_until(|member| {
+            let status = member.node.status(A).unwrap();
+            status.role == Some(Role::Leader) && status.applied == status.last.index
+        });
         member
     }
 
