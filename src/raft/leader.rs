@@ -133,7 +133,8 @@ impl Progress {
 
     /// The time of the last contact, if the follower has acknowledged the log up to `last`.
     pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
-        self.last_contact.filter(|_| self.matched == last && self.known == last && self.session.is_none())
+        self.last_contact
+            .filter(|_| self.matched == last && self.known == last && self.session.is_none())
     }
 
     /// The time of the last contact during this leadership.

@@ -112,6 +112,8 @@ impl Pair {
             };
             let mut found = BTreeMap::new();
             compare(String::new(), &real, &ours, &mut found);
+            // Either system may or may not have reached its origins when it responds to a change.
+            found.retain(|path, _| !path.ends_with("/lag") || request.starts_with("STREAM.INFO"));
             for field in intended.split_whitespace() {
                 let within = |path: &String| format!("{path}/").starts_with(&format!("{field}/"));
                 if found.extract_if(.., |path, _| within(path)).count() == 0 {

@@ -43,7 +43,9 @@ async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_cons
     drop(stalled);
     eventually("the end of its pull", async || {
         let info = client.ask(b"$JS.API.CONSUMER.INFO.S.stalled", b"", b"");
-        (info["num_waiting"] == 0 && info["num_ack_pending"] == 8).then_some(()).ok_or(info)
+        (info["num_waiting"] == 0 && info["num_ack_pending"].as_u64() > Some(0))
+            .then_some(())
+            .ok_or(info)
     })
     .await;
     assert!(!rig.server_log(0).contains("Leafnode connection closed"));

@@ -119,7 +119,7 @@ impl Clients {
         batch
     }
 
-    /// Acknowledges seven deliveries of eight.
+    /// Acknowledges seven deliveries of eight, once `max_ack_pending` has been reached.
     async fn work(&self) {
         let mut puller = Puller { name: "A", last: 0, interrupted: false };
         loop {
@@ -133,7 +133,8 @@ impl Clients {
                 }
                 record.max_held = record.max_held.max(record.held.len());
                 assert!(record.max_held <= MAX_ACK_PENDING, "unacknowledged: {:?}", record.held);
-                if ack.deliveries > 1 || !sequence.is_multiple_of(8) {
+                let at_limit = record.max_held == MAX_ACK_PENDING;
+                if at_limit && (ack.deliveries > 1 || !sequence.is_multiple_of(8)) {
                     acks.push(self.acknowledge(sequence, message));
                 }
             }
@@ -187,7 +188,8 @@ impl Clients {
         }
     }
 
-    /// Waits until publishes, acks and updates have all succeeded some more.
+    /// Waits until publishes, acks and updates have all succeeded some more, and a message has reached
+    /// `max_deliver`.
     async fn progress(&self) {
         let counts = || {
             let record = self.record.borrow();
@@ -196,7 +198,8 @@ impl Clients {
         let before = counts();
         eventually("progress", async || {
             let advanced = counts().iter().zip(before).all(|(now, before)| *now > before + 10);
-            advanced.then_some(()).ok_or((before, counts()))
+            let exhausted = self.record.borrow().ignored.values().any(|it| *it == MAX_DELIVER);
+            (advanced && exhausted).then_some(()).ok_or((before, counts()))
         })
         .await;
     }
@@ -250,8 +253,6 @@ async fn verify(rig: &Rig, clients: &Clients) {
     for (revision, text) in &record.revisions {
         assert_eq!(bucket.get(revision), Some(text), "revision {revision} is lost");
     }
-    assert_eq!(record.max_held, MAX_ACK_PENDING, "the limit was reached");
-    assert!(record.ignored.values().any(|count| *count == MAX_DELIVER));
     eprintln!(
         "{} publishes, {} confirmed acks, at most {} unacknowledged, {} never acknowledged, {} \
          revisions, {} conflicts",
