@@ -23,6 +23,7 @@ const LAYERS: &[&str] = &[
     "memory",
     "machine",
     // State that the groups of a node share.
+    "hashed",
     "budget",
     "open_batches",
     "submitted",

@@ -131,10 +131,11 @@ impl Progress {
         self.last_contact.is_some_and(|at| now.since(at) < heartbeat * 3)
     }
 
-    /// The time of the last contact, if the follower has acknowledged the log up to `last`.
+    /// The time of the last contact, if the follower has acknowledged the log up to `last` and has
+    /// room for more.
     pub(super) fn idle_since(&self, last: Index) -> Option<Time> {
-        self.last_contact
-            .filter(|_| self.matched == last && self.known == last && self.session.is_none())
+        let idle = self.matched == last && self.known == last && self.session.is_none();
+        self.last_contact.filter(|_| idle && !self.disk_full)
     }
 
     /// The time of the last contact during this leadership.

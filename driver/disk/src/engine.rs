@@ -53,7 +53,7 @@ pub(crate) struct Sizes {
     pub(crate) block: u64,
     /// The length of each of the files that are deleted to make room when the disk is full.
     pub(crate) reserve: u64,
-    /// The free space below which the node is told that the disk is full.
+    /// The free space below which the node is notified that the disk is full.
     pub(crate) headroom: u64,
 }
 

@@ -108,7 +108,16 @@ impl Pair {
                     }
                     continue;
                 }
-                _ => tokio::join!(ask(&self.clients[0], request), ask(&self.clients[1], request)),
+                _ => {
+                    let [real, ours] = &self.clients;
+                    let mut responses = tokio::join!(ask(real, request), ask(ours, request));
+                    // A JetStream cluster can respond before its subscriptions reach every server.
+                    if responses.0 == "no responders" && responses.1 != responses.0 {
+                        tokio::time::sleep(Duration::from_secs(1)).await;
+                        responses.0 = ask(real, request).await;
+                    }
+                    responses
+                }
             };
             let mut found = BTreeMap::new();
             compare(String::new(), &real, &ours, &mut found);

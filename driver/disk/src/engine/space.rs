@@ -1,7 +1,7 @@
 //! Keeps a node alive on a full disk.
 //!
-//! 1. When little space is left, the node is told, and refuses publishes. Other writes go on.
-//! 2. When a quarter of that is left, the node is told again, and its followers take no messages.
+//! 1. When little space is left, the node is notified, and refuses publishes. Other writes go on.
+//! 2. When a quarter of that is left, the node is notified again, and its followers pause.
 //! 3. If a write fails for lack of space all the same, the engine deletes reserve files.
 //! 4. If that does not help, writes wait in memory until there is room. Reads go on.
 
@@ -18,9 +18,9 @@ pub(super) const RESERVE: [&str; 4] = ["reserve.1", "reserve.2", "reserve.3", "r
 pub(super) struct Room {
     /// The number of reserve files that exist.
     pub(super) reserved: usize,
-    /// Whether the node was told that the disk is full.
+    /// Whether the node was notified that the disk is full.
     pub(super) full: bool,
-    /// Whether the node was told that the disk is exhausted.
+    /// Whether the node was notified that the disk is exhausted.
     exhausted: bool,
     /// The failure of the write that waits for room.
     stalled: Option<Failure>,
@@ -63,7 +63,7 @@ impl Engine {
         }
     }
 
-    /// Tells the node if the disk has become full or has room again, and restores the reserve.
+    /// Notifies the node if the disk has become full or has room again, and restores the reserve.
     pub(super) fn check_room(&mut self) {
         self.room.checked = self.writer.total();
         let available = self.volume.space().map_or(u64::MAX, |space| space.available);

@@ -24,7 +24,7 @@ const DAMAGED_INDEX: &str = "index.damaged";
 
 impl Engine {
     /// Opens the files of a volume, or creates them. Everything that it finds is durable when this
-    /// returns. If the index is lost, the `configured` groups are told so.
+    /// returns. If the index is lost, the `configured` groups are notified.
     ///
     /// # Errors
     /// An error that does not indicate corruption.
