@@ -186,7 +186,7 @@ impl<T> Drop for Worker<T> {
 
 impl Disk {
     /// Opens or creates a node's data directory, and returns the stored state of each group. A
-    /// group's index in `groups` is its [`GroupId`](jetwake::ids::GroupId).
+    /// group's index in `groups` is its [`GroupId`].
     ///
     /// This reads the index, not the records and messages, which are verified whenever they are
     /// read, and slowly in the background. A directory of the previous format is converted first, which copies all its data.
