@@ -65,76 +65,109 @@ impl Pair {
         Some(Self { rigs: [real, ours], clients })
     }
 
-    /// Runs a script, and returns a description of each unexpected difference.
-    async fn run(&self, name: &str, script: &str) -> Vec<String> {
-        let mut advisories = Vec::new();
-        for client in &self.clients {
-            let subjects = "$JS.EVENT.ADVISORY.*.*.WATCHED";
-            let of_streams = client.subscribe(subjects).await.expect("a subscription");
-            let of_consumers = client.subscribe(format!("{subjects}.*")).await.expect("another");
-            advisories.push([of_streams, of_consumers]);
-        }
-        let mut failures = Vec::new();
-        for (number, line) in (1..).zip(script.lines()) {
-            let (request, intended) = line.split_once(" ~ ").unwrap_or((line, ""));
-            let (real, ours) = match request.split_once(' ') {
-                _ if line.is_empty() || line.starts_with('#') => continue,
-                Some(("advisories", count)) => {
-                    let count = count.parse().expect("a number of advisories");
-                    let real = take_advisories(&mut advisories[0], count).await;
-                    (real, take_advisories(&mut advisories[1], count).await)
-                }
-                Some(("leader", subject)) => {
-                    for client in &self.clients {
-                        eventually("a leader", async || {
-                            let info = api(client, subject, &json!({})).await?;
-                            info["cluster"]["leader"].as_str().map(drop).ok_or(info.clone())
-                        })
-                        .await;
-                    }
-                    continue;
-                }
-                Some(("until", rest)) => {
-                    let [pointer, value, subject] = rest.split(' ').collect::<Vec<_>>()[..] else {
-                        panic!("{line}: expected a pointer, a value and a subject");
-                    };
-                    for client in &self.clients {
-                        eventually(line, async || {
-                            let info = api(client, subject, &json!({})).await?;
-                            let found = info.pointer(pointer).map(Value::to_string);
-                            (found.as_deref() == Some(value)).then_some(()).ok_or(info)
-                        })
-                        .await;
-                    }
-                    continue;
-                }
-                _ => {
-                    let [real, ours] = &self.clients;
-                    let mut responses = tokio::join!(ask(real, request), ask(ours, request));
-                    // A JetStream cluster can respond before its subscriptions reach every server.
-                    if responses.0 == "no responders" && responses.1 != responses.0 {
-                        tokio::time::sleep(Duration::from_secs(1)).await;
-                        responses.0 = ask(real, request).await;
-                    }
-                    responses
-                }
-            };
-            let mut found = BTreeMap::new();
-            compare(String::new(), &real, &ours, &mut found);
-            // Either system may or may not have reached its origins when it responds to a change.
-            found.retain(|path, _| !path.ends_with("/lag") || request.starts_with("STREAM.INFO"));
-            for field in intended.split_whitespace() {
-                let within = |path: &String| format!("{path}/").starts_with(&format!("{field}/"));
-                if found.extract_if(.., |path, _| within(path)).count() == 0 {
-                    failures.push(format!("{name}:{number}: {field} does not differ"));
-                }
+    /// Runs a scenario on both sides, and describes each unexpected difference.
+    ///
+    /// Some responses of a JetStream cluster depend on races between its servers. The scenario
+    /// therefore runs there up to four times, and a difference counts if every run shows it. It runs
+    /// on jetwake only once.
+    async fn differences(
+        &self,
+        scenario: impl AsyncFn(&Client, &str) -> Transcript,
+    ) -> Vec<String> {
+        let run = async |side: usize| scenario(&self.clients[side], &self.rigs[side].url(0)).await;
+        let (real, ours) = tokio::join!(run(0), run(1));
+        let mut found = unexpected(&real, &ours);
+        for _ in 0..3 {
+            if found.is_empty() {
+                break;
             }
-            let describe =
-                |(path, values)| format!("{name}:{number}: {request}\n    {path}: {values}");
-            failures.extend(found.into_iter().map(describe));
+            println!("JetStream runs again because of {found:#?}");
+            self.delete_real_streams().await;
+            let again = unexpected(&run(0).await, &ours);
+            found.retain(|field, _| again.contains_key(field));
         }
-        failures
+        found.iter().map(|(field, values)| format!("{field}: {values}")).collect()
     }
+
+    /// Deletes what a scenario that failed on the real side has left there.
+    async fn delete_real_streams(&self) {
+        let (client, empty) = (&self.clients[0], json!({}));
+        let names = api(client, "STREAM.NAMES", &empty).await.expect("a list");
+        for name in names["streams"].as_array().into_iter().flatten().filter_map(Value::as_str) {
+            api(client, &format!("STREAM.DELETE.{name}"), &empty).await.expect("it is deleted");
+        }
+    }
+}
+
+/// Each request of a scenario, with its normalized response.
+type Transcript = Vec<(String, Value)>;
+
+/// The fields that differ although their request has no mark for them, or the reverse.
+fn unexpected(real: &Transcript, ours: &Transcript) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::new();
+    for ((line, real), (_, ours)) in real.iter().zip(ours) {
+        let (request, intended) = line.split_once(" ~ ").unwrap_or((line, ""));
+        let mut found = BTreeMap::new();
+        compare(String::new(), real, ours, &mut found);
+        // Either system may or may not have reached its origins when it responds to a change.
+        found.retain(|path, _| !path.ends_with("/lag") || request.contains("STREAM.INFO"));
+        for field in intended.split_whitespace() {
+            let within = |path: &String| format!("{path}/").starts_with(&format!("{field}/"));
+            if found.extract_if(.., |path, _| within(path)).count() == 0 {
+                found.insert(field.into(), "does not differ".into());
+            }
+        }
+        all.extend(found.into_iter().map(|(path, both)| (format!("{request}\n    {path}"), both)));
+    }
+    all
+}
+
+async fn run_script(client: &Client, name: &str, script: &str) -> Transcript {
+    let subjects = "$JS.EVENT.ADVISORY.*.*.WATCHED";
+    let of_streams = client.subscribe(subjects).await.expect("a subscription");
+    let of_consumers = client.subscribe(format!("{subjects}.*")).await.expect("another");
+    let mut advisories = [of_streams, of_consumers];
+    let is_real = client.server_info().jetstream;
+    let mut transcript = Vec::new();
+    for (number, line) in (1..).zip(script.lines()) {
+        let request = line.split_once(" ~ ").map_or(line, |(request, _)| request);
+        let response = match request.split_once(' ') {
+            _ if line.is_empty() || line.starts_with('#') => continue,
+            Some(("advisories", count)) => {
+                take_advisories(&mut advisories, count.parse().expect("a number")).await
+            }
+            Some(("leader", subject)) => {
+                eventually("a leader", async || {
+                    let info = api(client, subject, &json!({})).await?;
+                    info["cluster"]["leader"].as_str().map(drop).ok_or(info.clone())
+                })
+                .await;
+                continue;
+            }
+            Some(("until", rest)) => {
+                let [pointer, value, subject] = rest.split(' ').collect::<Vec<_>>()[..] else {
+                    panic!("{line}: expected a pointer, a value and a subject");
+                };
+                eventually(line, async || {
+                    let info = api(client, subject, &json!({})).await?;
+                    let found = info.pointer(pointer).map(Value::to_string);
+                    (found.as_deref() == Some(value)).then_some(()).ok_or(info)
+                })
+                .await;
+                continue;
+            }
+            _ => match ask(client, request).await {
+                // A JetStream cluster can respond before its subscriptions reach every server.
+                response if is_real && response == "no responders" => {
+                    tokio::time::sleep(Duration::from_secs(1)).await;
+                    ask(client, request).await
+                }
+                response => response,
+            },
+        };
+        transcript.push((format!("{name}:{number}: {line}"), response));
+    }
+    transcript
 }
 
 /// Sends one line's request, and returns the normalized response.
@@ -255,12 +288,6 @@ fn compare(path: String, real: &Value, ours: &Value, found: &mut BTreeMap<String
     }
 }
 
-fn assert_same(real: &Value, ours: &Value) {
-    let mut found = BTreeMap::new();
-    compare(String::new(), &normalized(real.clone()), &normalized(ours.clone()), &mut found);
-    assert!(found.is_empty(), "{found:#?}");
-}
-
 /// `JETWAKE_SCRIPT=NAME` runs one script. Each must delete the streams that it creates.
 #[tokio::test]
 async fn responses_match_those_of_jetstream() {
@@ -275,7 +302,8 @@ async fn responses_match_those_of_jetstream() {
         let name = path.file_name().expect("a file").to_string_lossy();
         if name.starts_with(&only) {
             let script = std::fs::read_to_string(&path).expect("a text file");
-            failures.extend(pair.run(&name, &script).await);
+            let run = async |client: &Client, _: &str| run_script(client, &name, &script).await;
+            failures.extend(pair.differences(run).await);
         }
     }
     assert!(failures.is_empty(), "\n{}", failures.join("\n"));
@@ -284,15 +312,9 @@ async fn responses_match_those_of_jetstream() {
 #[tokio::test]
 async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
     let Some(pair) = Pair::start().await else { return };
-    let [real, ours] = pair.rigs.each_ref().map(|rig| rig.url(0));
     let manager = bed::build("manager", "go.mod", ".", "manager");
-    assert_same(&run_for_json(&manager, &[&real]), &run_for_json(&manager, &[&ours]));
-
-    let [from_real, from_ours] = pair.clients.clone().map(manage_with_async_nats);
-    assert_eq!(from_real.await, from_ours.await);
-
     let tool = nats_tool().expect("Go was found before");
-    for command in [
+    let commands = [
         "stream add T --subjects t.> --replicas 3 --defaults --json",
         "pub t.a one --jetstream",
         "pub t.b two --jetstream",
@@ -313,24 +335,36 @@ async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
         "stream purge T --force",
         "stream cluster step-down T",
         "stream rm T --force",
-    ] {
-        let [real, ours] = [&real, &ours].map(|url| {
-            let arguments = ["--server", url].into_iter().chain(command.split(' '));
-            run_for_json(&tool, &arguments.collect::<Vec<_>>())
-        });
-        println!("nats {command}");
-        assert_same(&real, &ours);
-    }
+    ];
+    let scenario = async |client: &Client, url: &str| {
+        let run = |program: &Path, arguments: &[&str]| {
+            let output = run_for_json(program, arguments);
+            assert!(output.is_ok() || client.server_info().jetstream, "{arguments:?}: {output:?}");
+            normalized(output.unwrap_or_else(Value::from))
+        };
+        let mut transcript = vec![("nats.go".into(), run(&manager, &[url]))];
+        transcript.push(("async-nats".into(), manage_with_async_nats(client.clone()).await.into()));
+        for command in commands {
+            let arguments: Vec<_> =
+                ["--server", url].into_iter().chain(command.split(' ')).collect();
+            transcript.push((format!("nats {command}"), run(&tool, &arguments)));
+        }
+        transcript
+    };
+    let failures = pair.differences(scenario).await;
+    assert!(failures.is_empty(), "\n{}", failures.join("\n"));
 }
 
-/// Runs a program that must succeed, and returns its output; null unless that is JSON.
-fn run_for_json(program: &Path, arguments: &[&str]) -> Value {
+/// Returns a program's output, which is null unless it is JSON, or else the text of its failure.
+fn run_for_json(program: &Path, arguments: &[&str]) -> Result<Value, String> {
     let home = tempfile::tempdir().expect("a temporary directory");
     let mut command = std::process::Command::new(program);
     command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
     let output = command.args(arguments).output().expect("the program runs");
-    assert!(output.status.success(), "{arguments:?}: {}", String::from_utf8_lossy(&output.stderr));
-    serde_json::from_slice(&output.stdout).unwrap_or_default()
+    match output.status.success() {
+        true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
+        false => Err(String::from_utf8_lossy(&output.stderr).into()),
+    }
 }
 
 /// Manages a stream and a consumer through async-nats's types, and returns what it saw.
@@ -341,7 +375,7 @@ async fn manage_with_async_nats(client: Client) -> Vec<String> {
     let (name, subjects) = ("R".into(), vec!["r.>".into()]);
     let mut config = stream::Config { name, subjects, num_replicas: 3, ..Default::default() };
     let mut stream = js.get_or_create_stream(&config).await.expect("a stream");
-    let ack = js.publish("r.a", "one".into()).await.expect("sent").await.expect("stored");
+    let ack = js.publish("r.a", "one".into()).await.expect("sent").await;
     config.max_messages = 10;
     let updated = js.update_stream(&config).await.expect("an update").config.max_messages;
     let durable = pull::Config { durable_name: Some("C".into()), ..Default::default() };

@@ -34,7 +34,8 @@ func main() {
 	for round, replicas := range []int{1, 3, 1, 3} {
 		config := jetstream.StreamConfig{Name: "G", Subjects: []string{"g.>"}, Replicas: replicas}
 		must(js.CreateStream(ctx, config))
-		seen[fmt.Sprint("ack ", round)] = must(js.Publish(ctx, "g.a", nil, jetstream.WithRetryAttempts(0)))
+		ack, err := js.Publish(ctx, "g.a", nil, jetstream.WithRetryAttempts(0))
+		seen[fmt.Sprint("ack ", round)] = []any{ack, fmt.Sprint(err)}
 		must(0, js.DeleteStream(ctx, "G"))
 	}
 
