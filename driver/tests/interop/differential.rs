@@ -337,17 +337,17 @@ async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
         "stream rm T --force",
     ];
     let scenario = async |client: &Client, url: &str| {
-        let run = |program: &Path, arguments: &[&str]| {
-            let output = run_for_json(program, arguments);
+        let run = async |program: &Path, arguments: &[&str]| {
+            let output = run_for_json(program, arguments).await;
             assert!(output.is_ok() || client.server_info().jetstream, "{arguments:?}: {output:?}");
             normalized(output.unwrap_or_else(Value::from))
         };
-        let mut transcript = vec![("nats.go".into(), run(&manager, &[url]))];
+        let mut transcript = vec![("nats.go".into(), run(&manager, &[url]).await)];
         transcript.push(("async-nats".into(), manage_with_async_nats(client.clone()).await.into()));
         for command in commands {
             let arguments: Vec<_> =
                 ["--server", url].into_iter().chain(command.split(' ')).collect();
-            transcript.push((format!("nats {command}"), run(&tool, &arguments)));
+            transcript.push((format!("nats {command}"), run(&tool, &arguments).await));
         }
         transcript
     };
@@ -356,11 +356,13 @@ async fn client_libraries_and_the_nats_tool_see_the_same_on_both() {
 }
 
 /// Returns a program's output, which is null unless it is JSON, or else the text of its failure.
-fn run_for_json(program: &Path, arguments: &[&str]) -> Result<Value, String> {
+async fn run_for_json(program: &Path, arguments: &[&str]) -> Result<Value, String> {
     let home = tempfile::tempdir().expect("a temporary directory");
     let mut command = std::process::Command::new(program);
-    command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
-    let output = command.args(arguments).output().expect("the program runs");
+    command.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path()).args(arguments);
+    // The other side's requests would time out if this blocked the runtime.
+    let output = tokio::task::spawn_blocking(move || command.output()).await;
+    let output = output.expect("no panic").expect("the program runs");
     match output.status.success() {
         true => Ok(serde_json::from_slice(&output.stdout).unwrap_or_default()),
         false => Err(String::from_utf8_lossy(&output.stderr).into()),
