@@ -224,6 +224,20 @@ async fn a_peer_that_comes_back_is_connected_again() {
 }
 
 #[tokio::test]
+async fn a_start_waits_briefly_for_an_address_that_is_being_released() {
+    let (n1, _, _ports) = two();
+    let previous = TcpListener::bind(&n1.listen).await.expect("a free port");
+    let refused = Transport::start(n1.clone()).await;
+    assert!(matches!(refused, Err(TransportError::Listen { .. })));
+    let release = async {
+        tokio::task::yield_now().await;
+        drop(previous);
+    };
+    let ((transport, _inbound), ()) = tokio::join!(start(&n1), release);
+    assert_eq!(transport.address().to_string(), n1.listen);
+}
+
+#[tokio::test]
 async fn a_peer_that_does_not_read_costs_no_more_than_its_bound() {
     let deaf = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = deaf.local_addr().expect("an address").to_string();

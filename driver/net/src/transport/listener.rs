@@ -35,6 +35,20 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
+/// Binds an address, and waits up to half a second if it is in use. A dropped transport closes its
+/// socket only when its task next runs, and a child process holds a copy until it has started.
+pub(super) async fn bind(address: &str) -> std::io::Result<TcpListener> {
+    for _ in 0..20 {
+        match TcpListener::bind(address).await {
+            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+                tokio::time::sleep(Duration::from_millis(25)).await;
+            }
+            result => return result,
+        }
+    }
+    TcpListener::bind(address).await
+}
+
 /// Accepts connections. Dropping the future closes all of them.
 pub(super) async fn listen(listener: TcpListener, shared: Arc<Shared>) {
     let mut handshakes = Handshakes::default();

@@ -40,7 +40,6 @@ use jetwake::command::Destination;
 use jetwake::ids::PeerId;
 use jetwake::subject::Subject;
 use thiserror::Error;
-use tokio::net::TcpListener;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
@@ -258,7 +257,7 @@ impl Transport {
         let TransportSettings { name, cluster, listen, peers, way, security, bounds, seed } =
             settings;
         let failed = |why| TransportError::Listen { address: listen.clone(), why };
-        let listener = TcpListener::bind(&listen).await.map_err(failed)?;
+        let listener = listener::bind(&listen).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         let (inbound, receiver) = mpsc::channel(bounds.batches.max(1));
         let shared = Arc::new(Shared {
