@@ -240,7 +240,9 @@ impl Engine {
                     Wanted { run: (first.get(), last.get()), messages, bytes: bytes.get() };
                 let summaries = matches!(command, Command::ReadSummaries { .. });
                 let job = self.plan_read(id, group, wanted, summaries);
+                let prefetch = job.as_ref().ok().and_then(|job| self.plan_prefetch(group, job));
                 self.submit(id, job);
+                prefetch.into_iter().for_each(&mut self.out.jobs);
             }
             // `Disk::perform` queues no other commands.
             _ => {}

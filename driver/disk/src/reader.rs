@@ -73,6 +73,8 @@ pub(crate) enum Job {
         next: Option<u64>,
         summaries: bool,
     },
+    /// Have the system cache these extents, which a later job will read.
+    Prefetch(Vec<Extent>),
     /// Report the first corrupt piece, if there is one.
     Verify(Verification),
     /// Delete a segment, after overwriting `shred` bytes of it.
@@ -127,6 +129,12 @@ impl Reader {
                     return Some(event);
                 }
                 (id, self.read_blocks(id, &group, wanted, &blocks, next))
+            }
+            Job::Prefetch(extents) => {
+                for Extent { segment, offset, length, .. } in extents {
+                    self.file(segment).ok()?.prefetch(offset, length.into());
+                }
+                return None;
             }
             Job::Delete { segment, shred } => {
                 if let Err(error) = self.delete(segment, shred) {
@@ -294,13 +302,17 @@ impl Reader {
         if source.staged.is_some() || length == 0 {
             return Ok(source.staged.clone().unwrap_or_default());
         }
+        Ok(self.file(segment)?.read(offset, length as usize)?.into())
+    }
+
+    fn file(&mut self, segment: u32) -> io::Result<&dyn File> {
         if !self.files.contains_key(&segment) {
             if self.files.len() >= MAX_OPEN_TABLES {
                 self.files.pop_first();
             }
             self.files.insert(segment, self.volume.open(&segment::name(segment))?);
         }
-        Ok(self.files[&segment].read(offset, length as usize)?.into())
+        Ok(&*self.files[&segment])
     }
 
     fn corrupt(&self, extent: Extent, what: &dyn Fn() -> String, why: &str) -> Failure {

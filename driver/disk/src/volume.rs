@@ -31,6 +31,8 @@ pub(crate) trait Volume: Send + Sync {
 pub(crate) trait File: Send {
     /// Reads exactly `length` bytes.
     fn read(&self, offset: u64, length: usize) -> io::Result<Vec<u8>>;
+    /// Starts to load a range into the cache, if the system can.
+    fn prefetch(&self, _offset: u64, _length: u64) {}
     /// Writes the pieces one after another.
     fn write(&self, offset: u64, pieces: &[&[u8]]) -> io::Result<()>;
     fn truncate(&self, length: u64) -> io::Result<()>;
@@ -119,6 +121,14 @@ impl File for fs::File {
         let mut bytes = vec![0; length];
         self.read_exact_at(&mut bytes, offset)?;
         Ok(bytes)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn prefetch(&self, offset: u64, length: u64) {
+        // A length of zero would mean the rest of the file. The read itself reports any error.
+        if let Some(length) = std::num::NonZeroU64::new(length) {
+            let _ = rustix::fs::fadvise(self, offset, Some(length), rustix::fs::Advice::WillNeed);
+        }
     }
 
     fn write(&self, mut offset: u64, pieces: &[&[u8]]) -> io::Result<()> {

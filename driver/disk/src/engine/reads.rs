@@ -167,6 +167,15 @@ impl Engine {
         Ok(Job::Messages { id, group: group.name.clone(), wanted, blocks, next, summaries })
     }
 
+    /// The tables after those of a read of summaries. They are small and far apart, so reading them
+    /// one by one would wait for the disk each time. Instead it loads them while the node is busy.
+    pub(super) fn plan_prefetch(&self, group: GroupId, job: &Job) -> Option<Job> {
+        let Job::Messages { wanted, blocks, next, summaries: true, .. } = job else { return None };
+        let group = &self.state.groups[&self.number(group).ok()?];
+        let following = group.blocks.overlapping(((*next)?, wanted.run.1));
+        Some(Job::Prefetch(following.take(blocks.len()).map(|block| block.table).collect()))
+    }
+
     pub(super) fn block_source(&self, block: &Block) -> BlockSource {
         let (data, table) = (self.writer.source(block.data), self.writer.source(block.table));
         BlockSource { block: block.clone(), data, table }

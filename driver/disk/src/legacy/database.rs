@@ -67,7 +67,7 @@ impl Database {
         guarded(&self.dir, || self.small.prefix(prefix).map(rest).collect())
     }
 
-    /// The group numbers under the keys of this kind, by name.
+    /// The group numbers in the keys whose first byte is `kind`, by group name.
     pub(super) fn numbers(&self, kind: u8) -> Result<BTreeMap<String, u32>, Failure> {
         let entry = |name: Vec<u8>| {
             let value = self.small(&[&[kind], &name[..]].concat())?.flatten();
