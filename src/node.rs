@@ -22,6 +22,7 @@ mod contract;
 mod delivery;
 mod disk_repair;
 mod evacuation;
+mod flushes;
 mod group;
 mod groups;
 mod info;
@@ -47,7 +48,7 @@ mod stream;
 mod timers;
 mod validate_config;
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -82,11 +83,12 @@ pub use invariants::InvariantViolation;
 pub use invariants::InvariantViolation as Unsound;
 
 use delivery::Delivery;
+use flushes::Flushes;
 use group::{Group, NewGroup, StateMachine};
 use ledger::Ledger;
 use retention::Retention;
 use service::Service;
-use step::Effect;
+use step::{Effect, Steps};
 use timers::Timers;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
@@ -144,7 +146,8 @@ pub struct Node {
     /// Groups that have reached their target membership, which must be reported to the meta group.
     resized: Vec<GroupId>,
     /// Groups with something to flush once the commands are drained.
-    unflushed: BTreeSet<GroupId>,
+    flushes: Flushes,
+    steps: Steps,
     service: Service,
     delivery: Delivery,
     retention: Retention,
@@ -184,7 +187,8 @@ impl Node {
             names: BTreeMap::new(),
             peers: names_of_peers(&config),
             timers: Timers::default(),
-            unflushed: BTreeSet::new(),
+            flushes: Flushes::default(),
+            steps: Steps::None,
             meta: None,
             cluster: String::new(),
             assigned: Assigned::default(),
@@ -260,6 +264,7 @@ impl Node {
             Event::Request { id, group, request } => self.request(id, group, request),
             Event::Submit { id, group, request } => self.submit(id, group, request),
             Event::Written { through } => {
+                self.flushes.written(through);
                 while let Some(group) = self.out.next_written(through) {
                     self.with(group, |group, cx| group.raft.handle_written(cx, through));
                 }
@@ -338,7 +343,7 @@ impl Node {
         while let Some((subject, reply, payload)) = self.out.next_own() {
             self.receive(Some(self.me), &subject, reply, &payload);
         }
-        if self.meta.is_some() {
+        if self.meta.is_some() && core::mem::replace(&mut self.steps, Steps::None) != Steps::Small {
             self.follow_assignments();
             self.follow_meta_membership();
             self.report_resized();
@@ -404,8 +409,9 @@ impl Node {
                 self.run_delivery();
                 continue;
             }
-            let group = self.unflushed.pop_first()?;
-            self.with(group, |group, cx| group.raft.flush(cx));
+            if !self.flush_next() {
+                return None;
+            }
         }
         let mut command = self.out.pop()?;
         self.name_leader(&mut command);
@@ -417,11 +423,17 @@ impl Node {
     /// While commands are waiting to be polled, the deadline is the time of the last event.
     pub fn deadline(&self) -> Option<(Time, Wake)> {
         let due = self.service_is_due() || self.delivery.is_due() || self.retention.is_due();
-        if !self.out.is_empty() || !self.unflushed.is_empty() || due || self.sourcing.is_due() {
+        if !self.out.is_empty() || due || self.sourcing.is_due() {
             return Some((self.now, Wake::Commands));
         }
-        let groups = self.timers.first().map(|(time, _, wake)| (time, wake));
-        let others = [self.service.deadline(), self.delivery.deadline(), self.retention.deadline()];
+        let groups = self.timers.deadline();
+        let flush = self.flushes.due(self.now, self.pace.options.flushes_in_flight);
+        if flush == Some(self.now) {
+            return Some((self.now, Wake::Commands));
+        }
+        let flush = flush.map(|time| (time, Wake::Commands));
+        let others =
+            [flush, self.service.deadline(), self.delivery.deadline(), self.retention.deadline()];
         others.into_iter().flatten().chain(self.sourcing.deadline()).chain(groups).min()
     }
 
@@ -513,8 +525,7 @@ impl Node {
         self.run_step(id, &mut |group, cx, _| {
             let before = group.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
             let Some(before) = before else {
-                group.handle_message(cx, from, subject, reply.take(), payload);
-                return Effect::Any;
+                return group.handle_message(cx, from, subject, reply.take(), payload);
             };
             group.raft.handle_message(cx, from, subject, reply.take(), payload);
             match group.raft.idle_with(cx, from, subject) == Some(before) {

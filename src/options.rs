@@ -1,5 +1,7 @@
 //! Optional behaviour and further limits of a node.
 
+use core::num::NonZeroUsize;
+
 use serde::{Deserialize, Serialize};
 
 use crate::time::Duration;
@@ -43,6 +45,13 @@ pub struct Options {
     /// it announces itself, and leaders react to [`Event::Connected`](crate::event::Event::Connected).
     /// Default: false.
     pub quick_rejoin: bool,
+    /// Whether a leader asks for no response to a heartbeat that only announces a commit. Leave it
+    /// off if a member is a nats-server, which always needs a reply subject. Default: false.
+    pub one_way_commits: bool,
+    /// Maximum batches of records that the node's leaders have sent, and its own disk has not
+    /// written yet. Further proposals wait their turn, so that many busy groups send fewer and
+    /// larger records. A write counts for at most 50 ms. Default: no limit.
+    pub flushes_in_flight: Option<NonZeroUsize>,
 }
 
 impl Default for Options {
@@ -57,6 +66,8 @@ impl Default for Options {
             read_summaries: false,
             repair_logs: false,
             quick_rejoin: false,
+            one_way_commits: false,
+            flushes_in_flight: None,
         }
     }
 }

@@ -154,6 +154,11 @@ impl Outbox {
         id
     }
 
+    /// The id of the last change to any log.
+    pub(crate) const fn last_write(&self) -> WriteId {
+        self.last_write
+    }
+
     /// Requests a change to a group's store; `mark` is the store's position after the change.
     pub fn store(&mut self, group: GroupId, change: StoreChange, mark: StoreMark) -> StoreId {
         let id = self.last_store.next();

@@ -383,7 +383,7 @@ impl Node {
         self.out.forget(id);
         self.note_for_service(id);
         self.timers.set(id, None);
-        self.unflushed.remove(&id);
+        self.flushes.remove(id);
         self.note_for_delivery(id);
         self.note_for_sourcing(id);
         self.out.push(Command::CloseGroup(id));

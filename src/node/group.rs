@@ -14,6 +14,7 @@ use super::member_settings::MemberSettings;
 use super::membership::Changes;
 use super::plain::Plain;
 use super::resizing::ResizeTarget;
+use super::step::Effect;
 use super::{Wake, error_answer, refusal};
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::{self, Meta};
@@ -258,15 +259,18 @@ impl Group {
         subject: &Subject,
         reply: Option<Subject>,
         payload: &Bytes,
-    ) {
+    ) -> Effect {
         if self.raft.is_forwarded(subject) {
-            return self.take_forwarded(context, from, payload);
+            self.take_forwarded(context, from, payload);
+            return Effect::Any;
         }
         if let Some(sender) = self.settings.as_ref().and_then(|settings| settings.sender(subject)) {
-            return self.handle_announcement(context, from, sender, payload);
+            self.handle_announcement(context, from, sender, payload);
+            return Effect::Any;
         }
         let StateMachine::Stream(stream) = &mut self.machine else {
-            return self.raft.handle_message(context, from, subject, reply, payload);
+            self.raft.handle_message(context, from, subject, reply, payload);
+            return Effect::Any;
         };
         match Kind::borrowed(subject) {
             Some(Kind::Sync(_)) => {
@@ -275,13 +279,20 @@ impl Group {
             }
             Some(Kind::Comparison(_)) => stream.handle_comparison(context, from, reply, payload),
             Some(Kind::SyncReply(_)) => {
+                let (before, commands) = (stream.receiving_until(), context.out.len());
                 stream.handle_catchup_message(context, from, subject, reply, payload);
+                // The timer may stay at the earlier deadline, where it finds nothing due.
+                let goes_on = before.is_some() && stream.receiving_until() >= before;
+                if goes_on && context.out.len() == commands {
+                    return Effect::Buffered;
+                }
             }
             Some(Kind::SyncAck { token, bytes: Some(bytes) }) => {
                 stream.handle_catchup_ack(context, token, bytes, payload);
             }
             _ => self.raft.handle_message(context, from, subject, reply, payload),
         }
+        Effect::Any
     }
 
     /// Handles an entry that another member forwarded to the leader.

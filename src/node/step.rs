@@ -15,6 +15,17 @@ pub(super) enum Effect {
     /// A heartbeat or its response changed only the time of the last contact. A leader settles
     /// whenever it sends a heartbeat, and a follower at the first one after any other step.
     Contact,
+    /// A stream added a catchup message to the block that it writes later, and only its size changed.
+    Buffered,
+    Any,
+}
+
+/// The largest effect of the steps since the node last did the work between its groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Steps {
+    None,
+    /// No step had an effect on which another group or the assignments depend.
+    Small,
     Any,
 }
 
@@ -59,10 +70,12 @@ impl Node {
         let Some(Some(group)) = self.groups.get_mut(id.0 as usize) else { return };
         let mut context = borrow_context!(self, group.account);
         let names = Names { of_peers: &self.peers, cluster: &self.cluster };
-        match step(group, &mut context, names) {
+        let effect = step(group, &mut context, names);
+        self.steps = self.steps.max(Steps::Small);
+        match effect {
             Effect::Queued => {
                 if group.raft.has_to_flush(&self.config.limits) {
-                    self.unflushed.insert(id);
+                    self.flushes.insert(id);
                 }
                 return;
             }
@@ -74,11 +87,17 @@ impl Node {
             }
             effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
         }
-        group.settle(&mut context);
+        if effect != Effect::Buffered {
+            group.settle(&mut context);
+        }
         let after = group.stored_by_type();
         let before = core::mem::replace(&mut group.charged, after);
         self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
         context.pace.count_stored(before, after);
+        if effect == Effect::Buffered {
+            return;
+        }
+        self.steps = Steps::Any;
         if group.resize(&mut context) {
             self.resized.push(id);
         }
@@ -92,7 +111,7 @@ impl Node {
         group.other_deadline = group.deadline_besides_raft();
         self.timers.set(id, group.raft.deadline().into_iter().chain(group.other_deadline).min());
         if group.raft.has_to_flush(&self.config.limits) {
-            self.unflushed.insert(id);
+            self.flushes.insert(id);
         }
         self.note_for_service(id);
         self.note_for_delivery(id);

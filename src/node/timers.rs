@@ -32,7 +32,21 @@ impl Timers {
         }
     }
 
+    /// Removes the deadlines up to `now`, and returns their groups.
+    pub(super) fn expire(&mut self, now: Time) -> impl Iterator<Item = GroupId> {
+        core::iter::from_fn(move || {
+            let (_, group, _) = self.first().filter(|(time, ..)| *time <= now)?;
+            self.set(group, None);
+            Some(group)
+        })
+    }
+
     /// The earliest deadline.
+    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+        self.first().map(|(time, _, wake)| (time, wake))
+    }
+
+    /// The earliest deadline, with its group.
     pub(super) fn first(&self) -> Option<(Time, GroupId, Wake)> {
         self.by_time.first().copied()
     }

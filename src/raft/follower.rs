@@ -159,12 +159,17 @@ impl Raft {
         } else if matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, Some(leader));
         }
+        let one_way = reply.is_none() && entry.entries.is_empty();
         self.note_leader_contact(context, leader, reply);
         self.room.leader_commit = self.room.leader_commit.max(entry.commit);
         self.take_live(context, entry, payload.clone());
         self.request_leader_end(context);
         self.end_catchup_if_joined(context);
         self.try_finish_recovery(context);
+        if one_way && let State::Follower(follower) = &mut self.state {
+            // Only progress that the leader does not know of is worth a response.
+            follower.owes_ack &= follower.acknowledged < follower.matched;
+        }
         self.acknowledge(context);
         Ok(())
     }

@@ -345,10 +345,16 @@ impl Raft {
             && self.disk_has_capacity(context.limits)
             && self.send_waiting(context)
         {}
-        if let State::Leader(leader) = &self.state
-            && (self.rounds.wanted() || leader.announced < self.commit && leader.waiting.is_empty())
-        {
+        let State::Leader(leader) = &self.state else { return };
+        if self.rounds.wanted() {
             self.send_heartbeat(context);
+        } else if leader.announced < self.commit && leader.waiting.is_empty() {
+            // A peer that joins or leaves proves its progress by responding to this heartbeat.
+            let stable = leader.joining.is_none() && leader.leaving.is_none();
+            match stable && context.pace.options.one_way_commits {
+                true => self.send_to_recipients(context, None, self.heartbeat()),
+                false => self.send_heartbeat(context),
+            }
         }
     }
 
@@ -390,28 +396,35 @@ impl Raft {
     }
 
     pub(super) fn send_heartbeat(&mut self, context: &mut Context<'_>) {
-        let last = self.log.last();
-        let beat = AppendEntryBuilder::new().finish(
-            self.me,
-            self.term,
-            self.commit,
-            last.term,
-            last.index,
-            Term::ZERO,
-        );
-        self.broadcast(context, beat);
+        self.broadcast(context, self.heartbeat());
     }
 
+    fn heartbeat(&self) -> Bytes {
+        let Position { term, index } = self.log.last();
+        AppendEntryBuilder::new().finish(self.me, self.term, self.commit, term, index, Term::ZERO)
+    }
+
+    /// Sends an append entry to which the followers respond.
     pub(super) fn broadcast(&mut self, context: &mut Context<'_>, payload: Bytes) {
         let State::Leader(leader) = &mut self.state else { return };
         leader.last_sent = context.now;
-        leader.announced = self.commit;
         let reply = self.rounds.reply_subject(&self.subjects.append_replies);
+        self.send_to_recipients(context, Some(reply), payload);
+    }
+
+    fn send_to_recipients(
+        &mut self,
+        context: &mut Context<'_>,
+        reply: Option<Subject>,
+        payload: Bytes,
+    ) {
+        let State::Leader(leader) = &mut self.state else { return };
+        leader.announced = self.commit;
         if !leader.recipients.is_empty() {
             context.out.push(Command::Send {
                 to: Destination::Peers(leader.recipients.clone()),
                 subject: self.subjects.append_entries.clone(),
-                reply: Some(reply),
+                reply,
                 payload,
             });
         }

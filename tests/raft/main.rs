@@ -6,9 +6,9 @@ mod disk_faults;
 #[path = "../golden/mod.rs"]
 mod golden;
 mod group;
-mod idle;
 mod known_bugs;
 mod large_snapshots;
+mod many_groups;
 mod model;
 mod nrg;
 mod outcomes;

@@ -10,6 +10,7 @@ use jetwake::event::{Event, Opened, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId, RequestId, WriteId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
+use jetwake::options::Options;
 use jetwake::subject::Subject;
 use jetwake::time::Time;
 
@@ -73,6 +74,9 @@ impl ThreeNodes {
                 groups: vec![group.clone()],
             };
             let mut node = Node::new(config).expect("the configuration is sound");
+            let mut options = Options::default();
+            options.one_way_commits = true;
+            node.handle(Time::ZERO, Event::Options(Box::new(options)));
             node.handle(Time::ZERO, Event::Opened { group: GROUP, disk: Opened::default() });
             Server { peer: PeerId::from_name(name), node, handed: Handed::default() }
         };

@@ -28,6 +28,7 @@ use jetwake::subject::Subject;
 use jetwake::time::Time;
 use thiserror::Error;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use self::monitoring::Monitoring;
 use self::names::Names;
@@ -229,11 +230,17 @@ impl<S: Storage> Runtime<S> {
         let mut stop = pin!(stop);
         let mut batches = Vec::with_capacity(MAX_BATCHES_PER_TURN);
         let mut events = Vec::with_capacity(MAX_DISK_EVENTS_PER_TURN);
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             if self.storage.has_ended() {
                 return Err(RuntimeError::Disk);
             }
             let deadline = self.node.deadline().map(|(when, _)| self.clock.until(when));
+            let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
+            // Setting a timer costs system calls, and one that fires early only costs an empty turn.
+            if timer.is_elapsed() || wake < timer.deadline() {
+                timer.as_mut().reset(wake);
+            }
             let mut probe = None;
             tokio::select! {
                 biased;
@@ -251,7 +258,7 @@ impl<S: Storage> Runtime<S> {
                 () = self.transport.clients_ready(self.node.client_backlog()) => {}
                 () = self.hub.called() => {}
                 next = Monitoring::probed(&mut self.monitoring) => probe = Some(next),
-                () = tokio::time::sleep(deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP)) => {}
+                () = &mut timer => {}
             }
             while batches.len() < MAX_BATCHES_PER_TURN
                 && let Ok(batch) = inbound.try_recv()
@@ -394,9 +401,14 @@ impl<S: Storage> Runtime<S> {
     }
 
     fn perform(&mut self, now: Time) {
+        let mut first_send = true;
         while let Some(command) = self.next_command(now) {
             match command {
                 Command::Send { to, subject, reply, payload } => {
+                    // Clients wait for their acks, and nobody waits for the commit's announcement.
+                    if std::mem::take(&mut first_send) {
+                        self.transport.flush_clients();
+                    }
                     self.transport.send(&to, &subject, reply.as_ref(), &payload);
                 }
                 Command::Answer { id, answer } => {

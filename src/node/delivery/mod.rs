@@ -71,15 +71,12 @@ impl Delivery {
 
     /// The earliest deadline of a dispatcher.
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        self.timers.first().map(|(time, _, wake)| (time, wake))
+        self.timers.deadline()
     }
 
     /// Marks the dispatchers whose deadline has passed as due.
     pub(super) fn deadline_reached(&mut self, now: Time) {
-        while let Some((_, id, _)) = self.timers.first().filter(|(time, ..)| *time <= now) {
-            self.timers.set(id, None);
-            self.due.insert(id);
-        }
+        self.due.extend(self.timers.expire(now));
     }
 
     /// Removes a dispatcher from the indexes of its filters and its deliver subject.
@@ -339,7 +336,7 @@ impl Node {
         step(dispatcher, &mut Turn { context, consumer, raft, source, drained, shared });
         shared.buffered = shared.buffered - before + dispatcher.bytes();
         if raft.has_to_flush(&self.config.limits) {
-            self.unflushed.insert(id);
+            self.flushes.insert(id);
         }
         for task in core::mem::take(&mut shared.tasks) {
             self.perform_for(id, task);

@@ -157,7 +157,7 @@ impl Link {
         why.map(|why| self.fail(&why)).is_some()
     }
 
-    /// Records the origin's identity. A source starts over if the origin was created anew, and then
+    /// Records the origin's identity. A source starts over if the origin was recreated, and then
     /// this returns true. A mirror cannot, because it has used those sequences.
     pub(super) fn identify(&mut self, identity: &str) -> bool {
         if self.identity == identity {

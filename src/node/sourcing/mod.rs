@@ -88,15 +88,12 @@ impl Sourcing {
     }
 
     pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
-        self.timers.first().map(|(time, _, wake)| (time, wake))
+        self.timers.deadline()
     }
 
     /// Marks the streams whose deadline has passed as due.
     pub(super) fn deadline_reached(&mut self, now: Time) {
-        while let Some((_, id, _)) = self.timers.first().filter(|(time, ..)| *time <= now) {
-            self.timers.set(id, None);
-            self.due.insert(id);
-        }
+        self.due.extend(self.timers.expire(now));
     }
 }
 

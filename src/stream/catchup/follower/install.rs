@@ -131,6 +131,13 @@ impl Stream {
         }
     }
 
+    /// When the catchup stalls without another message; `None` unless it is receiving messages.
+    pub(crate) fn receiving_until(&self) -> Option<Time> {
+        let Phase::CatchingUp(follower) = &self.phase else { return None };
+        let Step::Receiving { until, .. } = follower.step else { return None };
+        Some(until)
+    }
+
     /// Handles a message on one of the stream's inboxes.
     pub fn handle_catchup_message(
         &mut self,

@@ -51,7 +51,7 @@ pub(crate) struct Deliveries {
     /// The number of times that a leader sent each message.
     sent: BTreeMap<Sequence, u64>,
     /// The last consumer sequence of each leadership. A leader drops deliveries while it has no
-    /// connection, so each connection starts anew.
+    /// connection, so each connection starts over.
     numbers: BTreeMap<(Term, Connection), u64>,
     /// The first term in which a leader confirmed each message's ack.
     confirmed: BTreeMap<Sequence, Term>,

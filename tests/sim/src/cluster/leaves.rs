@@ -89,6 +89,9 @@ impl Cluster {
         let mut options = Options::default();
         (options.erase_messages, options.read_summaries) = (true, true);
         (options.repair_logs, options.quick_rejoin) = (true, true);
+        // A limit this low makes the few simulated groups take turns.
+        (options.one_way_commits, options.flushes_in_flight) =
+            (true, std::num::NonZeroUsize::new(2));
         options.server = Some(ServerOptions::default());
         options.clients = Some(ClientOptions::default());
         let names = self.machines().iter().map(Machine::to_string).collect();
