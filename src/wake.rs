@@ -4,7 +4,7 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
 pub enum Wake {
-    /// Commands are waiting to be polled.
+    /// Commands are waiting to be polled, or a leader that waits for its turn may flush.
     Commands,
     /// A follower's election timeout expires.
     Election,

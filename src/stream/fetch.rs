@@ -184,7 +184,7 @@ impl Stream {
             });
             match decode(copy.as_ref().unwrap_or(stored), context.limits) {
                 Ok(message) => {
-                    if is_lookup && self.contents.index.get(stored.sequence).is_some() {
+                    if is_lookup && self.contents.index.contains(stored.sequence) {
                         recent.insert(self.group, stored.sequence, &stored.record);
                     }
                     found.push(message);
@@ -200,7 +200,7 @@ impl Stream {
         *loads -= 1;
         if *loads == 0 {
             found.sort_unstable_by_key(|message| message.sequence);
-            let exists = |sequence: Sequence| self.contents.index.get(sequence).is_some();
+            let exists = |sequence: Sequence| self.contents.index.contains(sequence);
             let returned = found.iter().filter(|message| exists(message.sequence)).count();
             if !matches!(*reader, Reader::Get | Reader::Backup) {
                 found.retain(|message| exists(message.sequence));

@@ -336,7 +336,7 @@ impl Stream {
         gone: Option<(Sequence, Sequence)>,
     ) {
         self.contents.skip_to(mark.last);
-        if mark.last_time != 0 && self.contents.index.get(mark.last).is_none() {
+        if mark.last_time != 0 && !self.contents.index.contains(mark.last) {
             self.contents.last_time = mark.last_time;
         }
         let first = self.contents.index.first();

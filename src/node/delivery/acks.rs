@@ -252,7 +252,7 @@ impl Acks {
         // A replica that lags may never see a message that the stream has removed since.
         self.removals = (index.last() >= state.delivered.stream).then(|| index.removals());
         let held = state.pending.keys().chain(state.redelivered.keys()).copied();
-        let removed = held.filter(|held| *held <= index.last() && index.get(*held).is_none());
+        let removed = held.filter(|held| *held <= index.last() && !index.contains(*held));
         for sequence in removed.collect::<Vec<_>>() {
             if !turn.has_room() {
                 self.removals = None;

@@ -344,7 +344,7 @@ impl Dispatcher {
         let first_due = self.acks.due.iter().next();
         match first_due {
             Some(due) if due > index.last() => return Err(Stop::Behind),
-            Some(due) if index.get(due).is_none() => {
+            Some(due) if !index.contains(due) => {
                 self.acks.release(turn, due);
                 return Ok(());
             }

@@ -144,7 +144,7 @@ impl Reader {
         let again = due.len() > 0;
         let queue = if again { &mut self.again } else { &mut self.ahead };
         let is_stale = |message: &mut Message| {
-            index.get(message.sequence).is_none() || again && due.ticket(message.sequence).is_none()
+            !index.contains(message.sequence) || again && due.ticket(message.sequence).is_none()
         };
         while let Some(stale) = queue.pop_front_if(is_stale) {
             self.bytes -= size(&stale);
@@ -176,7 +176,7 @@ impl Reader {
             self.ahead.is_empty() || !scarce && self.ahead.len() < count && self.bytes < READ_BYTES;
         let sequences = if redeliveries {
             let mut sequences: Vec<_> = due.iter().take(count).collect();
-            sequences.retain(|sequence| index.get(*sequence).is_some());
+            sequences.retain(|sequence| index.contains(*sequence));
             sequences.sort_unstable();
             sequences
         } else if wants_more && !turn.drained && self.undelivered(index) > 0 {

@@ -111,7 +111,7 @@ fn consumer_mut(groups: &mut Slots, id: GroupId) -> Option<&mut Consumer> {
 
 /// Whether a current replica has applied the removal of a message.
 fn is_removed(index: &StreamIndex, sequence: Sequence) -> bool {
-    sequence <= index.last() && index.get(sequence).is_none()
+    sequence <= index.last() && !index.contains(sequence)
 }
 
 /// Drops the removed messages from the front of a set, and copies stored ones until `batch` is full.
@@ -183,7 +183,7 @@ impl Retained {
         }
         // The sweep finds what a mirror or source holds once that has copied it.
         own.swept = own.swept.min(self.removable(index).next());
-        own.batch.retain(|sequence| index.get(*sequence).is_some());
+        own.batch.retain(|sequence| index.contains(*sequence));
         if own.barrier.take().is_some() {
             self.keep_unneeded(&mut own.batch, index, groups);
             if !own.batch.is_empty() {

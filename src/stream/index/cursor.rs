@@ -63,7 +63,7 @@ impl Cursor {
         max: usize,
     ) -> Vec<Sequence> {
         self.follow(index);
-        let exists = |sequence: u64| index.slot(sequence).is_some();
+        let exists = |sequence: u64| index.contains(Sequence::new(sequence));
         while self.ahead.pop_front_if(|sequence| !exists(*sequence)).is_some() {}
         let mut found = Vec::new();
         let mut at = self.ahead.partition_point(|sequence| *sequence < from.get());
@@ -92,7 +92,7 @@ impl Cursor {
         }
         while let Some(sequence) = self.ahead.pop_front_if(|sequence| *sequence <= past.get()) {
             if let Some(pending) = &mut self.pending {
-                *pending -= u64::from(index.slot(sequence).is_some());
+                *pending -= u64::from(index.contains(Sequence::new(sequence)));
             }
         }
         if self.ahead.is_empty() {

@@ -199,6 +199,15 @@ impl StreamIndex {
         self.subjects.len()
     }
 
+    /// Whether the stream has this message. A stream without gaps needs no lookup.
+    pub(crate) fn contains(&self, sequence: Sequence) -> bool {
+        let sequence = sequence.get();
+        if self.messages == 0 || self.deleted() > 0 {
+            return self.slot(sequence).is_some();
+        }
+        (self.first..=self.last).contains(&sequence)
+    }
+
     /// The metadata of a message.
     pub fn get(&self, sequence: Sequence) -> Option<IndexedMessage> {
         let row = self.slot(sequence.get())?;

@@ -67,6 +67,9 @@ fn check_queries(index: &StreamIndex, texts: &[&str], from: Sequence) {
     }
     let span = (index.first().get().max(1)..=index.last().get()).map(Sequence::new);
     assert!(index.deleted_sequences().eq(span.filter(|at| index.get(*at).is_none())));
+    for at in (0..=index.last().get() + 1).map(Sequence::new) {
+        assert_eq!(index.contains(at), index.get(at).is_some(), "{at:?}");
+    }
 }
 
 proptest! {

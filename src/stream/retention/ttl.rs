@@ -185,7 +185,7 @@ impl Lifetimes {
     /// TTL.
     pub(in crate::stream) fn ended(&mut self, index: &StreamIndex, now: i64, max: usize) -> Ended {
         // Otherwise every later step would scan the entries that earlier steps removed.
-        while self.ends.first().is_some_and(|(_, sequence)| index.get(*sequence).is_none()) {
+        while self.ends.first().is_some_and(|(_, sequence)| !index.contains(*sequence)) {
             self.ends.pop_first();
         }
         let mut ended = Ended::default();
@@ -217,7 +217,7 @@ impl Lifetimes {
         let due = self.ends.range(..=(now, Sequence::MAX)).take_while(|_| self.allow_ttl);
         let due = due.map(|(_, sequence)| *sequence);
         let below = ended.below.unwrap_or(Sequence::ZERO);
-        let due = due.filter(|sequence| *sequence >= below && index.get(*sequence).is_some());
+        let due = due.filter(|sequence| *sequence >= below && index.contains(*sequence));
         ended.single.extend(due.take(max));
         ended.single.sort_unstable();
         ended.single.dedup();
@@ -257,9 +257,9 @@ impl Lifetimes {
     }
 
     fn forget_gone(&mut self, index: &StreamIndex) {
-        self.ends.retain(|(_, sequence)| index.get(*sequence).is_some());
+        self.ends.retain(|(_, sequence)| index.contains(*sequence));
         for few in [&mut self.forever, &mut self.marking] {
-            few.retain(|sequence| index.get(*sequence).is_some());
+            few.retain(|sequence| index.contains(*sequence));
         }
     }
 

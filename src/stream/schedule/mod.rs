@@ -123,7 +123,7 @@ impl Schedules {
 
     /// The ended schedules whose messages remain, newest first.
     pub(super) fn ended(&self, index: &StreamIndex) -> impl Iterator<Item = Sequence> {
-        self.ended.iter().rev().copied().filter(|sequence| index.get(*sequence).is_some())
+        self.ended.iter().rev().copied().filter(|sequence| index.contains(*sequence))
     }
 
     /// Ends the schedules that another replica's snapshot lists as ended.
@@ -269,10 +269,10 @@ impl Schedules {
     pub(super) fn prune(&mut self, index: &StreamIndex) {
         let too_many = |entries| entries > PRUNE_THRESHOLD && entries as u64 / 2 > index.messages();
         if too_many(self.ended.len()) {
-            self.ended.retain(|sequence| index.get(*sequence).is_some());
+            self.ended.retain(|sequence| index.contains(*sequence));
         }
         if too_many(self.by_subject.len()) {
-            self.by_subject.retain(|_, schedule| index.get(schedule.sequence).is_some());
+            self.by_subject.retain(|_, schedule| index.contains(schedule.sequence));
             let Self { by_subject, by_time, sourced, .. } = self;
             for entries in [by_time, sourced] {
                 entries.retain(|(_, subject)| by_subject.contains_key(subject));
@@ -350,7 +350,7 @@ impl Stream {
             let Some(schedule) = contents.schedules.by_subject.get(&subject).cloned() else {
                 continue;
             };
-            if contents.index.get(schedule.sequence).is_none() {
+            if !contents.index.contains(schedule.sequence) {
                 contents.schedules.remove(&subject);
                 continue;
             }

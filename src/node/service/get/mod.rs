@@ -111,7 +111,7 @@ impl Get {
         let found = if !request.last_by_subj.is_empty() {
             index.last_of(&request.last_by_subj)
         } else if request.next_by_subj.is_empty() {
-            Some(request.start(index)).filter(|sequence| index.get(*sequence).is_some())
+            Some(request.start(index)).filter(|sequence| index.contains(*sequence))
         } else {
             index.next_matching(&Filters::new([&request.next_by_subj]), request.start(index))
         };
