@@ -114,4 +114,6 @@ canaries! {
     PendingIgnoresUncommitted = 59, "Uncommitted deliveries do not count towards max_ack_pending";
     RemovedBeforeAckCommits = 60, "A work queue removes a message before its ack is committed";
     StaleRefusal = 61, "A deposed leader refuses an expected sequence without asking a quorum";
+    MirrorResumesLate = 62, "A mirror's new leader resumes one message too late";
+    SourceResumesEarly = 63, "A stream's new leader resumes its sources one message too early";
 }

@@ -7,10 +7,12 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use crate::canary::inject_bug;
 use crate::command::Message;
 use crate::context::Context;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
+use crate::limits::Limits;
 use crate::raft::Raft;
 use crate::stream::{NotCopied, Progress, Stream, source_field, source_key};
 use crate::subject::is_valid_filter;
@@ -88,12 +90,22 @@ impl Item {
 
 impl Link {
     /// Starts at the stream's position. None of the origin's messages may be in flight.
-    pub(super) fn new(stream: &Stream, source: &StreamSource) -> Self {
+    pub(super) fn new(stream: &Stream, source: &StreamSource, limits: &Limits) -> Self {
         let (key, is_mirror) = (source_key(source), stream.config().mirror.is_some());
         let (received, identity) = match is_mirror {
             true => (stream.copied_through(), String::new()),
             false => stream.origins.position(&key),
         };
+        inject_bug!(
+            limits,
+            MirrorResumesLate,
+            received = received.plus(u64::from(is_mirror && received > Sequence::ZERO))
+        );
+        inject_bug!(
+            limits,
+            SourceResumesEarly,
+            received = if is_mirror { received } else { received.previous() }
+        );
         let transforms = source.subject_transforms.iter();
         let mut filters: Vec<String> = transforms.clone().map(|one| one.src.clone()).collect();
         if filters.is_empty() {

@@ -33,6 +33,7 @@ use super::timers::Timers;
 use super::{Node, Wake};
 use crate::cluster::alternates::stream_alternates;
 use crate::cluster::assignments::{Change, StreamKey};
+use crate::config::Config;
 use crate::event::ClientMessage;
 use crate::ids::{GroupId, PeerId, Term};
 use crate::internal::client_link::Route;
@@ -99,7 +100,7 @@ impl Sourcing {
 
 impl Copier {
     /// Keeps the links whose origin is unchanged, and starts the others.
-    fn reconfigure(&mut self, stream: &Stream, domain: &str) {
+    fn reconfigure(&mut self, stream: &Stream, node: &Config) {
         let config = stream.config();
         self.revision = Some(stream.revision());
         self.configured = stream.logged_config() == Some(config);
@@ -109,10 +110,10 @@ impl Copier {
         let old = core::mem::take(&mut self.links).into_iter();
         let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
         let start = |source: &StreamSource| {
-            let link = Link::new(stream, source);
+            let link = Link::new(stream, source, &node.limits);
             let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
             kept.unwrap_or_else(|| match &source.external {
-                Some(external) if !is_local(source, domain) => {
+                Some(external) if !is_local(source, &node.domain) => {
                     (link, Transport::External(External::new(external.clone())))
                 }
                 _ => (link, Transport::Pull(Pull::default())),
@@ -239,7 +240,7 @@ impl Node {
         let (term, key) = (term?, key.clone());
         let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
         if copier.revision != Some(stream.revision()) {
-            copier.reconfigure(stream, &self.config.domain);
+            copier.reconfigure(stream, &self.config);
         }
         if copier.configured {
             let has_work = copier.links.iter().any(|(link, _)| link.has_work(now));

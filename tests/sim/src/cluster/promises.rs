@@ -283,7 +283,13 @@ impl Cluster {
             return origin.check_source(&held).map(|()| wanted);
         }
         held.retain(|sequence, _| store.messages().contains_key(sequence));
-        origin.check_mirror(&held).map(|()| wanted)
+        origin.check_mirror(&held)?;
+        let (last, end) = (store.mark().map_or(Sequence::ZERO, |mark| mark.last), model.last());
+        // A filtered mirror ends at its last match.
+        if filter.is_empty() && last != end {
+            return Err(format!("{} ends at sequence {end}, its mirror at {last}", source.name));
+        }
+        Ok(wanted)
     }
 
     /// Checks the responses to all writes, once the replicas have stored everything, and counts
