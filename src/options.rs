@@ -54,6 +54,23 @@ pub struct Options {
     pub flushes_in_flight: Option<NonZeroUsize>,
 }
 
+impl Options {
+    /// The options of the `jetwake` program, which the simulator runs too. The driver must perform
+    /// the commands that they enable, and adds `clients` and `server` if it has them.
+    pub fn recommended() -> Self {
+        Self {
+            erase_messages: true,
+            read_summaries: true,
+            repair_logs: true,
+            quick_rejoin: true,
+            one_way_commits: true,
+            // A lower limit costs more fsyncs, and a higher one more records.
+            flushes_in_flight: NonZeroUsize::new(32),
+            ..Self::default()
+        }
+    }
+}
+
 impl Default for Options {
     fn default() -> Self {
         Self {

@@ -1,7 +1,6 @@
 //! The complete configuration of a server, and the differences between two of them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use jetwake::config::{Config, ConfigError, GroupKind};
@@ -17,9 +16,6 @@ use super::{JetStream, RawSettings, Settings, SettingsError, Sources};
 use crate::transport::PeerTransport;
 #[cfg(feature = "nats")]
 use crate::transport::nats::{NatsAccess, ServedStream};
-
-/// See [`Options::flushes_in_flight`]. A lower limit costs more fsyncs, and a higher one more records.
-const FLUSHES_IN_FLIGHT: usize = 32;
 
 /// The validated configuration of a server: [`Settings`], and the options that it has no field for.
 ///
@@ -112,13 +108,8 @@ impl ServerConfig {
     }
 
     fn options(&self) -> Options {
-        let mut options = Options::default();
-        options.erase_messages = true;
-        options.read_summaries = true;
-        options.repair_logs = true;
-        options.quick_rejoin = true;
+        let mut options = Options::recommended();
         options.one_way_commits = matches!(self.settings.way, PeerTransport::Direct);
-        options.flushes_in_flight = NonZeroUsize::new(FLUSHES_IN_FLIGHT);
         options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
         #[cfg(feature = "nats")]
         {
