@@ -552,3 +552,16 @@ fn the_manual_has_the_right_defaults_and_units() {
         10 << 30
     );
 }
+
+#[test]
+fn login_flags_apply_to_a_nats_connection_of_the_file() {
+    let section = "servers = ['nats://127.0.0.1:1']\ncredentials = 'of-the-file.creds'\n";
+    for (top, name) in [("", "nats_leaf"), ("", "nats_clients"), ("transport = 'nats'\n", "nats")] {
+        let (dir, path) = write(&format!("{SERVER}{top}{STREAM}[{name}]\n{section}"));
+        let mut node = jetwake();
+        node.args(["node", "--until-stdin-closes", "--user", "u", "--config"]).arg(path);
+        let output = node.arg("--server-ca").arg(dir.path().join("missing.pem")).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && error.contains("missing.pem"), "{name}: {error}");
+    }
+}

@@ -52,8 +52,18 @@ impl NatsArguments {
 
     /// Returns the settings for other URLs than those of `--server`, or `None` if there are none.
     pub(super) fn with_servers(&self, servers: Vec<String>) -> Option<NatsAccess> {
-        (!servers.is_empty()).then(|| NatsAccess {
-            servers,
+        (!servers.is_empty()).then(|| NatsAccess { servers, ..self.login() })
+    }
+
+    /// Whether `--server` is given.
+    pub(super) const fn has_servers(&self) -> bool {
+        !self.servers.is_empty()
+    }
+
+    /// Returns the credentials and TLS files, without URLs.
+    pub(super) fn login(&self) -> NatsAccess {
+        NatsAccess {
+            servers: Vec::new(),
             credentials: self.credentials.clone(),
             nkey: self.nkey.clone(),
             user: self.user.clone(),
@@ -63,6 +73,6 @@ impl NatsArguments {
             ca: self.server_ca.clone(),
             certificate: self.server_certificate.clone(),
             key: self.server_key.clone(),
-        })
+        }
     }
 }

@@ -321,6 +321,9 @@ fn sources(arguments: NodeArguments) -> Result<Sources, Failure> {
     {
         sources.nats_leaf = arguments.nats.with_servers(arguments.nats_leaf);
         sources.domain = arguments.domain;
+        if sources.nats_leaf.is_none() && !arguments.nats.has_servers() {
+            sources.nats_login = arguments.nats.login();
+        }
     }
     #[cfg(feature = "nats")]
     let (nats, nats_clients) =

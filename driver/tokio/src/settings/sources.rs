@@ -33,6 +33,9 @@ pub struct Sources {
     /// Replaces the JetStream domain of `nats_leaf` or `nats_clients`.
     #[cfg(feature = "nats")]
     pub domain: Option<String>,
+    /// Credentials and TLS files for every NATS connection of the file. Its other fields are unused.
+    #[cfg(feature = "nats")]
+    pub nats_login: NatsAccess,
 }
 
 impl Sources {
@@ -102,6 +105,20 @@ impl Sources {
         let mut leaf = self.nats_leaf.clone();
         super::paths::resolve_access("nats_leaf", Path::new(""), leaf.as_mut())?;
         let mut leaf = leaf.or(leaf_in_file);
+        let mut login = self.nats_login.clone();
+        super::paths::resolve_access("nats", Path::new(""), Some(&mut login))?;
+        let mut is_used = login == NatsAccess::default();
+        for access in [&mut leaf, &mut raw.nats, &mut raw.nats_clients].into_iter().flatten() {
+            override_login(access, login.clone());
+            is_used = true;
+        }
+        if !is_used {
+            tracing::warn!(
+                target: crate::LOG,
+                "--user, --password, --creds, --nkey, --server-ca and --server-certificate have no \
+                 effect, because the node connects to no NATS server"
+            );
+        }
         match (&mut leaf, &mut raw.nats_clients, &self.domain) {
             (Some(_), Some(_), _) => {
                 return invalid_field("nats_leaf", "cannot be combined with nats_clients");
@@ -116,4 +133,18 @@ impl Sources {
         }
         Ok((raw, leaf))
     }
+}
+
+/// Replaces the credentials and TLS files that `login` has.
+#[cfg(feature = "nats")]
+fn override_login(access: &mut NatsAccess, login: NatsAccess) {
+    // These are one choice: a credentials file would otherwise take precedence over `--user`.
+    if login.credentials.is_some() || login.nkey.is_some() || login.user.is_some() {
+        (access.credentials, access.nkey, access.user) =
+            (login.credentials, login.nkey, login.user);
+    }
+    access.password = login.password.or(access.password.take());
+    access.ca = login.ca.or(access.ca.take());
+    access.certificate = login.certificate.or(access.certificate.take());
+    access.key = login.key.or(access.key.take());
 }
