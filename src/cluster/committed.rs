@@ -69,20 +69,23 @@ impl Meta {
         self.clients.as_mut().map(|all| core::mem::take(&mut all.committed)).unwrap_or_default()
     }
 
-    /// Checks that a stream takes neither the name nor a subject of a configured stream.
-    pub(super) fn check_configured(&self, config: &StreamConfig) -> Result<(), ApiError> {
-        for other in self.configured_streams() {
+    /// The configured stream that has the name or a subject of another stream.
+    pub(crate) fn configured_like(&self, config: &StreamConfig) -> Option<&ConfiguredStream> {
+        self.configured_streams().iter().find(|other| {
             let taken = |one: &String| {
                 other.subjects.iter().any(|two| collide(one.as_bytes(), two.as_bytes()))
             };
-            if other.name == config.name {
-                return Err(ApiError::STREAM_NAME_EXIST);
-            }
-            if config.subjects.iter().any(taken) {
-                return Err(ApiError::STREAM_SUBJECT_OVERLAP);
-            }
+            other.name == config.name || config.subjects.iter().any(taken)
+        })
+    }
+
+    /// Checks that a stream takes neither the name nor a subject of a configured stream.
+    pub(super) fn check_configured(&self, config: &StreamConfig) -> Result<(), ApiError> {
+        match self.configured_like(config) {
+            Some(other) if other.name == config.name => Err(ApiError::STREAM_NAME_EXIST),
+            Some(_) => Err(ApiError::STREAM_SUBJECT_OVERLAP),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     /// Notes an entry that is about to be applied, unless it `is_replayed` from this server's disk.

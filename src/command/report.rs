@@ -122,6 +122,9 @@ pub enum Report {
         /// The target of the leadership transfer.
         to: PeerId,
     },
+    /// A stream in this server's settings has the name or a subject of a stream that a client
+    /// created, as described. Both would take the same messages, so the driver should stop the node.
+    SettingsConflict(String),
 }
 
 /// A field in which one member's settings for a stream differ from the configuration in effect.

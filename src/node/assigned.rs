@@ -6,7 +6,7 @@
 //! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval`
 //! in `server/jetstream_cluster.go`.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -18,7 +18,7 @@ use crate::cluster::assignments::{Assignments, Change, StreamKey};
 use crate::cluster::consumer_group::wanted_peers;
 use crate::cluster::info_request::Topic;
 use crate::cluster::meta::Meta;
-use crate::command::Command;
+use crate::command::{Command, Report};
 use crate::config::GroupKind;
 use crate::event::Opened;
 use crate::ids::{GroupId, GroupName, PeerId};
@@ -37,6 +37,9 @@ pub(super) struct Assigned {
     /// Groups with an empty disk, held back until their assignment is confirmed. Otherwise a
     /// deleted group would be bootstrapped again.
     blank: Vec<(GroupId, Opened)>,
+    /// Streams that conflict with this server's settings, held back until their assignment is
+    /// confirmed. A later entry may delete or update them.
+    conflicting: BTreeSet<StreamKey>,
 }
 
 /// An open group.
@@ -170,6 +173,29 @@ impl Node {
                 }
             }
         }
+        if let Some(meta) = self.meta
+            && !self.assigned.conflicting.is_empty()
+            && self.knows_assignments()
+        {
+            for key in core::mem::take(&mut self.assigned.conflicting) {
+                if let Some(why) = self.settings_conflict(&key) {
+                    self.out.report(meta, Report::SettingsConflict(why));
+                }
+            }
+        }
+    }
+
+    /// Describes the conflict between an assigned stream and this server's settings, if any.
+    fn settings_conflict(&self, key: &StreamKey) -> Option<String> {
+        let meta = self.group_at(self.meta?)?.meta()?;
+        let configured =
+            meta.configured_like(&meta.assignments().stream(key)?.assignment.config)?;
+        let what = if configured.name == key.name { "the name" } else { "a subject" };
+        Some(format!(
+            "stream {:?} in the settings has {what} of stream {:?}, which a client created or \
+             restored: remove it from the settings",
+            configured.name, key.name
+        ))
     }
 
     fn take_changes(&mut self) -> Option<crate::cluster::meta::Changes> {
@@ -187,6 +213,11 @@ impl Node {
 
     /// Reconciles a stream's group, and those of its running consumers, with the assignment.
     fn settle_stream(&mut self, key: &StreamKey) {
+        if self.settings_conflict(key).is_some() {
+            self.assigned.conflicting.insert(key.clone());
+        } else {
+            self.assigned.conflicting.remove(key);
+        }
         if let Err(why) = self.check_described(key) {
             self.stop_stream(key, format!("stopped - {why}"));
         }

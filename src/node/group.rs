@@ -11,7 +11,7 @@ use super::info::Names;
 use super::info_requests::PendingInfoRequests;
 use super::linearizable::Queries;
 use super::member_settings::MemberSettings;
-use super::membership::Changes;
+use super::membership::{Changes, check_server_removal};
 use super::plain::Plain;
 use super::resizing::ResizeTarget;
 use super::step::Effect;
@@ -340,6 +340,12 @@ impl Group {
         id: RequestId,
         request: Request,
     ) {
+        if let Request::RemovePeer { peer } = request
+            && self.raft.is_self_managed()
+            && let Err(error) = check_server_removal(self, peer, context.now, context.timers)
+        {
+            return context.out.answer(id, error_answer(error));
+        }
         match (&mut self.machine, request) {
             (_, Request::StepDown { to }) => {
                 let kind = ResponseType::StreamLeaderStepDown;

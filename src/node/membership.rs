@@ -1,12 +1,15 @@
 //! Clients' requests to add or remove a member, and their responses.
 
+use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
 
+use super::group::Group;
 use crate::command::Answer;
 use crate::context::Context;
-use crate::ids::RequestId;
+use crate::ids::{PeerId, RequestId};
+use crate::limits::Timers;
 use crate::raft::{Change, ChangeError, ChangeState, Raft};
 use crate::time::Time;
 use crate::wire::{ApiError, ApiResponse, ResponseType};
@@ -87,6 +90,30 @@ impl Changes {
     /// The time at which the next forwarded request times out.
     pub(super) fn deadline(&self) -> Option<Time> {
         self.waiting.iter().filter_map(|waiting| waiting.until).min()
+    }
+}
+
+/// Refuses to remove a running server from the meta group while it has a stream's only replica. A
+/// server outside the meta group receives no assignments, so nothing could move off it.
+pub(super) fn check_server_removal(
+    group: &Group,
+    peer: PeerId,
+    now: Time,
+    timers: &Timers,
+) -> Result<(), ApiError> {
+    let mut streams = group.meta().into_iter().flat_map(|meta| meta.assignments().streams());
+    match streams.find(|(_, stream)| stream.assignment.group.peers == [peer]) {
+        None => Ok(()),
+        // Only the leader knows which servers run.
+        Some(_) if !group.raft.leads() => Err(ApiError::CLUSTER_NOT_LEADER),
+        Some(_) if group.servers(now, timers).is_lost(&peer) => Ok(()),
+        Some((key, _)) => {
+            let description = format!(
+                "the server has the only replica of stream {:?}: remove it from that stream first",
+                key.name
+            );
+            Err(ApiError { description: description.into(), ..ApiError::BAD_REQUEST })
+        }
     }
 }
 

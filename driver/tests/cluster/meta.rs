@@ -189,3 +189,45 @@ fn metrics_name_a_limited_number_of_created_streams() {
     assert_eq!(metrics.get("replicas{kind='stream'}"), 301.0);
     assert_eq!(metrics.0.matches("\njetwake_healthy{stream=\"S").count(), 256);
 }
+
+#[test]
+fn a_running_server_with_the_only_replica_of_a_stream_is_not_removed() {
+    let mut cluster = Cluster::stopped();
+    (0..3).for_each(|node| cluster.run_jetstream(node, &[]));
+    cluster.create("ONE", Some("n2"));
+    cluster.checked(&[], None);
+    // The command also works through the two followers, which must not forward it.
+    for node in 0..3 {
+        eventually("the leader's refusal", || {
+            let refused = cluster.output(&["peer", "remove", "--meta", "n2"], Some(node));
+            refused.unwrap_err().contains("only replica of stream \"ONE\"").then_some(())
+        });
+    }
+    cluster.kill(1);
+    eventually("the removal", || cluster.output(&["peer", "remove", "--meta", "n2"], None).ok());
+}
+
+#[test]
+fn a_node_stops_if_its_settings_take_the_name_or_a_subject_of_a_created_stream() {
+    let mut cluster = Cluster::stopped();
+    let settings = std::fs::read_to_string(cluster.path("n1.toml")).unwrap();
+    std::fs::write(cluster.path("n1.toml"), format!("{settings}[jetstream]\nservers = 'n1'"))
+        .unwrap();
+    cluster.run_jetstream(0, &[]);
+    ["MADE", "GONE"].into_iter().for_each(|name| cluster.create(name, Some("n1")));
+    eventually("a publish", || cluster.output(&["pub", "MADE", "MADE", "first"], Some(0)).ok());
+    cluster.api("STREAM.DELETE.GONE", &json!({}));
+    cluster.kill(0);
+    for (stream, conflict) in [("MADE=other", "the name"), ("OTHER=*", "a subject")] {
+        cluster.run_jetstream(0, &["--stream", stream]);
+        let node = cluster.nodes[0].as_mut().unwrap();
+        assert!(!eventually("the exit", || node.try_wait().unwrap()).success());
+        let log = cluster.log(0);
+        assert!(log.contains(&format!("has {conflict} of stream \"MADE\"")), "{log}");
+    }
+    // The log still names the deleted stream.
+    cluster.run_jetstream(0, &["--stream", "GONE=GONE"]);
+    cluster.create("LATER", Some("n1"));
+    let read = eventually("a read", || cluster.output(&["get", "MADE"], Some(0)).ok());
+    assert_eq!(read, "1 MADE first\n");
+}

@@ -140,6 +140,9 @@ pub enum RuntimeError {
     /// The transport's channel was closed.
     #[error("the transport has stopped working")]
     Transport,
+    /// A stream in the settings conflicts with a stream that a client created, as described.
+    #[error("{0}")]
+    SettingsConflict(String),
 }
 
 /// The event loop of one node, with its clock, transport and storage.
@@ -154,6 +157,8 @@ pub struct Runtime<S> {
     names: Names,
     throttle: LogThrottle,
     monitoring: Option<Monitoring>,
+    /// The reason for which the node must stop.
+    conflict: Option<String>,
     pub(crate) hub: Hub,
 }
 
@@ -199,6 +204,7 @@ impl<S: Storage> Runtime<S> {
             names,
             throttle: LogThrottle::default(),
             monitoring: None,
+            conflict: None,
             hub,
         };
         let now = runtime.clock.now();
@@ -220,7 +226,8 @@ impl<S: Storage> Runtime<S> {
     /// events.
     ///
     /// # Errors
-    /// [`RuntimeError`] if the storage or the transport has stopped.
+    /// [`RuntimeError`] if the storage or the transport has stopped, or the settings conflict with
+    /// a created stream.
     pub async fn run(
         mut self,
         mut inbound: mpsc::Receiver<Inbound>,
@@ -234,6 +241,9 @@ impl<S: Storage> Runtime<S> {
         loop {
             if self.storage.has_ended() {
                 return Err(RuntimeError::Disk);
+            }
+            if let Some(why) = self.conflict.take() {
+                return Err(RuntimeError::SettingsConflict(why));
             }
             let deadline = self.node.deadline().map(|(when, _)| self.clock.until(when));
             let wake = Instant::now() + deadline.unwrap_or(MAX_IDLE_SLEEP).min(MAX_IDLE_SLEEP);
@@ -429,6 +439,9 @@ impl<S: Storage> Runtime<S> {
                 Command::Unsubscribe(subject) => {
                     self.transport.listen_no_longer(&subject);
                     self.interest.remove(&subject);
+                }
+                Command::Report { report: Report::SettingsConflict(why), .. } => {
+                    self.conflict = Some(why);
                 }
                 Command::Report { group, report } => {
                     if let (Some(group), Some((role, has_leader))) = (group, role_in(&report))

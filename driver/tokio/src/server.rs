@@ -222,7 +222,7 @@ impl Server {
     /// Runs the node until `stop` completes; see [`Runtime::run`].
     ///
     /// # Errors
-    /// [`RuntimeError`] if the disk or the transport has stopped.
+    /// Those of [`Runtime::run`].
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
         self.runtime.run(self.inbound, self.disk, stop).await
     }

@@ -7,16 +7,15 @@ use alloc::vec::Vec;
 
 use serde::Deserialize;
 
-use super::api::bad_request;
 use super::notices::Notice;
 use crate::cluster::api::{read_optional, read_required};
-use crate::cluster::assignments::Assigned;
 use crate::cluster::placement::has_tag;
 use crate::command::Report;
 use crate::event::{ClientMessage, Request};
 use crate::ids::{GroupId, PeerId};
 use crate::node::Node;
 use crate::node::group::StateMachine;
+use crate::node::membership::check_server_removal;
 use crate::time::Duration;
 use crate::wire::{ApiError, ApiResponse, Placement, ResponseType, null_as_default};
 
@@ -101,17 +100,7 @@ impl Node {
         let group = self.group_at(meta).ok_or(ApiError::CLUSTER_NOT_AVAIL)?;
         let peer =
             peer.filter(|peer| group.has(*peer)).ok_or(ApiError::CLUSTER_SERVER_NOT_MEMBER)?;
-        // A server outside the meta group receives no assignments, so nothing can move off it.
-        let only_there = |(_, one): &(_, &Assigned)| one.assignment.group.peers == [peer];
-        let stranded = self.assignments().and_then(|all| all.streams().find(only_there));
-        if !group.servers(self.now, &self.config.timers).is_lost(&peer)
-            && let Some((key, _)) = stranded
-        {
-            return Err(bad_request(format_args!(
-                "the server has the only replica of stream {:?}: remove it from that stream first",
-                key.name
-            )));
-        }
+        check_server_removal(group, peer, self.now, &self.config.timers)?;
         let call = (message, ResponseType::MetaServerRemove);
         self.forward_to_group(meta, call, Request::RemovePeer { peer });
         Ok(())
