@@ -90,6 +90,8 @@ impl Member {
         | Event::Machine { group, .. }
         | Event::Assigned { group, .. }
         | Event::SelfManaged { group }
+        | Event::Corrupt { group, .. }
+        | Event::CompactLog(group)
         | Event::ConfigurationLogged { group } = &mut event
         {
             *group = self.own(*group);
