@@ -32,17 +32,20 @@ impl Numbers {
 
     /// The number of a group, if it has one.
     pub fn find(&self, name: &GroupName) -> Option<GroupId> {
-        let place = self.0.borrow().iter().position(|known| known == name);
+        let place = self.0.borrow().iter().rposition(|known| known == name);
         place.map(|place| GroupId(place as u32))
     }
 
     /// The number of a group; the next if it has none.
     pub fn of(&self, name: &GroupName) -> GroupId {
-        self.find(name).unwrap_or_else(|| {
-            let mut names = self.0.borrow_mut();
-            names.push(name.clone());
-            GroupId(names.len() as u32 - 1)
-        })
+        self.find(name).unwrap_or_else(|| self.renew(name))
+    }
+
+    /// Gives a group the next number, in the place of any that it had.
+    pub(crate) fn renew(&self, name: &GroupName) -> GroupId {
+        let mut names = self.0.borrow_mut();
+        names.push(name.clone());
+        GroupId(names.len() as u32 - 1)
     }
 
     /// The name of a group.

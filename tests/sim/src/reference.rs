@@ -43,14 +43,23 @@ impl Gone {
     }
 }
 
+/// A message that a record has removed.
+#[derive(Clone, Debug)]
+pub(crate) struct Removal {
+    pub(crate) sequence: Sequence,
+    pub(crate) message: StreamMessage,
+    pub(crate) why: Gone,
+    /// The timestamp at which `max_age` or its TTL would have removed it.
+    pub(crate) expires: Option<i64>,
+}
+
 /// A message that is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Held {
     /// Its `Nats-Msg-Id`.
     pub id: Bytes,
-    subject: Bytes,
+    pub(crate) message: StreamMessage,
     size: u64,
-    timestamp: i64,
     /// Seconds that its own header gives it.
     life: Option<Life>,
 }
@@ -76,6 +85,8 @@ pub struct Reference {
     /// The batch that is not decided yet: its id, and what there is of it.
     staged: Option<(Bytes, Vec<StreamMessage>)>,
     gone: BTreeMap<Gone, u64>,
+    /// The removals of the last record.
+    removals: Vec<Removal>,
     markers: u64,
 }
 
@@ -93,6 +104,7 @@ impl Reference {
             failed: 0,
             staged: None,
             gone: BTreeMap::new(),
+            removals: Vec::new(),
             markers: 0,
         }
     }
@@ -139,16 +151,26 @@ impl Reference {
 
     /// Whether any message ends by itself before a moment.
     pub fn ends_before(&self, moment: i64) -> bool {
-        let mut own = self.ends.range(..(moment, Sequence::ZERO));
-        let age = self.config.max_age;
-        let ages = |held: &Held| {
-            age > 0 && !self.is_spared(held) && held.timestamp.saturating_add(age) < moment
+        self.messages.values().filter_map(|held| self.expires(held)).any(|at| at < moment)
+    }
+
+    fn expires(&self, held: &Held) -> Option<i64> {
+        let age = Some(self.config.max_age).filter(|age| *age > 0 && !self.is_spared(held));
+        let own = match held.life {
+            Some(Life::Until(end)) if self.config.allow_msg_ttl => Some(end),
+            _ => None,
         };
-        self.config.allow_msg_ttl && own.next().is_some() || self.messages.values().any(ages)
+        age.map(|age| held.message.timestamp.saturating_add(age)).into_iter().chain(own).min()
+    }
+
+    /// The messages that the last record removed.
+    pub(crate) fn removals(&self) -> &[Removal] {
+        &self.removals
     }
 
     /// Applies the next record of the log.
     pub fn apply(&mut self, record: &AppendEntry) {
+        self.removals.clear();
         // What a leader says of itself alone ends a batch, and what it says of its members does.
         let mut handed_over = false;
         for (kind, data) in &record.entries {
@@ -177,6 +199,11 @@ impl Reference {
             Some(6) => {
                 let sequence = json()["seq"].as_u64().unwrap_or(0);
                 self.remove(Sequence::new(sequence), Gone::Removed);
+            }
+            Some(15) => {
+                // A mirror skips a range of sequences.
+                let [first, count] = ["First", "Num"].map(|key| json()[key].as_u64().unwrap_or(0));
+                self.last = self.last.max(Sequence::new(first).plus(count).previous());
             }
             Some(253) => {
                 if let Ok(entry) = ConfigureStream::decode(data, &Limits::default()) {
@@ -218,7 +245,11 @@ impl Reference {
         }
         self.last = self.last.next();
         self.markers += u64::from(records::is_marker(&message.header));
-        let rollup = records::rollup(&message.header);
+        // Only its origin has checked the rollup of a copied message.
+        let is_copy =
+            self.config.mirror.is_some() || records::stream_source(&message.header).is_some();
+        let rollup =
+            records::rollup(&message.header).filter(|_| self.config.allow_rollup_hdrs || !is_copy);
         let subject = message.subject.clone();
         self.hold(self.last, message);
         self.enforce(&subject);
@@ -234,8 +265,8 @@ impl Reference {
     }
 
     fn hold(&mut self, sequence: Sequence, message: StreamMessage) {
-        let StreamMessage { timestamp, subject, header, payload, .. } = message;
-        let life = records::time_to_live(&header).and_then(|ttl| match &ttl[..] {
+        let StreamMessage { timestamp, subject, header, payload, .. } = &message;
+        let life = records::time_to_live(header).and_then(|ttl| match &ttl[..] {
             b"never" => Some(Life::Forever),
             text => {
                 let seconds = std::str::from_utf8(text).ok()?.strip_suffix('s')?.parse::<i64>();
@@ -246,10 +277,10 @@ impl Reference {
             self.ends.insert((end, sequence));
         }
         let size = (subject.len() + header.len() + payload.len() + AROUND) as u64;
-        let id = records::message_id(&header).unwrap_or_default();
+        let id = records::message_id(header).unwrap_or_default();
         self.bytes += size;
         self.subjects.entry(subject.clone()).or_default().insert(sequence);
-        self.messages.insert(sequence, Held { id, subject, size, timestamp, life });
+        self.messages.insert(sequence, Held { id, message, size, life });
     }
 
     fn remove(&mut self, sequence: Sequence, why: Gone) {
@@ -259,9 +290,11 @@ impl Reference {
         if let Some(Life::Until(end)) = held.life {
             self.ends.remove(&(end, sequence));
         }
-        if let Some(others) = self.subjects.get_mut(&held.subject) {
+        if let Some(others) = self.subjects.get_mut(&held.message.subject) {
             others.remove(&sequence);
         }
+        let expires = self.expires(&held);
+        self.removals.push(Removal { sequence, message: held.message, why, expires });
     }
 
     fn is_spared(&self, held: &Held) -> bool {
@@ -280,7 +313,7 @@ impl Reference {
         while let Some((sequence, held)) =
             self.messages.iter().find(|(_, held)| !self.is_spared(held))
             && age > 0
-            && held.timestamp.saturating_add(age) <= now
+            && held.message.timestamp.saturating_add(age) <= now
         {
             self.remove(*sequence, Gone::Ended);
         }
@@ -323,7 +356,7 @@ impl Reference {
             (before, _) => before,
         };
         let filter = request["filter"].as_str().unwrap_or("").as_bytes();
-        let meant = |held: &Held| filter.is_empty() || held.subject == filter;
+        let meant = |held: &Held| filter.is_empty() || held.message.subject == filter;
         let meant =
             self.messages.iter().filter(|(sequence, held)| sequence.get() < before && meant(held));
         let mut meant: Vec<Sequence> = meant.map(|(sequence, _)| *sequence).collect();
@@ -424,6 +457,17 @@ pub(crate) mod tests {
         assert_eq!(apply(5, r#"{"last_seq":5}"#), [0; 0]);
         assert_eq!(apply(5, r#"{"last_seq":5,"request":{"seq":4}}"#), [4, 5]);
         assert_eq!(apply(5, r#"{"last_seq":5,"request":{"filter":"s.2","keep":1}}"#), [3, 5]);
+    }
+
+    #[test]
+    fn reports_the_removals_of_each_record() {
+        let config = StreamConfig { max_age: 9 * SECOND, ..StreamConfig::new("s", []) };
+        let mut reference = left(config, &[(1, "s.1", ""), (2, "s.2", "Nats-Rollup: all\r\n")]);
+        let [Removal { sequence, why, expires, .. }] = reference.removals() else { panic!() };
+        assert_eq!((sequence.get(), *why, *expires), (1, Gone::RolledUp, Some(10 * SECOND)));
+        let range = jetwake::wire::DeleteRange::new(Sequence::new(3), 2);
+        reference.apply(&record(&[range.to_bytes().to_vec()]));
+        assert_eq!((reference.removals().len(), reference.last().get()), (0, 4));
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! A mirror ends equal to its origin, and a source has each message once and in its origin's order.
 //!
-//! Removals do not reach a copy. So it may have a message that its origin has removed, or lack it.
+//! Removals do not reach a copy. So it may have a message that its origin has removed, and may
+//! lack one that is not [owed](super::removals::Account::owed).
 
 use jetwake::ids::Sequence;
 
@@ -15,7 +16,7 @@ pub(crate) struct Origin<'a> {
     pub(crate) name: &'a str,
     /// Every message that it ever stored.
     pub(crate) stored: &'a Contents,
-    /// The messages that it still has, and that the copy selects.
+    /// The messages that the copy must have.
     pub(crate) wanted: Vec<Sequence>,
     /// Whether a fault has changed a message's payload on a replica.
     pub(crate) is_falsified: &'a dyn Fn(Sequence) -> bool,

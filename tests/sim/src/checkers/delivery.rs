@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::ids::{Sequence, Term};
+use jetwake::subject::matches;
 use jetwake::wire::{AckPolicy, ConsumerConfig, ConsumerOp};
 
 use crate::jetstream::server::Connection;
@@ -11,7 +12,7 @@ use crate::jetstream::server::Connection;
 pub(crate) const AT_LEAST_ONCE: &str = "a matching message is delivered at least once";
 pub(crate) const CONFIRMED: &str = "a confirmed ack ends a message's deliveries";
 pub(crate) const BOUNDS: &str = "deliveries have no gaps and keep the consumer's limits";
-pub(crate) const WORK_QUEUE: &str = "a work queue removes the messages with a committed ack";
+pub(crate) const WORK_QUEUE: &str = "a work queue removes the messages that nobody needs";
 
 /// A broken rule, and how it was broken.
 pub(crate) type Broken = (&'static str, String);
@@ -153,6 +154,26 @@ impl Deliveries {
         self.acked.contains(&message) && self.answered.contains(&message)
     }
 
+    /// Whether the consumer's filters match a subject.
+    pub(crate) fn selects(&self, subject: &[u8]) -> bool {
+        let filters = &self.config.filter_subjects;
+        filters.is_empty() || filters.iter().any(|filter| matches(filter.as_bytes(), subject))
+    }
+
+    /// Whether the log has a delivery of the message.
+    pub(crate) fn has_begun(&self, message: Sequence) -> bool {
+        self.counts.contains_key(&message)
+    }
+
+    /// Whether the stream need not keep a message for this consumer. It must keep one that has
+    /// reached `max_deliver`.
+    pub(crate) fn has_released(&self, message: Sequence) -> bool {
+        match self.config.ack_policy {
+            AckPolicy::None => message <= self.last,
+            _ => self.acked.range(self.covering(message)).any(|ack| self.answered.contains(ack)),
+        }
+    }
+
     /// Whether the consumer has done what it owes for a message.
     pub(crate) fn has_delivered(&self, message: Sequence) -> bool {
         let count = self.counts.get(&message).copied().unwrap_or(0);
@@ -217,6 +238,19 @@ mod tests {
             assert_eq!(deliver(&mut deliveries, 2, second), "");
             assert_eq!(deliver(&mut deliveries, term, last), rule, "{second:?} {last:?}");
         }
+    }
+
+    #[test]
+    fn a_dead_letter_is_released_only_by_a_committed_ack_of_a_client() {
+        let mut deliveries = with_one_delivery();
+        let exhausted =
+            ConsumerOp::Delivered { consumer: FIRST, stream: FIRST, count: 3, timestamp: 0 };
+        for step in [exhausted, ConsumerOp::Acks { consumer: FIRST, stream: FIRST }] {
+            deliveries.commit(&step).unwrap();
+            assert!(!deliveries.has_released(FIRST));
+        }
+        deliveries.answered.insert(FIRST);
+        assert!(deliveries.has_released(FIRST));
     }
 
     #[test]

@@ -53,6 +53,7 @@ mod one_vote;
 mod own_term_first;
 mod quorum_before_ack;
 pub mod refused_for_cause;
+pub(crate) mod removals;
 pub mod replicas_identical;
 mod roles;
 mod vote_binds;

@@ -1,9 +1,10 @@
-//! At the end no message id is held twice.
+//! At the end no message id is held twice, unless it came from different sources.
 
 use std::collections::BTreeMap;
 
 use super::acked_kept::Contents;
 use crate::network::Machine;
+use crate::records;
 
 /// Looks for a message id that a replica holds twice.
 ///
@@ -14,7 +15,9 @@ pub fn check(machine: Machine, contents: &Contents) -> Result<(), String> {
     for (sequence, message) in contents {
         let Some(id) = message.message_id() else { continue };
         let text = id.escape_ascii().to_string();
-        if let Some(before) = held.insert(id, *sequence) {
+        let source = records::stream_source(&message.header).unwrap_or_default();
+        let origin = source.split(|byte| *byte == b' ').next().map(<[u8]>::to_vec);
+        if let Some(before) = held.insert((origin, id), *sequence) {
             return Err(format!("{machine} holds {text} twice, as {before} and as {sequence}"));
         }
     }

@@ -1,7 +1,7 @@
 //! Groups that come and go, as the meta group assigns them: opened, erased, written to by clients of their
 //! own; and in the end held against what is assigned.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_group::wanted_peers;
@@ -9,7 +9,7 @@ use jetwake::config::GroupKind;
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, GroupName, Index, PeerId};
 use jetwake::time::Duration;
-use jetwake::wire::{ConsumerAssignment, MetaSnapshot, StreamAssignment};
+use jetwake::wire::{ConsumerAssignment, MetaSnapshot, StorageType, StreamAssignment};
 
 use super::Cluster;
 use crate::administration::NAMES;
@@ -44,6 +44,8 @@ pub(super) struct Assigned {
     pub(super) forgetful: BTreeSet<Machine>,
     /// Groups whose disks the node that was just heard asked for.
     opening: Vec<GroupId>,
+    /// The machine and the incarnation of the process that has each [volatile](is_volatile) group.
+    volatile: BTreeMap<GroupId, (Machine, u32)>,
 }
 
 impl Assigned {
@@ -53,10 +55,16 @@ impl Assigned {
     }
 }
 
+/// Whether a group is a stream that loses everything when one process ends.
+fn is_volatile(kind: &GroupKind) -> bool {
+    matches!(kind, GroupKind::Stream(it) if it.storage == StorageType::Memory && it.num_replicas == 1)
+}
+
 impl Cluster {
     /// Learns what a node has applied of the meta group's log, before anything follows from it.
     pub(super) fn follow_assigned(&mut self, machine: Machine, node: &Member) {
         let Some(meta) = self.assigned.meta else { return };
+        self.renew_volatile(machine);
         let applied = node.applied(meta).unwrap_or_default();
         while self.assigned.assets.applied() < applied {
             let index = self.assigned.assets.applied().next();
@@ -69,6 +77,25 @@ impl Cluster {
             news.new.into_iter().for_each(|asset| self.begin_asset(asset));
             news.gone.iter().for_each(|name| self.end_asset(name));
             news.let_go.iter().for_each(|name| self.check_let_go(name));
+        }
+    }
+
+    /// Ends the volatile groups of a machine's previous process. Each starts over with an empty log, so
+    /// it is a new group to the checkers.
+    fn renew_volatile(&mut self, machine: Machine) {
+        let incarnation = self.incarnations[machine.0];
+        let is_lost = |_: &_, (at, of): &mut (Machine, u32)| *at == machine && *of != incarnation;
+        for (group, _) in self.assigned.volatile.extract_if(.., is_lost).collect::<Vec<_>>() {
+            let (name, kind) = (self.numbers.name(group), self.groups[group.0 as usize].clone());
+            self.disks[machine.0].erase(group);
+            if let GroupKind::Stream(config) = &kind
+                && self.assigned.gone.insert(group)
+            {
+                let (founders, stream) = (vec![self.peers[machine.0]], config.name.clone());
+                self.numbers.renew(&name);
+                self.begin_asset(Asset { name, founders, kind, stream });
+                self.coverage.count("memory streams restarted");
+            }
         }
     }
 
@@ -85,8 +112,6 @@ impl Cluster {
         let mut plan = ClientPlan { group, ..workload::draw_client(&mut dice) };
         plan.root = NAMES.into_iter().find(|name| *name == stream).unwrap_or(plan.root);
         match &kind {
-            // The model does not know a mirror's delete ranges.
-            GroupKind::Stream(config) if config.mirror.is_some() => {}
             GroupKind::Stream(config) => history.reference = Some(Reference::new(config.clone())),
             _ => plan.deliveries = Some(workload::draw_deliveries(&mut dice)),
         }
@@ -112,6 +137,9 @@ impl Cluster {
 
     /// A node wants the disk of a group that is assigned to it.
     pub(super) fn open_group(&mut self, machine: Machine, group: GroupId) {
+        if self.jetstream.is_some() && self.groups.get(group.0 as usize).is_some_and(is_volatile) {
+            self.assigned.volatile.insert(group, (machine, self.incarnations[machine.0]));
+        }
         self.disks[machine.0].begin(group);
         self.assigned.opening.push(group);
     }

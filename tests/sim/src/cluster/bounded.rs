@@ -57,6 +57,9 @@ impl Cluster {
                     return self.violate(RULE, what);
                 };
                 reference.apply(&record);
+                if let Some(jetstream) = &mut self.jetstream {
+                    jetstream.promises.remove(group, reference.removals());
+                }
             }
         }
         for refusal in std::mem::take(&mut self.refusals) {

@@ -8,7 +8,8 @@ use jetwake::event::ClientMessage;
 use jetwake::ids::{GroupId, Index, Sequence};
 use jetwake::subject::matches;
 use jetwake::time::Duration;
-use jetwake::wire::{ConsumerOp, DeliverPolicy, RetentionPolicy, StreamSource};
+use jetwake::wire::{ConsumerOp, DeliverPolicy, DiscardPolicy, RetentionPolicy, StreamSource};
+use serde_json::Value;
 
 use super::Cluster;
 use super::leaves::JetStream;
@@ -17,11 +18,13 @@ use crate::checkers::acked_kept::Contents;
 use crate::checkers::copies::{MIRROR, Origin, SOURCE};
 use crate::checkers::delivery::{AT_LEAST_ONCE, Broken, Deliveries, Delivery, WORK_QUEUE};
 use crate::checkers::key_history;
-use crate::jetstream::clients::{CONFIRMATIONS, publish_number};
+use crate::checkers::removals::{self, Account, Readers, Reason};
+use crate::jetstream::clients::{CONFIRMATIONS, Clients, publish_number};
 use crate::jetstream::plan::{BUCKET, ORDERS};
 use crate::network::Machine;
 use crate::numbers::Member;
-use crate::reference::Reference;
+use crate::records::StreamMessage;
+use crate::reference::{Reference, Removal};
 use crate::{ledger, records};
 
 /// The interval at which the final state is checked until it is reached.
@@ -32,14 +35,23 @@ const LONGEST_RETRY: Duration = Duration::from_secs(3);
 /// The history that the checkers need.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    /// The group of each stream.
-    streams: BTreeMap<String, GroupId>,
+    /// The groups of each stream. One in memory has a new group after each restart.
+    streams: BTreeMap<String, Vec<GroupId>>,
+    /// The mirrors and sources, each with the group that it copies to.
+    links: Vec<(GroupId, StreamSource)>,
     /// Every message that each stream ever stored.
     stored: BTreeMap<GroupId, Contents>,
     /// The clients' consumers by name, each with its group and the last record that was followed.
     consumers: BTreeMap<String, (GroupId, Index, Deliveries)>,
-    /// A work queue's messages and last sequence at the previous check.
-    queued: (BTreeSet<Sequence>, Sequence),
+    accounts: BTreeMap<GroupId, Account>,
+    /// The removals to check once the consumers' logs are followed.
+    unexplained: Vec<(GroupId, Removal)>,
+    /// The ranges that replicas have removed, to check once the models have applied as much.
+    dropped: Vec<(GroupId, (Sequence, Sequence))>,
+}
+
+fn selects(source: &StreamSource, subject: &[u8]) -> bool {
+    source.filter_subject.is_empty() || matches(source.filter_subject.as_bytes(), subject)
 }
 
 impl Promises {
@@ -47,7 +59,10 @@ impl Promises {
     pub(super) fn begin(&mut self, group: GroupId, kind: &GroupKind) {
         match kind {
             GroupKind::Stream(config) => {
-                self.streams.insert(config.name.clone(), group);
+                self.streams.entry(config.name.clone()).or_default().push(group);
+                let sources = config.mirror.iter().chain(&config.sources);
+                self.links.extend(sources.map(|source| (group, source.clone())));
+                self.accounts.insert(group, Account::default());
                 self.stored.insert(group, Contents::new());
             }
             GroupKind::Consumer(config) if !config.durable_name.is_empty() => {
@@ -59,6 +74,13 @@ impl Promises {
     }
 
     pub(super) fn store(&mut self, group: GroupId, change: &StoreChange) {
+        let removed = match change {
+            StoreChange::Remove(ranges) => &ranges[..],
+            StoreChange::Exchange(exchange) => &exchange.removed,
+            StoreChange::Erase(sequence) => &[(*sequence, *sequence)],
+            _ => &[],
+        };
+        self.dropped.extend(removed.iter().map(|range| (group, *range)));
         let (block, places) = match change {
             StoreChange::Messages { block, places } => (block, places),
             StoreChange::Exchange(exchange) => (&exchange.block, &exchange.places),
@@ -71,7 +93,28 @@ impl Promises {
         }
     }
 
+    /// Notes the removals of a committed record.
+    pub(super) fn remove(&mut self, group: GroupId, removals: &[Removal]) {
+        for removal in removals {
+            // No store sees a message that is removed by the record that brings it.
+            let stored = self.stored.entry(group).or_default();
+            stored.entry(removal.sequence).or_insert_with(|| removal.message.clone());
+            self.unexplained.push((group, removal.clone()));
+        }
+    }
+
     pub(super) fn client_publishes(&mut self, message: &ClientMessage) {
+        if let Some(request) = message.subject.strip_prefix(b"$JS.API.STREAM.")
+            && let Some((verb, name)) = String::from_utf8_lossy(request).rsplit_once('.')
+            && let Ok(body) = serde_json::from_slice::<Value>(&message.payload)
+            && let Some(sequence) = body["seq"].as_u64().map(Sequence::new)
+            && let Some(group) = self.streams.get(name).and_then(|groups| groups.last())
+        {
+            self.accounts.entry(*group).or_default().request(match verb {
+                "PURGE" => Sequence::ZERO..=sequence.previous(),
+                _ => sequence..=sequence,
+            });
+        }
         if matches!(&message.payload[..], b"+ACK" | b"+TERM")
             && let Some(ack) = Delivery::parse(&message.subject)
             && let Some((.., deliveries)) = self.consumers.get_mut(ack.consumer)
@@ -80,31 +123,60 @@ impl Promises {
         }
     }
 
-    fn is_acked(&self, message: Sequence) -> bool {
-        self.consumers.values().any(|(.., deliveries)| deliveries.is_acked(message))
+    /// The current group of a stream.
+    fn group(&self, stream: &str) -> GroupId {
+        *self.streams[stream].last().expect("a stream is entered with its first group")
     }
 
-    /// Checks the removals since the last call, and returns their number.
-    fn follow_work_queue(&mut self, queue: &Reference) -> Result<u64, Broken> {
-        let (held, last) = &mut self.queued;
-        held.extend((last.get() + 1..=queue.last().get()).map(Sequence::new));
-        *last = queue.last();
-        if held.len() == queue.messages().len() {
-            return Ok(0);
-        }
-        let removed = held.extract_if(.., |message| !queue.messages().contains_key(message));
-        let removed: Vec<_> = removed.collect();
-        match removed.iter().find(|message| !self.is_acked(**message)) {
-            Some(message) => Err((WORK_QUEUE, format!("message {message} is removed too early"))),
-            None => Ok(removed.len() as u64),
-        }
+    /// The consumers of a stream that match a subject.
+    fn consumers_of<'a>(
+        &'a self,
+        stream: &str,
+        subject: &[u8],
+    ) -> impl Iterator<Item = (&'a String, &'a Deliveries)> {
+        let all = self.consumers.iter().map(|(name, (.., deliveries))| (name, deliveries));
+        all.filter(move |(_, deliveries)| stream == ORDERS && deliveries.selects(subject))
+    }
+
+    /// The groups that copy a subject of a stream.
+    fn copies_of(&self, stream: &str, subject: &[u8]) -> impl Iterator<Item = GroupId> {
+        let links = self.links.iter();
+        links.filter(move |(_, it)| it.name == stream && selects(it, subject)).map(|it| it.0)
+    }
+
+    /// Finds the reason for a removal.
+    fn explain(
+        &mut self,
+        (group, stream): (GroupId, &Reference),
+        removal: &Removal,
+        clients: &Clients,
+        now: i64,
+    ) -> Result<Reason, String> {
+        let (Removal { sequence, message, .. }, name) = (removal, &stream.config().name);
+        let mut account = self.accounts.remove(&group).unwrap_or_default();
+        let number = publish_number(&message.payload);
+        let waits = |(name, deliveries): &(&String, &Deliveries)| {
+            let follows = clients.created.get(*name).is_some_and(|first| number >= Some(*first));
+            (follows || deliveries.has_begun(*sequence)) && !deliveries.has_released(*sequence)
+        };
+        let consumers = || self.consumers_of(name, &message.subject);
+        let readers = Readers {
+            acked: consumers().any(|(_, deliveries)| deliveries.is_acked(*sequence)),
+            waiting: consumers().find(waits).map(|(name, _)| name.as_str()),
+            copied: self.copies_of(name, &message.subject).next().is_some(),
+        };
+        let reason = account.explain(stream.config(), removal, &readers, now);
+        self.accounts.insert(group, account);
+        reason
     }
 }
 
 impl Cluster {
-    /// Follows the consumers' records that a node has applied first, and the work queue's removals.
+    /// Follows the consumers' records that a node has applied first, and checks the removals.
     pub(super) fn follow_promises(&mut self, machine: Machine, node: &Member) {
-        let Some(JetStream { promises, .. }) = self.jetstream.as_deref_mut() else { return };
+        let Some(JetStream { promises, clients, .. }) = self.jetstream.as_deref_mut() else {
+            return;
+        };
         let mut broken = Vec::new();
         for (name, (group, followed, deliveries)) in &mut promises.consumers {
             while Some(*followed) < node.applied(*group)
@@ -119,15 +191,33 @@ impl Cluster {
                 }
             }
         }
-        if let Some(group) = promises.streams.get(ORDERS)
-            && let Some(queue) = &self.histories[group.0 as usize].reference
-            && queue.config().retention == RetentionPolicy::WorkQueue
-        {
-            match promises.follow_work_queue(queue) {
-                Ok(removed) => self.coverage.add("messages removed from work queues", removed),
-                Err(error) => broken.push(error),
+        for (group, removal) in std::mem::take(&mut promises.unexplained) {
+            let Some(stream) = &self.histories[group.0 as usize].reference else { continue };
+            let clocks = self.processes.iter().map(|process| process.clock.shows(self.now));
+            let now = clocks.max().unwrap_or_default().as_timestamp();
+            let is_queue = stream.config().retention == RetentionPolicy::WorkQueue;
+            match promises.explain((group, stream), &removal, clients, now) {
+                Ok(reason) => self.coverage.count(match reason {
+                    Reason::Request => "messages removed on request",
+                    Reason::Limit => "messages removed by limits",
+                    Reason::Age => "messages removed by age",
+                    Reason::Rollup => "messages removed by rollups",
+                    Reason::Release if is_queue => "messages removed from work queues",
+                    Reason::Release => "messages removed from interest streams",
+                }),
+                Err(what) => broken.push((removals::RULE, what)),
             }
         }
+        promises.dropped.retain(|(group, range)| {
+            let Some(model) = &self.histories[group.0 as usize].reference else { return false };
+            if self.ledger.group(*group).is_some_and(|it| model.applied() < it.committed_through())
+            {
+                return true;
+            }
+            let error = removals::check_replica(model, *range).err();
+            broken.extend(error.map(|what| (removals::RULE, what)));
+            false
+        });
         broken.into_iter().for_each(|(rule, what)| self.violate(rule, what));
     }
 
@@ -170,14 +260,8 @@ impl Cluster {
             return;
         }
         self.await_promises();
-        // The checkers cannot tell when interest retention, or a source with a limit, has finished.
-        let is_open_ended = |kind: &GroupKind| match kind {
-            GroupKind::Stream(config) => {
-                config.retention == RetentionPolicy::Interest
-                    || config.max_msgs > 0 && !config.sources.is_empty()
-            }
-            _ => false,
-        };
+        // The checkers cannot tell when interest retention has finished.
+        let is_open_ended = |kind: &GroupKind| matches!(kind, GroupKind::Stream(it) if it.retention == RetentionPolicy::Interest);
         if self.groups.iter().any(is_open_ended) && self.advance(self.now + LONGEST_RETRY) {
             self.await_promises();
         }
@@ -207,18 +291,18 @@ impl Cluster {
         if let Some(subject) = clients.unfinished() {
             return Err((PROGRESS, format!("{subject} does not succeed")));
         }
-        let group = promises.streams[ORDERS];
-        let orders = self.reference(group).expect("every assigned stream has a model");
+        let group = promises.group(ORDERS);
+        let orders = self.model(group);
         let retention = orders.config().retention;
+        let is_copied = promises.links.iter().any(|(_, source)| source.name == ORDERS);
         for (name, (.., deliveries)) in &promises.consumers {
             let config = &deliveries.config;
             let has_all = config.deliver_policy == DeliverPolicy::All
-                && retention != RetentionPolicy::Interest;
+                && (retention == RetentionPolicy::Limits
+                    || retention == RetentionPolicy::WorkQueue && !is_copied);
             let first = if has_all { 0 } else { clients.created[name] };
-            let filters = config.filter_subjects.iter();
             let owed = promises.stored[&group].iter().filter(|(sequence, message)| {
-                let takes = |filter: &String| matches(filter.as_bytes(), &message.subject);
-                (filters.len() == 0 || filters.clone().any(takes))
+                deliveries.selects(&message.subject)
                     && publish_number(&message.payload) >= Some(first)
                     && (retention != RetentionPolicy::Limits
                         || orders.messages().contains_key(sequence))
@@ -229,20 +313,17 @@ impl Cluster {
                 return Err((AT_LEAST_ONCE, format!("{name} does not deliver message {message}")));
             }
         }
-        if retention == RetentionPolicy::WorkQueue
-            && let Some(message) = orders.messages().keys().find(|it| promises.is_acked(**it))
-        {
-            return Err((WORK_QUEUE, format!("message {message} stays after its ack")));
+        for (copy, source) in &promises.links {
+            let model = self.model(*copy);
+            let rule = if model.config().mirror.is_some() { MIRROR } else { SOURCE };
+            self.check_copy(promises, *copy, source).map_err(|what| (rule, what))?;
         }
-        for group in promises.streams.values() {
-            let GroupKind::Stream(config) = &self.groups[group.0 as usize] else { continue };
-            let (rule, mut wanted) = (if config.mirror.is_some() { MIRROR } else { SOURCE }, 0);
-            for source in config.mirror.iter().chain(&config.sources) {
-                wanted += self.check_copy(promises, *group, source).map_err(|what| (rule, what))?;
-            }
-            if let Some(copy) = self.reference(*group).filter(|copy| copy.last().get() < wanted) {
-                return Err((rule, format!("{} of {wanted} messages are copied", copy.last())));
-            }
+        for name in promises.streams.keys() {
+            self.check_work_queue(promises, name).map_err(|what| (WORK_QUEUE, what))?;
+        }
+        if orders.ends_before(i64::MAX) {
+            let left = orders.messages().len();
+            return Err((PROGRESS, format!("{left} of {} messages do not expire", orders.last())));
         }
         // Nothing may change the streams after these checks.
         let idle = |group| self.agrees(group) && self.all_is_committed(group);
@@ -252,69 +333,95 @@ impl Cluster {
         }
     }
 
-    /// Checks the store of a copy's leader, and returns the number of messages that it must have had.
-    /// Other rules compare the replicas.
+    fn model(&self, stream: GroupId) -> &Reference {
+        self.reference(stream).expect("every assigned stream has a model")
+    }
+
+    /// Whether a stream refuses further messages.
+    fn is_full(&self, stream: GroupId) -> bool {
+        let (config, held) = (self.model(stream).config(), self.model(stream).messages().len());
+        config.discard == DiscardPolicy::New && (1..=held as i64).contains(&config.max_msgs)
+    }
+
+    /// Checks that a work queue keeps only messages that a consumer or a full copy has yet to take.
+    fn check_work_queue(&self, promises: &Promises, name: &str) -> Result<(), String> {
+        let queue = self.model(promises.group(name));
+        if queue.config().retention != RetentionPolicy::WorkQueue {
+            return Ok(());
+        }
+        for (sequence, held) in queue.messages() {
+            let copies = || promises.copies_of(name, &held.message.subject);
+            let is_done = match promises.consumers_of(name, &held.message.subject).next() {
+                Some((_, deliveries)) => deliveries.is_acked(*sequence),
+                None => copies().next().is_some(),
+            };
+            if is_done && !copies().any(|copy| self.is_full(copy)) {
+                return Err(format!("message {sequence} stays in {name}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the messages that a mirror or source has ever stored. Other rules account for those
+    /// that it no longer has, and compare the replicas.
     fn check_copy(
         &self,
         promises: &Promises,
         copy: GroupId,
         source: &StreamSource,
-    ) -> Result<u64, String> {
-        let (group, filter) = (promises.streams[&source.name], source.filter_subject.as_bytes());
-        let (stored, model) = (&promises.stored[&group], self.reference(group).ok_or("no origin")?);
-        let store = self.leader(copy).and_then(|leader| self.disks[leader.0].store(copy));
-        let store = store.ok_or("the copy has no leader")?;
-        let selected = |sequence: &Sequence| {
-            filter.is_empty() || stored.get(sequence).is_none_or(|it| matches(filter, &it.subject))
-        };
-        let mut origin = Origin {
-            name: &source.name,
-            stored,
-            wanted: model.messages().keys().copied().filter(selected).collect(),
-            is_falsified: &|at| self.disks.iter().any(|disk| disk.was_falsified(group, at, at)),
-        };
-        let (wanted, mut held) = (origin.wanted.len() as u64, promises.stored[&copy].clone());
-        // Only a mirror has no model.
-        if let Some(merged) = self.reference(copy) {
-            if merged.config().max_msgs > 0 {
-                // A limit may remove a message with the record that brings it.
-                origin.wanted.clear();
+    ) -> Result<(), String> {
+        let (groups, current) = (&promises.streams[&source.name], promises.group(&source.name));
+        let is_mirror = self.model(copy).config().mirror.is_some();
+        for group in groups.iter().copied() {
+            let (stored, mut wanted) = (&promises.stored[&group], promises.accounts[&group].owed());
+            // A restart is a reason to lose the messages in memory.
+            if group == current && !self.is_full(copy) {
+                wanted.extend(self.model(group).messages().keys());
             }
-            return origin.check_source(&held).map(|()| wanted);
+            wanted.retain(|at| stored.get(at).is_none_or(|it| selects(source, &it.subject)));
+            let origin = Origin {
+                name: &source.name,
+                stored,
+                wanted: wanted.into_iter().collect(),
+                is_falsified: &|at| self.disks.iter().any(|disk| disk.was_falsified(group, at, at)),
+            };
+            // The origin's groups use the same sequences, so only payloads tell their messages apart.
+            let others = groups.iter().filter(|other| **other != group);
+            let others = others.flat_map(|other| promises.stored[other].values());
+            let foreign: BTreeSet<_> = others.map(|message| &message.payload).collect();
+            let mut held = promises.stored[&copy].clone();
+            held.retain(|_, message| !foreign.contains(&message.payload));
+            if is_mirror { origin.check_mirror(&held)? } else { origin.check_source(&held)? }
         }
-        held.retain(|sequence, _| store.messages().contains_key(sequence));
-        origin.check_mirror(&held)?;
-        let (last, end) = (store.mark().map_or(Sequence::ZERO, |mark| mark.last), model.last());
+        let (last, end) = (self.model(copy).last(), self.model(current).last());
         // A filtered mirror ends at its last match.
-        if filter.is_empty() && last != end {
+        if is_mirror && source.filter_subject.is_empty() && last != end {
             return Err(format!("{} ends at sequence {end}, its mirror at {last}", source.name));
         }
-        Ok(wanted)
+        Ok(())
     }
 
     /// Checks the responses to all writes, once the replicas have stored everything, and counts
     /// the copied messages.
     pub(super) fn check_responses(&mut self) {
         let Some(JetStream { clients, promises, .. }) = self.jetstream.as_deref() else { return };
-        let group = promises.streams[ORDERS];
-        let (stored, model) = (&promises.stored[&group], self.reference(group));
-        let is_lost = |(sequence, number): &&(u64, u64)| match stored.get(&Sequence::new(*sequence))
-        {
-            Some(message) => publish_number(&message.payload) != Some(*number),
-            // A limit may remove a message with the record that brings it.
-            None => model.is_none_or(|it| it.config().max_msgs <= 0 || it.last().get() < *sequence),
+        let is_lost = |(stream, sequence, number): &&(&str, u64, u64)| {
+            let is_it = |message: &StreamMessage| publish_number(&message.payload) == Some(*number);
+            let mut stored = promises.streams[*stream].iter().map(|group| &promises.stored[group]);
+            !stored.any(|stored| stored.get(&Sequence::new(*sequence)).is_some_and(is_it))
         };
-        if let Some((sequence, number)) = clients.acknowledged.iter().find(is_lost) {
-            return self.violate(KEPT, format!("publish {number} is not message {sequence}"));
+        if let Some((stream, sequence, number)) = clients.acknowledged.iter().find(is_lost) {
+            let what = format!("publish {number} is not message {sequence} of {stream}");
+            return self.violate(KEPT, what);
         }
-        let revisions = promises.stored[&promises.streams[BUCKET]]
+        let revisions = promises.stored[&promises.group(BUCKET)]
             .iter()
             .map(|(at, message)| (at.get(), publish_number(&message.payload).unwrap_or(u64::MAX)));
         if let Err(what) = clients.keys.check(&revisions.collect()) {
             return self.violate(key_history::RULE, what);
         }
         for (stream, state) in [("MIRROR", "messages mirrored"), ("MERGED", "messages sourced")] {
-            self.coverage.add(state, promises.stored[&promises.streams[stream]].len() as u64);
+            self.coverage.add(state, promises.stored[&promises.group(stream)].len() as u64);
         }
     }
 }

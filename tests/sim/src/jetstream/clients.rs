@@ -30,7 +30,8 @@ const WRONG_LAST_SEQUENCE_CONSTANT: u64 = 10164;
 enum Request {
     /// A change through the API, by its subject.
     Change(String),
-    Publish,
+    /// A publish to this stream.
+    Publish(&'static str),
     Delete,
     Write {
         key: usize,
@@ -61,8 +62,8 @@ pub(crate) struct Clients {
     changes: BTreeMap<String, (Value, Time)>,
     requests: BTreeMap<u64, Request>,
     numbered: u64,
-    /// The sequence and the number of each acknowledged publish.
-    pub(crate) acknowledged: Vec<(u64, u64)>,
+    /// The stream, the sequence and the number of each acknowledged publish.
+    pub(crate) acknowledged: Vec<(&'static str, u64, u64)>,
     /// Each key's latest revision in any response.
     revisions: [u64; KEYS],
     workers: Vec<Worker>,
@@ -200,7 +201,7 @@ impl Clients {
             let sequence = self
                 .acknowledged
                 .last()
-                .map_or(0, |last| last.0)
+                .map_or(0, |last| last.1)
                 .saturating_sub(self.dice.below(5));
             let body = json!({ "seq": sequence, "no_erase": race }).to_string();
             self.request(format!("$JS.API.STREAM.MSG.DELETE.{ORDERS}"), "", body, Request::Delete);
@@ -208,7 +209,7 @@ impl Clients {
             for _ in 0..if race { 4 } else { 1 } {
                 let subject = format!("orders.{}", self.dice.below(3));
                 let payload = format!("{} {}", self.numbered, "x".repeat(self.dice.place(200)));
-                self.request(subject, "", payload, Request::Publish);
+                self.request(subject, "", payload, Request::Publish(ORDERS));
             }
         }
     }
@@ -309,8 +310,8 @@ impl Clients {
                 });
             }
             _ if !error.is_null() => {}
-            Request::Publish => {
-                self.acknowledged.push((sequence, number));
+            Request::Publish(stream) => {
+                self.acknowledged.push((stream, sequence, number));
                 self.reached.push("publishes acknowledged");
             }
             Request::Delete => self.reached.push("messages deleted"),
