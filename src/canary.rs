@@ -116,4 +116,12 @@ canaries! {
     StaleRefusal = 61, "A deposed leader refuses an expected sequence without asking a quorum";
     MirrorResumesLate = 62, "A mirror's new leader resumes one message too late";
     SourceResumesEarly = 63, "A stream's new leader resumes its sources one message too early";
+    CopiedRollupPurges = 64, "A copied rollup removes messages from a stream that forbids rollups";
+    SourcesDropEqualIds = 65, "A stream with sources and no duplicate window drops messages with equal ids";
+    DeadLettersForgotten = 66, "An interest stream removes unacknowledged messages beyond the first few that exhausted their deliveries";
+    SourceSkipsRestartedOrigin = 67, "A source keeps its position when an origin in memory starts over";
+    SourceHoldsOtherSubjects = 68, "A source that is behind keeps acknowledged messages of other subjects in its origin";
+    QueueKeepsCopied = 69, "A work queue keeps the messages that its sources have copied";
+    VotesByReadableLog = 70, "A member with a corrupt record votes by the records before it";
+    SequencesReused = 71, "A sole member that lost the end of its log assigns the same sequences again";
 }

@@ -34,7 +34,7 @@ use crate::canary::inject_bug;
 use crate::command::{Answer, Exchange, Place, Report, StoreChange};
 use crate::config::ConfigError;
 use crate::context::Context;
-use crate::event::StoreMark;
+use crate::event::{Damage, StoreMark};
 use crate::ids::{Index, RequestId, Sequence};
 use crate::subject_transform::TooLong;
 use crate::wire::{
@@ -285,13 +285,25 @@ impl Stream {
             return Ok(());
         }
         if proposed > expected {
-            let (expected, found) = (expected.get(), proposed.get());
-            return Err(ApplyError::Sequence { expected, found });
+            if !(self.others.is_empty() && context.pace.options.repair_logs) {
+                let (expected, found) = (expected.get(), proposed.get());
+                return Err(ApplyError::Sequence { expected, found });
+            }
+            // A sole member skips log records that it cannot read, and so their sequences.
+            let end = self.contents.index.last();
+            let (first, last) = (end.next(), end.plus(proposed.since(expected)));
+            let what = format!("messages {first} to {last} are lost with their log records");
+            let damage = Damage { file: "log".into(), offset: None, what };
+            self.notices.push_back(Notice::StoreDamaged(damage));
+            self.contents.skip_to(last);
         }
         let sequence = self.contents.index.last().next();
         if message.is_skip() && message.header.is_empty() && message.payload.is_empty() {
             // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
+            if let Some(request) = own {
+                self.acknowledge(context, request, sequence, (&Fields::default(), &[]));
+            }
             return Ok(());
         }
         let fields = Fields::of(message.header);
@@ -325,7 +337,10 @@ impl Stream {
             return Err(ApplyError::TooLarge);
         }
         changes.places.push(Place { sequence, offset, length });
-        self.contents.enforce_retention(sequence, &fields, &mut changes.removed);
+        let ignored = message.sourced && self.contents.retention.ignores_copied_rollups;
+        inject_bug!(context.limits, CopiedRollupPurges, ignored = false);
+        let rollup = (!ignored).then_some(&fields);
+        self.contents.enforce_retention(sequence, rollup, &mut changes.removed);
         if let Some(leadership) = &mut self.leadership {
             leadership.firings.applied(&fields);
             if self.config.allow_msg_counter {

@@ -49,6 +49,8 @@ pub(super) struct Contents {
     pub(super) transform: Option<SubjectTransform>,
     /// The last configuration in the log, if there was one.
     pub(super) configured: Option<Box<ConfigureStream>>,
+    /// For a stream in memory, a value that differs each time its log starts over.
+    pub(super) incarnation: Option<String>,
     /// How often `configured` was set or cleared since the node started.
     pub(super) configuration_changes: u64,
     /// The last message's id, or empty if it has none. `None` if that message was deleted before
@@ -97,6 +99,7 @@ impl Contents {
             schedules: Schedules::new(config.allow_msg_schedules),
             transform: SubjectTransform::of(config),
             configured: None,
+            incarnation: None,
             configuration_changes: 0,
             last_message_id: Some(Vec::new()),
             last_time: 0,
@@ -237,19 +240,19 @@ impl Contents {
     }
 
     /// Removes the messages that exceed the stream's limits after one was added, and those that the
-    /// new message replaces.
+    /// new message replaces. `fields` is its header, if that may replace any.
     pub(super) fn enforce_retention(
         &mut self,
         added: Sequence,
-        fields: &Fields<'_>,
+        fields: Option<&Fields<'_>>,
         removed: &mut Ranges,
     ) {
         if self.only_adds() {
             return;
         }
         self.retention.enforce(&mut self.index, added, removed);
-        let is =
-            |kind: &[u8]| fields.rollup.is_some_and(|rollup| rollup.eq_ignore_ascii_case(kind));
+        let rollup = fields.and_then(|fields| fields.rollup);
+        let is = |kind: &[u8]| rollup.is_some_and(|rollup| rollup.eq_ignore_ascii_case(kind));
         if is(header::ROLLUP_SUBJECT) {
             // As in nats-server, a subject with wildcards is a filter.
             let subject = self.index.subject_of(added).map(|(subject, _)| subject);
@@ -263,8 +266,9 @@ impl Contents {
                 self.index.remove(first);
                 removed.push(first);
             }
-        } else if let (Some(next), Some(scheduler)) = (fields.schedule_next, fields.scheduler)
-            && next == header::SCHEDULE_DONE.as_bytes()
+        } else if let Some(Fields { schedule_next: Some(next), scheduler: Some(scheduler), .. }) =
+            fields
+            && *next == header::SCHEDULE_DONE.as_bytes()
         {
             removed.append(self.index.remove_matching(scheduler, Sequence::ZERO, 0));
         }

@@ -160,11 +160,17 @@ impl Origins {
     }
 }
 
+impl StreamConfig {
+    /// Whether the stream is a mirror or has sources.
+    pub(crate) const fn has_origins(&self) -> bool {
+        self.mirror.is_some() || !self.sources.is_empty()
+    }
+}
+
 impl Stream {
     /// Whether the stream is a mirror, has sources, or republishes.
     pub(crate) fn copies(&self) -> bool {
-        let StreamConfig { mirror, sources, republish, .. } = &self.config;
-        mirror.is_some() || !sources.is_empty() || republish.is_some() || self.republisher.is_due()
+        self.config.has_origins() || self.config.republish.is_some() || self.republisher.is_due()
     }
 
     /// A value that changes whenever the desired or the logged configuration may have.
@@ -175,8 +181,11 @@ impl Stream {
     /// Persists the positions, ahead of the messages that moved them. `mark` describes the store
     /// without those messages, so after a crash in between they are applied again.
     pub(super) fn persist_positions(&mut self, out: &mut Outbox, mark: Option<StoreMark>) {
-        if let (Some(mark), Some(configured)) = (mark, &self.contents.configured) {
-            self.contents.store.change(out, self.origins.persisted_with(configured), mark, 0);
+        if let Some(mark) = mark
+            && let Some(entry) = self.contents.configuration_entry()
+        {
+            let change = self.origins.persisted_with(&entry);
+            self.contents.store.change(out, change, mark, 0);
         }
     }
 

@@ -15,6 +15,7 @@
 //! Upstream: `updateWithAdvisory` in `server/stream.go` and `UpdateConfig` in
 //! `server/filestore.go`, which each replica runs when it learns of the change.
 
+use alloc::borrow::Cow;
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
@@ -34,10 +35,20 @@ use crate::limits::Limits;
 use crate::outbox::Outbox;
 use crate::raft::APPEND_ENTRY_OVERHEAD;
 use crate::time::{Duration, Time};
-use crate::wire::{ConfigureStream, StreamConfig};
+use crate::wire::{ConfigureStream, StorageType, StreamConfig};
 
 /// The delay before a configuration is proposed again after the group rejected the proposal.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
+/// The metadata in the first configuration entry of a stream in memory that tells this log from
+/// the stream's earlier ones. It is not part of the configuration.
+const INCARNATION: &str = "_jetwake.incarnation";
+
+/// Marks the first configuration of a log that begins at this wall-clock time.
+fn mark_incarnation(config: &mut StreamConfig, time: Time) {
+    if config.storage == StorageType::Memory {
+        config.metadata.insert(INCARNATION.into(), format!("{:x}", time.as_nanos()));
+    }
+}
 
 /// Maximum bytes of JSON in one entry of a stream's log. Each replica receives the entry in one
 /// message, and stops if it cannot decode it.
@@ -52,6 +63,7 @@ pub(super) fn longest_json(limits: &Limits) -> u64 {
 pub(crate) fn check_described(config: &StreamConfig, limits: &Limits) -> Result<(), String> {
     let mut config = config.clone();
     complete(&mut config);
+    mark_incarnation(&mut config, Time::from_nanos(u64::MAX));
     let entry = ConfigureStream { config, updates: u64::MAX };
     let max = longest_json(limits);
     match entry.encoded_len() as u64 > max {
@@ -70,6 +82,7 @@ impl Stream {
     /// every message in the log.
     pub fn reconfigure(&mut self, mut config: StreamConfig, updates: u64) {
         complete(&mut config);
+        config.metadata.remove(INCARNATION);
         let changed = !self.configured_by_log || self.config != config;
         (self.config, self.configured_by_log, self.updates) = (config, true, updates);
         let Some(leadership) = &mut self.leadership else { return };
@@ -86,6 +99,11 @@ impl Stream {
         self.contents.configured.as_ref().map(|configured| &configured.config)
     }
 
+    /// For a stream in memory, a value that differs each time it starts over with no messages.
+    pub(crate) fn incarnation(&self) -> Option<&str> {
+        self.contents.incarnation.as_deref()
+    }
+
     /// A counter that changes whenever [`logged_config`](Self::logged_config) may have changed.
     pub(crate) const fn configuration_changes(&self) -> u64 {
         self.contents.configuration_changes
@@ -100,8 +118,7 @@ impl Stream {
     /// Uses the configuration in the log or, as the leader, proposes `change`. A leader refuses
     /// messages while there is neither. Does nothing while a configuration is in flight.
     pub(crate) fn follow_log(&mut self, change: Option<&StreamConfig>) {
-        let mut pending = self.leadership.iter().flat_map(|leadership| &leadership.pending);
-        if pending.any(|pending| matches!(pending.kind, PendingKind::Configuration)) {
+        if self.leadership.as_ref().is_some_and(Leadership::is_configuring) {
             return;
         }
         let logged = self.contents.configured.as_ref().map(|configured| &configured.config);
@@ -151,10 +168,13 @@ impl Stream {
 
     /// The proposal of the configuration, if the log does not have it and the retry delay has
     /// passed.
-    pub(super) fn configuration_proposal(&self, now: Time) -> Option<Proposal> {
-        let retry_at = self.leadership.as_ref()?.unconfigured;
-        retry_at.filter(|after| *after <= now)?;
-        let entry = ConfigureStream { config: self.config.clone(), updates: self.updates };
+    pub(super) fn configuration_proposal(&self, context: &Context<'_>) -> Option<Proposal> {
+        let leadership = self.leadership.as_ref()?;
+        leadership.unconfigured.filter(|after| *after <= context.now)?;
+        let mut entry = ConfigureStream { config: self.config.clone(), updates: self.updates };
+        if self.contents.configured.is_none() && !leadership.is_configuring() {
+            mark_incarnation(&mut entry.config, context.wall_time());
+        }
         let pending = Pending { request: None, kind: PendingKind::Configuration };
         Some(Proposal::json(entry.to_bytes(), pending))
     }
@@ -198,6 +218,11 @@ impl Stream {
 }
 
 impl Leadership {
+    /// Whether a configuration is in flight.
+    fn is_configuring(&self) -> bool {
+        self.pending.iter().any(|pending| matches!(pending.kind, PendingKind::Configuration))
+    }
+
     /// Records that the configuration was proposed, so it governs all later proposals.
     pub(super) fn configured(&mut self, config: &StreamConfig) {
         (self.transform, self.unconfigured) = (SubjectTransform::of(config), None);
@@ -211,7 +236,9 @@ impl Contents {
     }
 
     /// Uses this configuration for all messages applied from now on.
-    fn configure(&mut self, configured: ConfigureStream) {
+    fn configure(&mut self, mut configured: ConfigureStream) {
+        let incarnation = configured.config.metadata.remove(INCARNATION);
+        self.incarnation = incarnation.or(self.incarnation.take());
         let config = &configured.config;
         self.dedupe.set_window(config.duplicate_window);
         self.retention = super::retention::limits::RetentionLimits::of(config);
@@ -222,8 +249,18 @@ impl Contents {
         self.configuration_changes += 1;
     }
 
+    /// The last configuration in the log with the incarnation, as snapshots and the store have it.
+    pub(super) fn configuration_entry(&self) -> Option<Cow<'_, ConfigureStream>> {
+        let mut entry = Cow::Borrowed(self.configured.as_deref()?);
+        if let Some(incarnation) = &self.incarnation {
+            entry.to_mut().config.metadata.insert(INCARNATION.into(), incarnation.clone());
+        }
+        Some(entry)
+    }
+
     /// Clears the configuration, because the log or a snapshot will supply it again.
     pub(super) fn forget_configuration(&mut self, out: &mut Outbox) {
+        self.incarnation = None;
         if self.configured.take().is_some() {
             self.configuration_changes += 1;
             self.put(out, StoreChange::Configure(Bytes::new()), 0);
@@ -237,7 +274,9 @@ impl Contents {
         configured: ConfigureStream,
         origins: &Origins,
     ) {
-        self.put(out, origins.persisted_with(&configured), 0);
         self.configure(configured);
+        if let Some(change) = self.configuration_entry().map(|it| origins.persisted_with(&it)) {
+            self.put(out, change, 0);
+        }
     }
 }

@@ -181,7 +181,7 @@ impl Stream {
     /// sequences than the limits allow. Upstream: `stateSnapshot`.
     pub fn state_snapshot(&self, context: &Context<'_>) -> Option<Bytes> {
         let state = self.encoded_state(context)?;
-        let Some(configured) = &self.contents.configured else { return Some(state) };
+        let Some(configured) = self.contents.configuration_entry() else { return Some(state) };
         let mut snapshot = BytesMut::new();
         let ended = self.contents.schedules.ended(&self.contents.index);
         configured.encode_before_state(ended, longest_json(context.limits), &mut snapshot);

@@ -6,6 +6,7 @@ use jetwake::time::Duration;
 use serde_json::{Value, json};
 
 use crate::rig::Servers;
+use crate::rig::nats::json;
 
 fn configure(servers: &mut Servers, action: &str, retention: &str, replicas: usize) {
     let config =
@@ -111,6 +112,76 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
         ack(&mut servers, &dead[0], "+TERM");
         expect(&mut servers, &[]);
     }
+}
+
+#[test]
+fn a_message_that_is_about_to_be_removed_does_not_make_a_publish_fail() {
+    for retention in ["workqueue", "interest"] {
+        let mut servers = Servers::serving(3);
+        let config = json!({"name": "S", "subjects": ["s.*"], "retention": retention,
+            "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});
+        assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+        ["_PULL", "_STORED"].iter().for_each(|subject| servers.listen(subject, ""));
+        consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+        let outcomes = |servers: &mut Servers, subjects: &[&str]| {
+            for subject in subjects {
+                servers.client_queue(subject, "_STORED", "", "x");
+            }
+            servers.wait(Duration::from_millis(100));
+            let acks = servers.received("_STORED");
+            let mut stored: Vec<_> =
+                acks.iter().filter_map(|ack| json(ack)["seq"].as_u64()).collect();
+            stored.sort_unstable();
+            stored
+        };
+        // A refusal has the sequence zero.
+        assert_eq!(outcomes(&mut servers, &["s.a", "s.a"]), [0, 1], "{retention}");
+        let unwanted = outcomes(&mut servers, &["s.b"; 3]);
+        assert_eq!(unwanted, if retention == "interest" { [2, 3, 4] } else { [0, 0, 2] });
+    }
+}
+
+#[test]
+fn a_message_without_interest_evicts_no_other() {
+    for (limit, value) in [("max_msgs", 2), ("max_bytes", 80)] {
+        let mut servers = Servers::serving(3);
+        let config = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
+            "num_replicas": 3, "allow_rollup_hdrs": true, limit: value});
+        assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+        servers.listen("_STORED", "");
+        consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+        for subject in ["s.a", "s.b", "s.a", "s.b", "s.b"] {
+            servers.client_queue(subject, "_STORED", "", "x");
+        }
+        servers.client_queue("s.b", "_STORED", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
+        expect(&mut servers, &[1, 3]);
+        let acks: Vec<_> =
+            servers.received("_STORED").iter().map(|it| json(it)["seq"].clone()).collect();
+        assert_eq!(acks, [1, 2, 3, 4, 5, 6], "{limit}");
+        servers.restart();
+        servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+        publish(&mut servers, "a");
+        expect(&mut servers, &[3, 7]);
+    }
+}
+
+#[test]
+fn a_publish_waits_no_longer_than_a_second_for_a_removal() {
+    let mut servers = Servers::serving(3);
+    let config = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
+        "discard": "new", "max_msgs": 1});
+    assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+    servers.listen("_STORED", "");
+    // Without a meta leader, the stream removes nothing.
+    let leader = servers.stream_leader("S").expect("a leader");
+    (0..3).filter(|at| *at != leader).for_each(|at| servers.stop(at));
+    for _ in 0..2 {
+        servers.client_queue("s.a", "_STORED", "", "x");
+    }
+    servers.wait(Duration::from_millis(900));
+    assert_eq!(servers.received("_STORED").len(), 1);
+    servers.wait(Duration::from_millis(200));
+    assert_eq!(json(&servers.received("_STORED")[0])["error"]["err_code"], 10023);
 }
 
 /// Keeps the stream's members from campaigning, so that it has no leader.

@@ -78,7 +78,8 @@ impl Barriers {
 }
 
 impl Node {
-    /// Starts to take requests and responses. A node does so once it sees an interest stream.
+    /// Starts to take requests and responses. A node does so once it sees a work queue or an
+    /// interest stream.
     pub(super) fn subscribe_to_barriers(&mut self) {
         if let Some(meta) = self.meta
             && !core::mem::replace(&mut self.retention.barriers.subscribed, true)

@@ -5,10 +5,15 @@
 //! places on all servers of such a stream. Until a replica has arrived, its consumer counts as
 //! needing every message that it matches. Whatever is unknown therefore only delays a removal.
 //!
-//! * A work queue removes the messages that a consumer lists as acknowledged.
+//! * A work queue removes the messages that a consumer lists as acknowledged, and those that a
+//!   mirror or source has copied and no consumer matches.
 //! * An interest stream removes those that no consumer needs. It checks a message when it is
 //!   stored, when a consumer releases it, when a consumer is deleted or changes its filters, and
-//!   under each new leader. It passes a [`barrier`] between finding a batch and proposing it.
+//!   under each new leader.
+//! * Neither removes a message that a mirror or source has yet to copy.
+//!
+//! Unless a batch consists of a work queue's acknowledged messages, the leader passes a
+//! [`barrier`] between finding it and proposing it.
 //!
 //! Upstream: `ackMsg` and `checkForInterest` in `server/stream.go`, `checkStateForInterestStream`
 //! and `cleanupNoInterestMessages` in `server/consumer.go`.
@@ -22,11 +27,14 @@ use alloc::vec::Vec;
 use self::barrier::Barriers;
 use super::group::{Group, StateMachine};
 use super::groups::Slots;
+use super::sourcing::{Hold, Holder};
 use super::{Node, Wake};
+use crate::canary::inject_bug;
 use crate::cluster::assignments::Change;
 use crate::cluster::consumer_check::filters;
 use crate::consumer::Consumer;
 use crate::ids::{GroupId, Sequence, Term};
+use crate::limits::Limits;
 use crate::stream::Stream;
 use crate::stream::index::{Cursor, Filters, StreamIndex};
 use crate::time::{Duration, Time};
@@ -65,8 +73,6 @@ struct Retained {
     releasing: BTreeSet<GroupId>,
     /// In a work queue, the acknowledged messages of deleted consumers.
     orphans: BTreeSet<Sequence>,
-    /// The last sequence that all of its mirrors and sources have copied, if it has any.
-    copied: Option<Sequence>,
     leading: Option<Leading>,
 }
 
@@ -86,16 +92,24 @@ struct Leading {
     swept: Sequence,
     /// Whether to check all messages again once the sweep reaches the end.
     sweep_again: bool,
+    /// For each mirror and source, the sequence through which its copies were checked.
+    checked: BTreeMap<Holder, Sequence>,
+    /// Whether a work queue's next batch is of acknowledged messages, if there are copied ones too.
+    acked_first: bool,
     /// The messages to remove, in ascending order.
     batch: Vec<Sequence>,
     /// The barrier that the batch waits for; `None` once it is proposed.
     barrier: Option<u64>,
     resume_at: Time,
+    /// The barrier that publishes without interest wait for, and their number.
+    publishes: Option<(u64, u64)>,
 }
 
 /// The result of a step.
 enum Next {
-    /// Wait for an event of the stream or its consumers.
+    /// There is nothing to remove until the stream or its consumers have an event.
+    Finished,
+    /// Wait for an event of the stream.
     Wait,
     WaitForBarrier,
     WaitUntil(Time),
@@ -114,21 +128,85 @@ fn is_removed(index: &StreamIndex, sequence: Sequence) -> bool {
     sequence <= index.last() && !index.contains(sequence)
 }
 
-/// Drops the removed messages from the front of a set, and copies stored ones until `batch` is full.
-fn take_acked(
-    acked: &mut BTreeSet<Sequence>,
-    (index, end): (&StreamIndex, Sequence),
-    batch: &mut Vec<Sequence>,
-) {
-    let mut next = Sequence::ZERO;
-    while batch.len() < MAX_BATCH
-        && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
-    {
-        match index.get(sequence) {
-            Some(_) => batch.push(sequence),
-            None => drop(acked.remove(&sequence)),
+/// What a step reads, besides the consumers.
+#[derive(Clone, Copy)]
+struct View<'a> {
+    index: &'a StreamIndex,
+    holds: &'a BTreeMap<Holder, Hold>,
+    limits: &'a Limits,
+    now: Time,
+}
+
+impl View<'_> {
+    /// Whether a mirror or source has yet to copy a message.
+    fn is_held(&self, sequence: Sequence) -> bool {
+        let mut behind = self.holds.values().filter(|hold| hold.through < sequence);
+        inject_bug!(self.limits, SourceHoldsOtherSubjects, { return behind.next().is_some() });
+        behind.any(|hold| {
+            self.index.subject_of(sequence).is_some_and(|(it, _)| hold.filters.matches(it))
+        })
+    }
+
+    /// Drops the removed messages from a set, and copies those that are not held until `batch` is
+    /// full. Returns the number of held messages that it passed.
+    fn take_acked(&self, acked: &mut BTreeSet<Sequence>, batch: &mut Vec<Sequence>) -> u64 {
+        let unfiltered = self.holds.values().filter(|hold| hold.filters.matches_all());
+        let end = unfiltered.fold(self.index.last(), |end, hold| end.min(hold.through));
+        let (mut next, mut held) = (Sequence::ZERO, 0);
+        while batch.len() < MAX_BATCH
+            && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
+        {
+            match self.index.contains(sequence) {
+                true if self.is_held(sequence) => held += 1,
+                true => batch.push(sequence),
+                false => drop(acked.remove(&sequence)),
+            }
+            next = sequence.next();
         }
-        next = sequence.next();
+        held
+    }
+
+    /// Appends the first matches in an inclusive range. Returns the last one if more may follow.
+    fn take_matches(
+        &self,
+        filters: &Filters,
+        (first, last): (Sequence, Sequence),
+        batch: &mut Vec<Sequence>,
+    ) -> Option<Sequence> {
+        let room = (last.since(first).saturating_add(1)).min(MAX_BATCH as u64) as usize;
+        let mut found = Cursor::new(filters.clone(), first).peek(self.index, first, room);
+        found.retain(|sequence| *sequence <= last);
+        batch.extend(&found);
+        found.last().copied().filter(|at| found.len() == room && *at < last)
+    }
+}
+
+impl Leading {
+    /// Follows the links. Messages are checked again if a link ends or its progress becomes unknown.
+    fn follow_holds(&mut self, holds: &BTreeMap<Holder, Hold>) {
+        self.sweep_again |= self.checked.keys().any(|holder| !holds.contains_key(holder));
+        self.checked.retain(|holder, _| holds.contains_key(holder));
+        for (holder, hold) in holds {
+            match self.checked.get_mut(holder) {
+                Some(checked) => *checked = hold.through.min(*checked),
+                None => drop(self.checked.insert(holder.clone(), Sequence::ZERO)),
+            }
+        }
+    }
+
+    /// Adds the messages that links have copied since the last check. Returns whether there are more.
+    fn collect_copied(&mut self, view: View<'_>) -> bool {
+        let mut more = false;
+        for (checked, hold) in self.checked.values_mut().zip(view.holds.values()) {
+            let through = hold.through.min(view.index.last());
+            if *checked < through && self.batch.len() < MAX_BATCH {
+                let range = (checked.next(), through);
+                let stopped = view.take_matches(&hold.filters, range, &mut self.batch);
+                *checked = stopped.unwrap_or(through);
+            }
+            more |= *checked < through;
+        }
+        more
     }
 }
 
@@ -153,8 +231,8 @@ impl Retained {
 
     fn lead(
         &mut self,
-        (term, now): (Term, Time),
-        stream: &Stream,
+        (term, stream): (Term, &Stream),
+        view: View<'_>,
         groups: &mut Slots,
         barriers: &mut Barriers,
     ) -> Next {
@@ -162,8 +240,9 @@ impl Retained {
             self.releasing.extend(self.consumers.values().filter_map(|interest| interest.replica));
             Leading { term, ..Leading::default() }
         });
-        let next = match stream.may_release(now) {
-            true => self.step(&mut own, now, stream.index(), groups, barriers),
+        own.follow_holds(view.holds);
+        let next = match stream.may_release(view.now) {
+            true => self.step(&mut own, view, groups, barriers),
             false => Next::Wait,
         };
         self.leading = Some(own);
@@ -173,67 +252,66 @@ impl Retained {
     fn step(
         &mut self,
         own: &mut Leading,
-        now: Time,
-        index: &StreamIndex,
+        view: View<'_>,
         groups: &mut Slots,
         barriers: &mut Barriers,
     ) -> Next {
         if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
             return Next::WaitForBarrier;
         }
-        // The sweep finds what a mirror or source holds once that has copied it.
-        own.swept = own.swept.min(self.removable(index).next());
-        own.batch.retain(|sequence| index.contains(*sequence));
+        own.batch.retain(|sequence| view.index.contains(*sequence));
         if own.barrier.take().is_some() {
-            self.keep_unneeded(&mut own.batch, index, groups);
+            self.keep_unneeded(&mut own.batch, view, groups);
             if !own.batch.is_empty() {
                 return Next::Propose(own.batch.clone());
             }
         } else if !core::mem::take(&mut own.batch).is_empty() {
-            (own.sweep_again, own.resume_at) = (true, now + RETRY);
+            (own.sweep_again, own.resume_at) = (true, view.now + RETRY);
         }
-        if now < own.resume_at {
+        if view.now < own.resume_at {
             return Next::WaitUntil(own.resume_at);
         }
-        let more = match self.is_work_queue {
-            true => self.collect_acked(&mut own.batch, index, groups),
-            false => self.collect_candidates(own, index, groups),
-        };
+        let acked_first = self.is_work_queue && core::mem::take(&mut own.acked_first);
+        if acked_first && self.collect_acked(own, view, groups) {
+            return Next::Propose(own.batch.clone());
+        }
+        let mut more = false;
+        if !self.is_work_queue {
+            more = self.collect_candidates(own, view, groups);
+        } else if core::mem::take(&mut own.sweep_again) {
+            own.checked.values_mut().for_each(|checked| *checked = Sequence::ZERO);
+        }
+        more |= own.collect_copied(view);
         own.batch.sort_unstable();
         own.batch.dedup();
-        if !self.is_work_queue {
-            self.keep_unneeded(&mut own.batch, index, groups);
-        }
-        match own.batch.is_empty() {
-            true if more => {
-                own.resume_at = now + YIELD;
-                Next::WaitUntil(own.resume_at)
-            }
-            true => Next::Wait,
-            false if self.is_work_queue => Next::Propose(own.batch.clone()),
-            false => {
-                own.barrier = Some(barriers.next());
-                Next::WaitForBarrier
-            }
+        self.keep_unneeded(&mut own.batch, view, groups);
+        if !own.batch.is_empty() {
+            (own.barrier, own.acked_first) = (Some(barriers.next()), true);
+            Next::WaitForBarrier
+        } else if self.is_work_queue && self.collect_acked(own, view, groups) {
+            Next::Propose(own.batch.clone())
+        } else if more {
+            own.resume_at = own.resume_at.max(view.now + YIELD);
+            Next::WaitUntil(own.resume_at)
+        } else {
+            Next::Finished
         }
     }
 
-    /// Fills a work queue's batch. Returns whether it is full.
-    fn collect_acked(
-        &mut self,
-        batch: &mut Vec<Sequence>,
-        index: &StreamIndex,
-        groups: &mut Slots,
-    ) -> bool {
-        let end = self.removable(index);
-        take_acked(&mut self.orphans, (index, end), batch);
+    /// Fills a work queue's batch with acknowledged messages. Returns whether there are any.
+    fn collect_acked(&mut self, own: &mut Leading, view: View<'_>, groups: &mut Slots) -> bool {
+        let mut held = view.take_acked(&mut self.orphans, &mut own.batch);
         self.releasing.retain(|id| {
             consumer_mut(groups, *id).is_some_and(|consumer| {
-                take_acked(&mut consumer.released.acked, (index, end), batch);
+                held += view.take_acked(&mut consumer.released.acked, &mut own.batch);
                 !consumer.released.acked.is_empty()
             })
         });
-        batch.len() >= MAX_BATCH
+        // Every step passes the held messages again, so pauses bound their share of the processor.
+        own.resume_at = view.now + Duration::from_millis(held / 1000);
+        own.batch.sort_unstable();
+        own.batch.dedup();
+        !own.batch.is_empty()
     }
 
     /// Fills the batch with the messages of an interest stream that must be checked. Returns
@@ -241,12 +319,13 @@ impl Retained {
     fn collect_candidates(
         &mut self,
         own: &mut Leading,
-        index: &StreamIndex,
+        view: View<'_>,
         groups: &mut Slots,
     ) -> bool {
+        let index = view.index;
         let releasing = core::mem::take(&mut self.releasing);
         // An unfiltered consumer needs every message after its position, and releases it later.
-        let mut end = self.removable(index);
+        let mut end = index.last();
         for Interest { filters, replica, .. } in self.consumers.values() {
             let consumer = replica.and_then(|id| consumer_mut(groups, id));
             if filters.matches_all() {
@@ -266,12 +345,8 @@ impl Retained {
                 own.batch.push(sequence);
             }
             if let Some((first, last)) = released.passed.filter(|_| own.batch.len() < MAX_BATCH) {
-                let room = (last.since(first).saturating_add(1)).min(MAX_BATCH as u64) as usize;
-                let mut found = Cursor::new(filters.clone(), first).peek(index, first, room);
-                found.retain(|sequence| *sequence <= last);
-                let rest = found.last().filter(|at| found.len() == room && **at < last);
-                released.passed = rest.map(|at| (at.next(), last));
-                own.batch.append(&mut found);
+                let stopped = view.take_matches(filters, (first, last), &mut own.batch);
+                released.passed = stopped.map(|at| (at.next(), last));
             }
             if !released.acked.is_empty() || released.passed.is_some() {
                 self.releasing.insert(id);
@@ -291,24 +366,36 @@ impl Retained {
         left == 0 || restart || !self.releasing.is_empty()
     }
 
-    /// The last sequence that mirrors and sources let the stream remove.
-    fn removable(&self, index: &StreamIndex) -> Sequence {
-        self.copied.map_or(index.last(), |copied| copied.min(index.last()))
-    }
-
-    /// Keeps the stored messages that no consumer needs.
-    fn keep_unneeded(&self, batch: &mut Vec<Sequence>, index: &StreamIndex, groups: &Slots) {
+    /// Keeps the stored messages that no consumer, mirror or source needs. In a work queue, those
+    /// must also have been copied.
+    fn keep_unneeded(&self, batch: &mut Vec<Sequence>, view: View<'_>, groups: &Slots) {
         let replica = |id: GroupId| match &groups.get(id.0 as usize)?.as_ref()?.machine {
             StateMachine::Consumer(consumer) => Some(&**consumer),
             _ => None,
         };
-        batch.retain(|sequence| *sequence <= self.removable(index));
-        batch.retain(|sequence| {
-            let Some((subject, _)) = index.subject_of(*sequence) else { return false };
-            !self.consumers.values().any(|interest| {
-                interest.filters.matches(subject)
-                    && interest.replica.and_then(replica).is_none_or(|it| it.needs(*sequence))
-            })
+        let needs = |consumer: &Consumer, sequence: Sequence| {
+            inject_bug!(view.limits, DeadLettersForgotten, {
+                let state = consumer.state();
+                let mut dead =
+                    state.redelivered.keys().filter(|at| !state.pending.contains_key(at));
+                if dead.nth(1).is_some() && dead.any(|at| *at == sequence) {
+                    return false;
+                }
+            });
+            consumer.needs(sequence)
+        };
+        batch.retain(|&sequence| {
+            let Some((subject, _)) = view.index.subject_of(sequence) else { return false };
+            let mut matching = self.consumers.values().filter(|it| it.filters.matches(subject));
+            let unneeded = if self.is_work_queue {
+                inject_bug!(view.limits, QueueKeepsCopied, { return false });
+                matching.next().is_none()
+                    && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
+            } else {
+                matching
+                    .all(|it| it.replica.and_then(replica).is_some_and(|it| !needs(it, sequence)))
+            };
+            unneeded && !view.is_held(sequence)
         });
     }
 }
@@ -366,7 +453,7 @@ impl Node {
             }
             self.retention.consumers.extend(id.map(|id| (replica, id)));
         }
-        if policy == RetentionPolicy::Interest {
+        if policy != RetentionPolicy::Limits {
             self.subscribe_to_barriers();
         }
         let Some(id) = id else { return };
@@ -426,39 +513,60 @@ impl Node {
     }
 
     fn step_retention(&mut self, id: GroupId) {
-        let copied = self.copied_by_all(id);
-        let Retention { streams, barriers, .. } = &mut self.retention;
-        let Some(retained) = streams.get_mut(&id) else { return };
-        retained.copied = copied;
+        let Retention { streams, barriers, confirming, due, .. } = &mut self.retention;
+        let Some((retained, key)) = streams.get_mut(&id).zip(self.assigned.stream_of(id)) else {
+            return;
+        };
         // The step reads the stream while it changes the consumers.
-        let Some(group) = self.groups.get_mut(id.0 as usize).and_then(Option::take) else { return };
-        let mut next = Next::Wait;
-        if let StateMachine::Stream(stream) = &group.machine
-            && stream.is_current()
-        {
+        let Some(mut group) = self.groups.get_mut(id.0 as usize).and_then(Option::take) else {
+            return;
+        };
+        let (mut next, mut decide_at, now) = (Next::Wait, None, self.now);
+        if let StateMachine::Stream(stream) = &mut group.machine {
+            let (index, holds) = (stream.index(), self.sourcing.holds_on(key));
+            let view = View { index, holds, limits: &self.config.limits, now };
             match group.leading {
+                _ if !stream.is_current() => {}
                 Some(term) => {
-                    next = retained.lead((term, self.now), stream, &mut self.groups, barriers)
+                    next = retained.lead((term, stream), view, &mut self.groups, barriers)
                 }
-                None => retained.follow(stream.index(), &mut self.groups),
+                None => retained.follow(index, &mut self.groups),
             }
+            let mut awaits = matches!(next, Next::WaitForBarrier);
+            if let Some((own, deferred)) = retained.leading.as_mut().zip(stream.deferred())
+                && Some(own.term) == group.leading
+            {
+                if let Some((_, count)) = own.publishes.take_if(|it| barriers.is_passed(it.0)) {
+                    deferred.confirm(count);
+                }
+                let begin = || deferred.awaits_barrier().map(|count| (barriers.next(), count));
+                own.publishes = own.publishes.or_else(begin);
+                awaits |= own.publishes.is_some();
+            }
+            if awaits && confirming.insert(id) {
+                due.extend(self.meta);
+            }
+            let interest = retained.consumers.values().map(|it| &it.filters);
+            let interest = interest.chain(holds.values().map(|hold| &hold.filters));
+            decide_at = stream.retention_stepped(now, interest, matches!(next, Next::Finished));
         }
         if let Some(slot) = self.groups.get_mut(id.0 as usize) {
             *slot = Some(group);
         }
         match next {
-            Next::Wait => {}
-            Next::WaitForBarrier => {
-                if self.retention.confirming.insert(id) {
-                    self.retention.due.extend(self.meta);
-                }
-            }
+            Next::Finished | Next::Wait | Next::WaitForBarrier => {}
             Next::WaitUntil(time) => drop(self.retention.paused.insert((time, id))),
             Next::Propose(batch) => self.with(id, |group, _| {
                 if let StateMachine::Stream(stream) = &mut group.machine {
                     stream.release(&batch);
                 }
             }),
+        }
+        match decide_at {
+            Some(time) if time > now => drop(self.retention.paused.insert((time, id))),
+            // Any step of the group lets its waiting publishes continue.
+            Some(_) => self.with(id, |_, _| {}),
+            None => {}
         }
     }
 }

@@ -39,15 +39,19 @@ pub(super) struct Request {
     pub(super) ticket: Ticket,
     pub(super) account: String,
     pub(super) stream: String,
-    /// The origin's identity; empty for a stream from the servers' settings.
+    /// The origin's identity, which is empty for a stream from the servers' settings. For an origin
+    /// in memory, `-` and its incarnation follow once the link knows that.
     pub(super) identity: String,
     /// The earliest timestamp of the first message.
     pub(super) start_time: Option<i64>,
     pub(super) filters: Vec<String>,
+    /// Zero if the request only reports `committed`, and needs no response.
     pub(super) max_bytes: u64,
     pub(super) holder: Holder,
     /// The sequence through which the link's stream has committed what it wants.
     pub(super) committed: Sequence,
+    /// The sequence and the timestamp of a mirror's newest message.
+    pub(super) newest: Option<(Sequence, i64)>,
 }
 
 /// The state of the origin that a batch of messages comes with.
@@ -68,6 +72,13 @@ pub(super) enum Exchange {
     Batch(Batch),
     /// The sender no longer serves the origin, or cannot read it.
     Unavailable(Ticket, Option<String>),
+    /// The origin has this identity, which includes another incarnation than the request's.
+    Identity(Ticket, String),
+}
+
+/// The part of an identity that follows from the origin's assignment.
+pub(super) fn assigned_part(identity: &str) -> &str {
+    identity.split_once('-').map_or(identity, |(assigned, _)| assigned)
 }
 
 /// Decodes a payload. The messages share its bytes.
@@ -145,6 +156,7 @@ impl Node {
             Exchange::Request(request) => drop(self.open_session(sender, request)),
             Exchange::Batch(batch) => self.handle_batch(sender, batch, messages),
             Exchange::Unavailable(ticket, why) => self.handle_unavailable(ticket, why),
+            Exchange::Identity(ticket, identity) => self.handle_identity(ticket, &identity),
         }
     }
 }

@@ -2,29 +2,67 @@
 //! cluster has yet to commit.
 //!
 //! The assignments say which links an origin has, and each link's requests how far it has got. A
-//! link that the origin's leader has not heard from holds every message.
+//! link that the origin's leader has not heard from holds every message that it matches.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::exchange::Request;
-use super::{is_local, stream_of};
+use super::{Sourcing, is_local, link, stream_of};
 use crate::cluster::assignments::StreamKey;
 use crate::ids::{GroupId, Sequence};
 use crate::node::Node;
+use crate::stream::index::{Filters, StreamIndex};
 use crate::stream::source_key;
-use crate::wire::RetentionPolicy;
+use crate::wire::{GoTime, RetentionPolicy, StreamSource};
 
 /// The name of a link's stream, and its [`source_key`].
-pub(super) type Holder = (String, String);
+pub(in crate::node) type Holder = (String, String);
+
+/// The messages of an origin that one link wants, and its progress.
+#[derive(Debug)]
+pub(in crate::node) struct Hold {
+    pub(in crate::node) filters: Filters,
+    /// The sequence through which the link needs nothing more.
+    pub(in crate::node) through: Sequence,
+    start: Sequence,
+    start_time: Option<GoTime>,
+}
+
+impl Hold {
+    fn new(source: &StreamSource) -> Self {
+        Self {
+            filters: Filters::new(link::filters(source)),
+            through: Sequence::ZERO,
+            start: Sequence::new(source.opt_start_seq),
+            start_time: source.opt_start_time.filter(|_| source.opt_start_seq == 0),
+        }
+    }
+
+    /// Whether the link's stream has committed a copy of this stored message.
+    pub(in crate::node) fn has_copied(&self, index: &StreamIndex, sequence: Sequence) -> bool {
+        let time = index.get(sequence).map(|message| GoTime::from_unix_nanos(message.timestamp));
+        (self.start..=self.through).contains(&sequence)
+            && time >= self.start_time
+            && index.subject_of(sequence).is_some_and(|(subject, _)| self.filters.matches(subject))
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Holds {
-    /// For each origin, the sequence through which each of its links needs nothing more.
-    by_origin: BTreeMap<StreamKey, BTreeMap<Holder, Sequence>>,
+    /// The links of each origin.
+    by_origin: BTreeMap<StreamKey, BTreeMap<Holder, Hold>>,
     /// The links of each stream, with their origins.
     by_stream: BTreeMap<StreamKey, Vec<(StreamKey, Holder)>>,
+}
+
+impl Sourcing {
+    /// The links in this cluster that copy a stream.
+    pub(in crate::node) fn holds_on(&self, origin: &StreamKey) -> &BTreeMap<Holder, Hold> {
+        static NONE: BTreeMap<Holder, Hold> = BTreeMap::new();
+        self.holds.by_origin.get(origin).unwrap_or(&NONE)
+    }
 }
 
 impl Node {
@@ -36,7 +74,7 @@ impl Node {
         let sources = config.into_iter().flat_map(|it| it.mirror.iter().chain(&it.sources));
         let links = sources.filter(|source| is_local(source, &self.config.domain)).map(|source| {
             let origin = StreamKey { account: key.account.clone(), name: source.name.clone() };
-            (origin, (key.name.clone(), source_key(source)))
+            (origin, (key.name.clone(), source_key(source)), Hold::new(source))
         });
         let links: Vec<_> = links.collect();
         for (origin, holder) in self.sourcing.holds.by_stream.remove(key).unwrap_or_default() {
@@ -50,9 +88,11 @@ impl Node {
             }
         }
         let Holds { by_origin, by_stream } = &mut self.sourcing.holds;
-        by_origin.get_mut(key).into_iter().flatten().for_each(|(_, at)| *at = Sequence::ZERO);
-        for (origin, holder) in links {
-            by_origin.entry(origin.clone()).or_default().insert(holder.clone(), Sequence::ZERO);
+        for (_, hold) in by_origin.get_mut(key).into_iter().flatten() {
+            hold.through = Sequence::ZERO;
+        }
+        for (origin, holder, hold) in links {
+            by_origin.entry(origin.clone()).or_default().insert(holder.clone(), hold);
             by_stream.entry(key.clone()).or_default().push((origin, holder));
         }
     }
@@ -67,17 +107,11 @@ impl Node {
     pub(super) fn release_hold(&mut self, id: GroupId, request: &Request, through: Sequence) {
         let key = self.assigned.stream_of(id).filter(|_| self.has_holds(id));
         let holders = key.and_then(|key| self.sourcing.holds.by_origin.get_mut(key));
-        if let Some(at) = holders.and_then(|holders| holders.get_mut(&request.holder))
-            && *at < through
+        if let Some(hold) = holders.and_then(|holders| holders.get_mut(&request.holder))
+            && hold.through < through
         {
-            *at = through;
+            hold.through = through;
             self.note_for_retention(id);
         }
-    }
-
-    /// The last sequence that a stream's links let it remove; `None` if it has no links.
-    pub(in crate::node) fn copied_by_all(&self, id: GroupId) -> Option<Sequence> {
-        let holders = self.sourcing.holds.by_origin.get(self.assigned.stream_of(id)?)?;
-        holders.values().min().copied()
     }
 }

@@ -88,6 +88,18 @@ impl Item {
     }
 }
 
+/// The subjects that a mirror or source copies; empty for all.
+pub(super) fn filters(source: &StreamSource) -> Vec<String> {
+    let mut filters: Vec<_> = source.subject_transforms.iter().map(|one| one.src.clone()).collect();
+    if filters.is_empty() {
+        filters.push(source.filter_subject.clone());
+    }
+    if filters.iter().any(|filter| matches!(filter.as_str(), "" | ">")) {
+        filters.clear();
+    }
+    filters
+}
+
 impl Link {
     /// Starts at the stream's position. None of the origin's messages may be in flight.
     pub(super) fn new(stream: &Stream, source: &StreamSource, limits: &Limits) -> Self {
@@ -107,20 +119,13 @@ impl Link {
             received = if is_mirror { received } else { received.previous() }
         );
         let transforms = source.subject_transforms.iter();
-        let mut filters: Vec<String> = transforms.clone().map(|one| one.src.clone()).collect();
-        if filters.is_empty() {
-            filters.push(source.filter_subject.clone());
-        }
-        if filters.iter().any(|filter| matches!(filter.as_str(), "" | ">")) {
-            filters.clear();
-        }
         // The meta leader has refused invalid transforms.
         let transforms = transforms.filter_map(|one| Transform::new(&one.src, &one.dest).ok()?);
         Self {
             source: source.clone(),
             key,
             is_mirror,
-            filters,
+            filters: filters(source),
             transforms: transforms.collect(),
             received,
             proposing: identity.clone(),

@@ -25,6 +25,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use self::external::External;
+pub(super) use self::holds::{Hold, Holder};
 use self::link::Link;
 use self::pull::Pull;
 use self::serve::Session;
@@ -126,7 +127,7 @@ impl Copier {
         let deadlines =
             self.links.iter().filter(|_| self.configured).flat_map(|(link, transport)| {
                 let own = match transport {
-                    Transport::Pull(pull) => pull.deadline(link),
+                    Transport::Pull(pull) => Some(pull.deadline(link)),
                     Transport::External(external) => external.deadline(link),
                 };
                 [link.retry_at, own]
@@ -179,8 +180,7 @@ impl Node {
         self.reassign_holds(key);
         if let (None, Some(meta)) = (&self.sourcing.subject, self.meta)
             && let Some(assigned) = self.assignments().and_then(|all| all.stream(key))
-            && let config = &assigned.assignment.config
-            && (config.mirror.is_some() || !config.sources.is_empty())
+            && assigned.assignment.config.has_origins()
         {
             let subject = exchange::subject(self.me);
             self.out.subscribe(meta, subject.clone());
@@ -231,8 +231,7 @@ impl Node {
         let (now, old) = (self.now, self.sourcing.copiers.remove(&id));
         let group = self.group_at(id)?;
         let (stream, key) = (stream_of(group)?, self.assigned.stream_of(id)?);
-        let has_origins = stream.config().mirror.is_some() || !stream.config().sources.is_empty();
-        let term = group.leading.filter(|_| has_origins && stream.is_current());
+        let term = group.leading.filter(|_| stream.config().has_origins() && stream.is_current());
         if old.as_ref().is_some_and(|old| Some(old.term) != term) {
             self.stop_copier(id);
             return self.step_copier(id);

@@ -2,21 +2,23 @@
 //!
 //! A link has one request open, and sends the next as soon as it has proposed a batch. So the origin
 //! reads while the stream replicates. A current local replica of the origin serves the request if
-//! there is one, and otherwise the origin's leader does.
+//! there is one, and otherwise the origin's leader does. A link whose stream takes no more messages
+//! asks for none, but still reports what it has committed.
 
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::exchange::{Batch, Exchange, Request, Ticket};
+use super::exchange::{Batch, Exchange, Request, Ticket, assigned_part};
 use super::link::Link;
 use super::serve::HOLD;
-use super::{Transport, identity};
+use super::{Transport, identity, stream_of};
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::ids::{GroupId, PeerId};
 use crate::node::Node;
 use crate::raft::Health;
+use crate::stream::index::Filters;
 use crate::time::{Duration, Time};
 use crate::wire::{ApiError, GoTime};
 
@@ -37,13 +39,15 @@ pub(super) struct Pull {
     server: Option<PeerId>,
     /// The time of the next request.
     due: Time,
+    /// The time of the next report, while the link has messages left.
+    report_at: Time,
     /// The requests since the last response.
     unanswered: u32,
 }
 
 impl Pull {
-    pub(super) fn deadline(&self, link: &Link) -> Option<Time> {
-        link.is_drained().then_some(self.due)
+    pub(super) fn deadline(&self, link: &Link) -> Time {
+        if link.is_drained() { self.due } else { self.report_at }
     }
 }
 
@@ -70,17 +74,21 @@ impl Node {
         link: &mut Link,
         pull: &mut Pull,
     ) {
-        if pull.deadline(link).is_none_or(|due| due > self.now) {
+        if pull.deadline(link) > self.now {
             return;
         }
-        pull.due = self.now + RETRY;
+        let reports = !link.is_drained();
+        pull.report_at = self.now + HOLD;
+        if !reports {
+            pull.due = self.now + RETRY;
+        }
         let key = StreamKey { account: own.account.clone(), name: link.source.name.clone() };
         let (identity, mut peers) = match self.locate(&key) {
             Ok(_) if link.has_bad_filter() => return,
             Ok(found) => found,
             Err(error) => return link.fail_with(error),
         };
-        if identity != link.identity {
+        if identity != assigned_part(&link.identity) {
             // Outdated assignments could lead back to an origin that was deleted.
             let meta = self.meta.and_then(|meta| self.health(meta, self.now));
             if !link.identity.is_empty() && meta != Some(Health::Healthy) {
@@ -101,17 +109,26 @@ impl Node {
         }
         let (from, time) = link.start();
         let beyond = |time| if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
+        let mirror = self.group_at(group).and_then(stream_of).filter(|_| link.is_mirror);
+        let newest = mirror.and_then(|mirror| {
+            let sequence = mirror.index().last_matching(&Filters::default())?;
+            Some((sequence, mirror.index().get(sequence)?.timestamp))
+        });
         let request = Request {
             ticket: Ticket { group: group.0, link: pull.id, from },
             account: key.account,
             stream: key.name,
-            identity,
+            identity: link.identity.clone(),
             start_time: time.map(|time| time.unix_nanos().unwrap_or(beyond(time))),
             filters: link.filters.clone(),
             holder: (own.name.clone(), link.key.clone()),
             committed: link.committed,
+            newest,
             max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
         };
+        if reports {
+            return self.report_position(&peers, Request { max_bytes: 0, ..request });
+        }
         let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));
         pull.due = self.now + if pull.server.is_some() { HOLD * 2 } else { patience };
         pull.unanswered = pull.unanswered.saturating_add(1);
@@ -125,6 +142,14 @@ impl Node {
         let (request, me) = (Exchange::Request(request), self.me);
         for peer in peers.into_iter().filter(|peer| *peer != me) {
             self.send_copy_exchange(peer, &request, &[]);
+        }
+    }
+
+    /// Sends a request for no messages to all servers of the origin.
+    fn report_position(&mut self, peers: &[PeerId], request: Request) {
+        let request = Exchange::Request(request);
+        for &peer in peers {
+            self.exchange_with(peer, request.clone(), Vec::new());
         }
     }
 
@@ -145,6 +170,7 @@ impl Node {
         let now = self.now;
         let Some((link, pull)) = self.awaiting(batch.ticket) else { return };
         (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
+        pull.report_at = now + HOLD;
         messages.into_iter().for_each(|message| link.receive(message));
         link.skip(batch.through);
         link.hear(now, Some(batch.pending));
@@ -152,6 +178,13 @@ impl Node {
         if link.is_mirror && last < own {
             link.fail(&format!("the origin ends at sequence {last}, but the mirror at {own}"));
         }
+    }
+
+    pub(super) fn handle_identity(&mut self, ticket: Ticket, identity: &str) {
+        let now = self.now;
+        let Some((link, pull)) = self.awaiting(ticket) else { return };
+        link.identify(identity);
+        *pull = Pull { due: now, report_at: now + HOLD, ..Pull::default() };
     }
 
     pub(super) fn handle_unavailable(&mut self, ticket: Ticket, why: Option<String>) {

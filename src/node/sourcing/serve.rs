@@ -1,11 +1,13 @@
 //! Responds to the links that copy a local stream. A session only saves work: it keeps a link's
 //! cursor, and holds its request until there is something to send.
 
+use alloc::format;
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
-use super::exchange::{Batch, Exchange, Request};
+use super::exchange::{Batch, Exchange, Request, assigned_part};
 use super::{identity, stream_of};
+use crate::canary::inject_bug;
 use crate::cluster::assignments::StreamKey;
 use crate::command::Message;
 use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
@@ -74,7 +76,8 @@ impl Node {
     /// The local replica of the origin that a request names.
     fn origin(&self, request: &Request) -> Option<GroupId> {
         let key = StreamKey { account: request.account.clone(), name: request.stream.clone() };
-        if request.identity.is_empty() {
+        let assigned = assigned_part(&request.identity);
+        if assigned.is_empty() {
             let mut names = self.config.groups.iter().map(|group| &group.name);
             let holds = |name: &GroupName| {
                 let stream = self.group(name).and_then(|id| self.group_at(id)).and_then(stream_of);
@@ -83,7 +86,30 @@ impl Node {
             return self.group(names.find(|name| holds(name))?);
         }
         let group = self.group_at(self.assigned_stream(&key)?)?;
-        (identity(group.info.topic.created) == request.identity).then_some(group.id)
+        (identity(group.info.topic.created) == assigned).then_some(group.id)
+    }
+
+    /// The response to a request whose position is not one in this origin, but in an earlier stream
+    /// of its name. The link has then copied none of the messages before that position.
+    fn objection(&self, id: GroupId, request: &Request) -> Option<Exchange> {
+        let stream = self.group_at(id).and_then(stream_of)?;
+        inject_bug!(self.config.limits, SourceSkipsRestartedOrigin, { return None });
+        let known = request.identity.split_once('-').map(|(_, incarnation)| incarnation);
+        if let Some(own) = stream.incarnation().filter(|own| Some(*own) != known) {
+            let identity = format!("{}-{own}", assigned_part(&request.identity));
+            return Some(Exchange::Identity(request.ticket, identity));
+        }
+        let index = stream.index();
+        let differs = |(at, time)| index.get(at).is_some_and(|own| own.timestamp != time);
+        let diverged = request.committed > index.last() || request.newest.is_some_and(differs);
+        (diverged && self.has_holds(id)).then(|| {
+            let why = format!(
+                "stream {:?} has started over since sequence {} was copied, and keeps its new \
+                 messages: recreate the copy",
+                request.stream, request.committed
+            );
+            Exchange::Unavailable(request.ticket, Some(why))
+        })
     }
 
     /// Takes a link's request, and returns whether this node will respond.
@@ -93,17 +119,18 @@ impl Node {
         let Some(index) = self.servable(id, sender, &request) else {
             let known = self.sourcing.sessions.get_mut(&id).and_then(|all| all.remove(&key));
             if known.is_some() && sender != self.me {
-                self.respond_to_link(
-                    sender,
-                    Exchange::Unavailable(request.ticket, None),
-                    Vec::new(),
-                );
+                self.exchange_with(sender, Exchange::Unavailable(request.ticket, None), Vec::new());
             }
             return false;
         };
         let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
         let from = from.max(by_time.unwrap_or_default()).max(index.first());
-        self.release_hold(id, &request, request.committed);
+        if self.objection(id, &request).is_none() {
+            self.release_hold(id, &request, request.committed);
+        }
+        if request.max_bytes == 0 {
+            return false;
+        }
         let sessions = self.sourcing.sessions.entry(id).or_default();
         let old = sessions.remove(&key);
         if sessions.len() >= MAX_SESSIONS {
@@ -124,7 +151,8 @@ impl Node {
         true
     }
 
-    fn respond_to_link(&mut self, to: PeerId, exchange: Exchange, messages: Vec<Message>) {
+    /// Passes an exchange to a node, which may be this one.
+    pub(super) fn exchange_with(&mut self, to: PeerId, exchange: Exchange, messages: Vec<Message>) {
         match to == self.me {
             true => self.handle_copy_exchange(to, exchange, messages),
             false => self.send_copy_exchange(to, &exchange, &messages),
@@ -159,11 +187,14 @@ impl Node {
         fetched: &mut Vec<Fetched>,
     ) -> bool {
         let (now, ticket, limits) = (self.now, session.request.ticket, &self.config.limits);
-        let (exchange, messages) = match (session.state, self.servable(id, peer, &session.request))
-        {
+        let served = match self.servable(id, peer, &session.request) {
+            Some(index) => self.objection(id, &session.request).map_or(Ok(index), Err),
+            None => Err(Exchange::Unavailable(ticket, None)),
+        };
+        let (exchange, messages) = match (session.state, served) {
             (State::Idle(until), _) => return now < until,
-            (_, None) => (Exchange::Unavailable(ticket, None), Vec::new()),
-            (State::Reading(load), Some(index)) => {
+            (_, Err(response)) => (response, Vec::new()),
+            (State::Reading(load), Ok(index)) => {
                 let Some(at) = fetched.iter().position(|one| one.id == load) else { return true };
                 let Fetched { through, messages, .. } = fetched.swap_remove(at);
                 match messages {
@@ -174,7 +205,7 @@ impl Node {
                     ),
                 }
             }
-            (State::Waiting(until), Some(index)) => {
+            (State::Waiting(until), Ok(index)) => {
                 let from = session.cursor.position();
                 let wanted = session.cursor.peek(index, from, limits.read_messages.max(1));
                 if !wanted.is_empty() {
@@ -210,7 +241,7 @@ impl Node {
             }
         };
         let goes_on = matches!(exchange, Exchange::Batch(_));
-        self.respond_to_link(peer, exchange, messages);
+        self.exchange_with(peer, exchange, messages);
         goes_on
     }
 }

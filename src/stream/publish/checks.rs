@@ -16,12 +16,13 @@ use super::counter::Sum;
 use super::header::{self, Fields};
 use super::header_edit;
 use super::inflight::Flight;
+use crate::canary::inject_bug;
 use crate::context::Context;
 use crate::ids::Sequence;
 use crate::stream::Stream;
 use crate::stream::dedupe::Seen;
 use crate::stream::index::message_size;
-use crate::stream::retention::limits::RetentionLimits;
+use crate::stream::retention::limits::{RetentionLimits, allows_rollups};
 use crate::stream::retention::ttl::Ttl;
 use crate::stream::space::NoSpace;
 use crate::subject;
@@ -35,6 +36,11 @@ pub(in crate::stream) enum Refusal {
 }
 
 impl Refusal {
+    /// Whether the stream is at one of its limits.
+    pub(super) fn is_full(&self) -> bool {
+        matches!(self, Self::Error(error) if error.is(&ApiError::STREAM_STORE_FAILED))
+    }
+
     /// Whether the stream's last message differs from the one that the publisher expects.
     pub(super) fn is_conflict(&self) -> bool {
         let conflicts = [
@@ -173,9 +179,9 @@ impl Stream {
             return Err(ApiError::BAD_REQUEST);
         }
         let takes = |filter: &alloc::string::String| subject::matches(filter.as_bytes(), subject);
-        // Sourced messages keep their origin's subjects, and schedules outlive a change of
-        // subjects.
-        match !origin.is_client() || self.config.subjects.iter().any(takes) {
+        // Sourced messages keep their origin's subjects, and so do those that a consumer pushes to
+        // one of the stream's subscriptions. Schedules outlive a change of subjects.
+        match origin != Origin::Client || self.config.subjects.iter().any(takes) {
             true => Ok(()),
             false => Err(ApiError::STREAM_NOT_MATCH),
         }
@@ -284,6 +290,12 @@ impl Stream {
         if staged.ids.contains(id) {
             return Err(ApiError::ATOMIC_PUBLISH_CONTAINS_DUPLICATE_MESSAGE.into());
         }
+        // A stream with origins has no default window, because their ids are unrelated.
+        let has_window = self.config.duplicate_window != 0 || !self.config.has_origins();
+        inject_bug!(context.limits, SourcesDropEqualIds, has_window = true);
+        if !has_window {
+            return Ok(());
+        }
         match self.contents.dedupe.find(id, context.wall_time().as_timestamp()) {
             Some(Seen::Stored(sequence)) => Err(Refusal::Duplicate(sequence)),
             Some(Seen::InFlight) => Err(ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT.into()),
@@ -340,7 +352,7 @@ impl Stream {
     ) -> Result<(), ApiError> {
         let Some(rollup) = rollup else { return Ok(()) };
         let failed = |why: &str| Err(ApiError::STREAM_ROLLUP_FAILED.with(&[("err", &why)]));
-        if !self.config.allow_rollup_hdrs || self.config.deny_purge {
+        if !allows_rollups(&self.config) {
             return failed("rollup not permitted");
         }
         let lower = rollup.to_ascii_lowercase();
@@ -415,7 +427,8 @@ impl Stream {
             return full("maximum bytes exceeded");
         }
         // A rollup removes the subject's other messages.
-        let per_subject = self.config.discard_new_per_subject && !rollup;
+        let per_subject =
+            self.config.discard_new_per_subject && !(rollup && allows_rollups(&self.config));
         if let Some(max) = retention.per_subject.filter(|_| per_subject) {
             let staged = staged.subjects.get(&flight.subject).copied().unwrap_or(0);
             let in_flight = leadership.messages_of(flight.subject) + staged + 1;

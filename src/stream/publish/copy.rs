@@ -185,10 +185,12 @@ impl Stream {
         }
         let proposal = match checked {
             Ok(checked) => prepare(context, None, message, checked)?,
-            Err(Refusal::Error(e)) if !e.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT) => {
-                return Err(e.into());
+            // The message with the same id may never be committed.
+            Err(Refusal::Error(e)) if e.is(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT) => {
+                return Err(NotCopied::Busy);
             }
-            Err(_) => return Ok(()),
+            Err(Refusal::Error(error)) => return Err(error.into()),
+            Err(Refusal::Duplicate(_)) => return Ok(()),
         };
         submit(context, raft, proposal.encoded_len(0), &|buffer| proposal.encode(0, buffer))?;
         self.proposed(proposal);

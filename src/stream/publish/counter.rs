@@ -142,8 +142,8 @@ pub(in crate::stream) struct Counters {
     bytes: u64,
 }
 
-/// A publish that waits for sums.
-#[derive(Debug)]
+/// A publish that waits for sums, or for room.
+#[derive(Clone, Debug)]
 pub(in crate::stream) enum Waiting {
     Message(RequestId, Published),
     Batch(RequestId, Vec<Published>),
@@ -173,7 +173,7 @@ impl Waiting {
         }
     }
 
-    fn bytes(&self) -> u64 {
+    pub(super) fn bytes(&self) -> u64 {
         self.messages().iter().map(Published::bytes).sum()
     }
 

@@ -12,6 +12,7 @@ use siphasher::sip::SipHasher13;
 
 use super::batch::Batches;
 use super::counter::Counters;
+use super::deferred::Deferred;
 use super::{refusal, refused};
 use crate::ids::{Index, RequestId, Sequence};
 use crate::outbox::Outbox;
@@ -89,6 +90,8 @@ pub(in crate::stream) struct Leadership {
     pub(in crate::stream) batches: Batches,
     /// The sums of counters.
     pub(in crate::stream) counters: Counters,
+    /// Publishes that wait for retention to make room.
+    pub(in crate::stream) deferred: Deferred,
     /// Schedules that are firing.
     pub(in crate::stream) firings: Firings,
     /// Traced messages in flight, by proposed sequence.
@@ -124,6 +127,7 @@ impl Leadership {
             last_message_id,
             batches: Batches::default(),
             counters: Counters::default(),
+            deferred: Deferred::default(),
             firings: Firings::default(),
             traces: BTreeMap::new(),
             expiring: 0,
@@ -209,7 +213,7 @@ impl Leadership {
             };
             out.answer(request, answer);
         }
-        for waiting in self.counters.into_waiting() {
+        for waiting in self.counters.into_waiting().chain(self.deferred.into_waiting()) {
             out.answer(waiting.request(), refusal.clone());
         }
     }

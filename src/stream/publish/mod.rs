@@ -8,6 +8,7 @@ pub(super) mod batch;
 pub(super) mod checks;
 pub(super) mod copy;
 pub(super) mod counter;
+mod deferred;
 pub(super) mod header;
 pub(super) mod header_edit;
 pub(super) mod inflight;
@@ -24,14 +25,15 @@ use self::header::Trace;
 use self::inflight::{Flight, Pending, PendingKind};
 use super::Stream;
 use super::reconfigure::longest_json;
+use super::retention::limits::allows_rollups;
 use crate::canary::inject_bug;
 use crate::command::{Answer, Report};
 use crate::context::Context;
 use crate::ids::{RequestId, Sequence};
 use crate::subject;
 use crate::wire::{
-    ApiError, ApiResponse, Buffer, MessageDelete, PublishAckTemplate, PurgeRequest, ResponseType,
-    StreamPurge,
+    ApiError, ApiResponse, Buffer, DiscardPolicy, MessageDelete, PublishAckTemplate, PurgeRequest,
+    ResponseType, StreamPurge,
 };
 
 /// Bytes of subject, header and payload above which nats-server compresses a message.
@@ -163,13 +165,18 @@ impl Stream {
 
     /// Like [`publish`](Self::publish), for a message sourced from another stream. The message is
     /// stored as it was there: headers that a publisher may not use are accepted, and a counter
-    /// merges the other stream's sum.
+    /// merges the other stream's sum. A rollup that this stream forbids has no effect.
     pub fn publish_sourced(
         &mut self,
         context: &mut Context<'_>,
         request: RequestId,
-        (subject, header, payload): (Bytes, Bytes, Bytes),
+        (subject, mut header, payload): (Bytes, Bytes, Bytes),
     ) -> Option<Proposal> {
+        if !self.config.has_origins() && !allows_rollups(&self.config) {
+            // In such a stream, replicas of the first release obey these fields.
+            let removes = [header::ROLLUP, header::SCHEDULE_NEXT].map(str::as_bytes);
+            header = header_edit::remove_lines(&header, |name| removes.contains(&name));
+        }
         let message = Published { subject, header, payload, origin: Origin::Stream };
         self.catch_up_with_purges();
         self.publish_alone(context, request, message)
@@ -199,24 +206,30 @@ impl Stream {
         }
     }
 
-    /// Validates a publish that need not wait any longer.
-    pub(super) fn resume(
+    /// Validates a publish, and returns its proposal or responds to the client. With `may_wait`, a
+    /// publish that finds the stream full is returned as the error instead.
+    fn attempt(
         &mut self,
         context: &mut Context<'_>,
         waiting: Waiting,
-    ) -> Option<Proposal> {
+        may_wait: bool,
+    ) -> Result<Option<Proposal>, Waiting> {
         let (request, trace) = (waiting.request(), waiting.trace());
+        let kept = (may_wait && self.config.discard == DiscardPolicy::New).then(|| waiting.clone());
         let decided = match waiting {
             Waiting::Message(request, message) => self.decide(context, Some(request), message),
             Waiting::Batch(request, messages) => {
                 self.commit(context, request, messages).map_err(Refusal::Error)
             }
         };
+        if let Some(waiting) = kept.filter(|_| decided.as_ref().is_err_and(Refusal::is_full)) {
+            return Err(waiting);
+        }
         let answer = match decided {
             Ok(_) if trace == Trace::Only => Answer::Silent(Bytes::new()),
             Ok(mut proposal) => {
                 proposal.traced = trace != Trace::None;
-                return Some(proposal);
+                return Ok(Some(proposal));
             }
             Err(refused) => match self.refusal_of(&refused) {
                 // A deposed leader may still receive a NATS client's message, which its successor
@@ -227,13 +240,13 @@ impl Stream {
                         && context.out.clients.owns(request) =>
                 {
                     self.unconfirmed.push_back((request, json));
-                    return None;
+                    return Ok(None);
                 }
                 answer => answer,
             },
         };
         self.not_stored(context, (request, trace), answer);
-        None
+        Ok(None)
     }
 
     /// Responds to the client of a message that is not proposed, and reports its trace, if any.
@@ -281,7 +294,7 @@ impl Stream {
     /// Treat it like the result of [`publish`](Self::publish), and call this until it returns
     /// `None`.
     pub fn next_proposal(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
-        if let Some(configuration) = self.configuration_proposal(context.now) {
+        if let Some(configuration) = self.configuration_proposal(context) {
             return Some(configuration);
         }
         if let Some(own) = self.proposals.pop_front() {
@@ -289,6 +302,9 @@ impl Stream {
         }
         if let Some(marker) = self.next_marker(context) {
             return Some(marker);
+        }
+        if let Some(deferred) = self.next_deferred(context) {
+            return Some(deferred);
         }
         while let Some(waiting) = self.next_waiting(context) {
             let read = self.sums_read(&waiting);

@@ -21,6 +21,14 @@ pub(in crate::stream) struct RetentionLimits {
     pub(in crate::stream) discard: DiscardPolicy,
     /// The storage type, which determines a message's size.
     pub(in crate::stream) storage: StorageType,
+    /// Whether a copied message is stored without the effect of its rollup. A stream is sealed
+    /// while it is restored, and the messages of a backup do not replace each other.
+    pub(in crate::stream) ignores_copied_rollups: bool,
+}
+
+/// Whether a message may remove others through its header.
+pub(in crate::stream) const fn allows_rollups(config: &StreamConfig) -> bool {
+    config.allow_rollup_hdrs && !config.deny_purge
 }
 
 impl RetentionLimits {
@@ -32,6 +40,8 @@ impl RetentionLimits {
             per_subject: limit(config.max_msgs_per_subject),
             discard: config.discard,
             storage: config.storage,
+            ignores_copied_rollups: config.sealed
+                || config.has_origins() && !allows_rollups(config),
         }
     }
 

@@ -115,7 +115,7 @@ fn an_interest_stream_or_work_queue_keeps_what_is_not_copied_yet() {
             }
         };
         consume(&mut servers, "a a b");
-        assert!(listing(&mut servers, "O").ends_with("2:o.a 3:o.b"), "{retention}");
+        assert_eq!(listing(&mut servers, "O"), "2:o.a", "{retention}");
         servers.js("STREAM.PURGE.S", "");
         assert_eq!([listing(&mut servers, "S"), listing(&mut servers, "O")], ["2:o.a", ""]);
         consume(&mut servers, "a");

@@ -2,6 +2,7 @@
 
 mod external;
 mod failures;
+mod removals;
 
 use jetwake::event::Request;
 use jetwake::time::Duration;

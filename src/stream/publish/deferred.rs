@@ -1,0 +1,257 @@
+//! Publishes that meet a limit of a work queue or interest stream.
+//!
+//! A removal is a commit of its own, so such a stream briefly has messages that nobody needs.
+//! Invariant: those make no publish fail, and one without interest evicts no other message. A publish
+//! therefore waits for a [`Reason`], and later ones wait behind it.
+
+use alloc::collections::VecDeque;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::batch::{Origin, Published};
+use super::checks::Staged;
+use super::counter::Waiting;
+use super::header::{self, Trace};
+use super::inflight::{Flight, Pending, PendingKind};
+use super::{Entry, Proposal};
+use crate::context::Context;
+use crate::ids::{RequestId, Sequence};
+use crate::stream::Stream;
+use crate::stream::index::{Filters, message_size};
+use crate::stream::retention::limits::RetentionLimits;
+use crate::time::{Duration, Time};
+use crate::wire::{ApiError, DiscardPolicy, RetentionPolicy};
+
+/// The time after which a waiting publish is refused.
+const MAX_WAIT: Duration = Duration::from_secs(1);
+
+/// What the first waiting publish waits for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Reason {
+    /// The stream discards new messages and is full, but retention has not finished.
+    #[default]
+    Room,
+    /// It would evict a message while one without interest takes up room.
+    Removal,
+    /// It has no room and no known interest. It only takes a sequence, once a barrier has shown that
+    /// this node knows all consumers.
+    Barrier,
+}
+
+/// The waiting publishes of one leadership.
+#[derive(Debug, Default)]
+pub(crate) struct Deferred {
+    /// Whether retention runs for this leadership. Nothing waits otherwise.
+    enabled: bool,
+    /// The publishes in order, each with the end of its wait.
+    queue: VecDeque<(Time, Waiting)>,
+    bytes: u64,
+    reason: Reason,
+    /// Whether retention has finished, and no publish was accepted since.
+    settled: bool,
+    /// The number of publishes that have left the queue.
+    decided: u64,
+    /// The number of publishes that had joined it when the last passed barrier began.
+    confirmed: u64,
+    /// The filters of an interest stream's consumers, mirrors and sources.
+    interest: Vec<Filters>,
+    /// The last proposed message that none of them matched.
+    last_unwanted: Option<Sequence>,
+}
+
+impl Deferred {
+    /// The waiting publishes, to be failed when the leadership ends.
+    pub(super) fn into_waiting(self) -> impl Iterator<Item = Waiting> {
+        self.queue.into_iter().map(|(_, waiting)| waiting)
+    }
+
+    fn wants(&self, subject: &[u8]) -> bool {
+        self.interest.iter().any(|filters| filters.matches(subject))
+    }
+
+    /// If the first publish waits for a barrier, the number to [`confirm`](Self::confirm) after one
+    /// that begins now.
+    pub(crate) fn awaits_barrier(&self) -> Option<u64> {
+        let awaits = self.reason == Reason::Barrier && self.confirmed <= self.decided;
+        (awaits && !self.queue.is_empty()).then_some(self.decided + self.queue.len() as u64)
+    }
+
+    /// Records that a barrier was passed.
+    pub(crate) const fn confirm(&mut self, publishes: u64) {
+        self.confirmed = publishes;
+    }
+}
+
+impl Stream {
+    /// The waiting publishes, if this replica leads.
+    pub(crate) fn deferred(&mut self) -> Option<&mut Deferred> {
+        self.leadership.as_mut().map(|leadership| &mut leadership.deferred)
+    }
+
+    /// Records a step of retention: the filters that have an interest, and whether it found nothing
+    /// to remove. Returns the time at which [`next_proposal`](Self::next_proposal) must be called.
+    pub(crate) fn retention_stepped<'a>(
+        &mut self,
+        now: Time,
+        interest: impl Iterator<Item = &'a Filters> + Clone,
+        finished: bool,
+    ) -> Option<Time> {
+        let leadership = self.leadership.as_mut()?;
+        let by_interest = self.config.retention == RetentionPolicy::Interest;
+        // A message in flight may turn out to have no interest.
+        let settled = finished && (!by_interest || leadership.messages() == 0);
+        let deferred = &mut leadership.deferred;
+        let changed = by_interest && !interest.clone().eq(&deferred.interest);
+        if changed {
+            deferred.interest = interest.cloned().collect();
+        }
+        deferred.enabled = true;
+        let (until, _) = deferred.queue.front()?;
+        deferred.settled = settled;
+        let ready = match deferred.reason {
+            Reason::Room => settled,
+            Reason::Removal => false,
+            Reason::Barrier => deferred.confirmed > deferred.decided,
+        };
+        Some(if ready || changed { now } else { *until })
+    }
+
+    /// Validates a publish that needs no counter's sum, or lets it wait.
+    pub(in crate::stream) fn resume(
+        &mut self,
+        context: &mut Context<'_>,
+        mut waiting: Waiting,
+    ) -> Option<Proposal> {
+        let Some(deferred) = self.deferred().filter(|deferred| deferred.enabled) else {
+            return self.attempt(context, waiting, false).ok().flatten();
+        };
+        let until = context.now + MAX_WAIT;
+        if deferred.queue.is_empty() {
+            deferred.settled = false;
+            waiting = match self.advance(context, waiting, until) {
+                Ok(decided) => return decided,
+                Err(waiting) => waiting,
+            };
+        }
+        let deferred = self.deferred()?;
+        let bytes = deferred.bytes + waiting.bytes();
+        if deferred.queue.is_empty()
+            || deferred.queue.len() < context.limits.publishes_in_flight
+                && bytes <= context.limits.proposals_waiting.get()
+        {
+            deferred.queue.push_back((until, waiting));
+            deferred.bytes = bytes;
+        } else {
+            self.refuse_waiting(context, &waiting);
+        }
+        None
+    }
+
+    /// The proposal of the next waiting publish that may go on. Refuses those whose wait is over.
+    pub(super) fn next_deferred(&mut self, context: &mut Context<'_>) -> Option<Proposal> {
+        loop {
+            let (until, waiting) = self.deferred()?.queue.pop_front()?;
+            let bytes = waiting.bytes();
+            let outcome = self.advance(context, waiting, until);
+            let deferred = self.deferred()?;
+            match outcome {
+                Err(waiting) => {
+                    deferred.queue.push_front((until, waiting));
+                    return None;
+                }
+                Ok(proposal) => {
+                    deferred.bytes -= bytes;
+                    deferred.decided += 1;
+                    if proposal.is_some() {
+                        deferred.settled = false;
+                        return proposal;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Decides on the publish whose turn it is, or returns it as the error if it must wait.
+    fn advance(
+        &mut self,
+        context: &mut Context<'_>,
+        waiting: Waiting,
+        until: Time,
+    ) -> Result<Option<Proposal>, Waiting> {
+        let (unwanted, reason) = self.weigh(&waiting).unwrap_or_default();
+        let in_time = context.now < until && self.config.retention != RetentionPolicy::Limits;
+        let sequence = self.copied_through().next();
+        let Some(deferred) = self.deferred() else { return self.attempt(context, waiting, false) };
+        deferred.reason = reason;
+        let (settled, confirmed) = (deferred.settled, deferred.confirmed > deferred.decided);
+        match (reason, waiting) {
+            (Reason::Room, waiting) => {
+                let proposal = self.attempt(context, waiting, in_time && !settled)?;
+                if let Some(deferred) = self.deferred().filter(|_| unwanted && proposal.is_some()) {
+                    deferred.last_unwanted = Some(sequence);
+                }
+                Ok(proposal)
+            }
+            (Reason::Barrier, Waiting::Message(request, message)) if confirmed => {
+                match self.decide(context, Some(request), message.clone()) {
+                    Err(refusal) if !refusal.is_full() => {
+                        self.attempt(context, Waiting::Message(request, message), false)
+                    }
+                    _ => Ok(self.skip(request, &message)),
+                }
+            }
+            (_, waiting) if in_time => Err(waiting),
+            (_, waiting) => {
+                self.refuse_waiting(context, &waiting);
+                Ok(None)
+            }
+        }
+    }
+
+    /// For a single message to an interest stream, whether it has no interest, and what it may have
+    /// to wait for.
+    fn weigh(&self, waiting: &Waiting) -> Option<(bool, Reason)> {
+        let Waiting::Message(_, Published { subject, header, payload, .. }) = waiting else {
+            return None;
+        };
+        if self.config.retention != RetentionPolicy::Interest || waiting.trace() == Trace::Only {
+            return None;
+        }
+        let (leadership, index) = (self.leadership.as_ref()?, &self.contents.index);
+        let (deferred, limits) = (&leadership.deferred, RetentionLimits::of(&self.config));
+        let subject = self.stored_subject(&Staged::default(), subject).ok()?;
+        let size = u64::from(message_size(limits.storage, &subject, header, payload)?);
+        let full =
+            limits.messages.is_some_and(|max| index.messages() + leadership.messages() >= max)
+                || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + size > max);
+        if !deferred.wants(&subject) {
+            let removes = full || header::field(header, header::ROLLUP).is_some();
+            return Some((true, if removes { Reason::Barrier } else { Reason::Room }));
+        }
+        let takes_room = |at: Sequence| {
+            at > index.last() && leadership.messages() > 0
+                || index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
+        };
+        let evicts = full && limits.discard == DiscardPolicy::Old;
+        (evicts && deferred.last_unwanted.is_some_and(takes_room))
+            .then_some((false, Reason::Removal))
+    }
+
+    /// The proposal of an entry that takes a message's sequence and stores nothing.
+    fn skip(&self, request: RequestId, message: &Published) -> Option<Proposal> {
+        let sequence = self.leadership.as_ref()?.sequence;
+        let flight = Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false };
+        let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
+        let traced = Trace::of(&message.header) == Trace::WithStore;
+        let [subject, header, payload] = [const { Bytes::new() }; 3];
+        let message = Published { subject, header, payload, origin: Origin::Client };
+        let entry = Entry::Message { message, sequence, timestamp: 0 };
+        Some(Proposal { entry, traced, ..Proposal::json(Bytes::new(), pending) })
+    }
+
+    fn refuse_waiting(&self, context: &mut Context<'_>, waiting: &Waiting) {
+        let answer = self.refusal_of(&ApiError::INSUFFICIENT_RESOURCES.into());
+        self.not_stored(context, (waiting.request(), waiting.trace()), answer);
+    }
+}
