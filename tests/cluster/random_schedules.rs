@@ -7,6 +7,7 @@
 use core::time::Duration;
 
 use jetwake_sim::coverage::Coverage;
+use jetwake_sim::faults::Fault;
 use jetwake_sim::jetstream;
 use jetwake_sim::story::Detail;
 use jetwake_sim::workload::{Groups, Options, Outcome, run};
@@ -158,5 +159,25 @@ fn jetstream_clients_get_what_is_promised() {
 #[test]
 fn many_groups_of_both_kinds_keep_every_rule() {
     let coverage = play("many_groups_of_both_kinds_keep_every_rule", &of(Groups::Mixed));
-    assert_covers(&coverage, &["catchups of logs", "elections won", "publishes acknowledged"]);
+    assert_covers(
+        &coverage,
+        &["acks confirmed", "catchups of logs", "elections won", "publishes acknowledged"],
+    );
+}
+
+#[test]
+fn nodes_survive_what_the_disk_and_the_clock_of_the_program_report() {
+    let faults = vec![Fault::Crash, Fault::FullDisk, Fault::Rot, Fault::ClockJump, Fault::Snapshot];
+    let time = Duration::from_secs(5);
+    let options = Options { machines: 3, time, faults, ..Options::default() };
+    assert_covers(
+        &play("nodes_survive_what_the_disk_and_the_clock_of_the_program_report", &options),
+        &[
+            "compactions requested by disks",
+            "corruption reported by disks",
+            "disks reported as exhausted",
+            "disks reported as nearly full",
+            "wall clocks set back",
+        ],
+    );
 }

@@ -39,6 +39,12 @@ impl Clock {
         *self = Self { set_at: at, shows: self.shows(at) + by, ..*self };
     }
 
+    /// Is set back at a true time. Only a new process may notice this.
+    pub(crate) fn set_back(&mut self, at: Time, by: Duration) {
+        let shows = Time::from_nanos(self.shows(at).as_nanos() - by.as_nanos() as u64);
+        *self = Self { set_at: at, shows, ..*self };
+    }
+
     /// From a true time on, drifts by so much more than it does by itself; at minus a million it
     /// stands still.
     pub fn drift_more(&mut self, at: Time, more: i32) {

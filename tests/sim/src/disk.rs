@@ -5,6 +5,7 @@
 //! at once, and become durable in a sync of their own.
 
 mod falsify;
+mod mirror;
 mod rot;
 
 use core::ops::Range;
@@ -21,6 +22,7 @@ use crate::dice::{Dice, PerMillion};
 use crate::log::Log;
 use crate::store::Store;
 
+pub(crate) use mirror::Recovered;
 pub use rot::{DiskCopy, Lost, Rot};
 
 /// How a disk behaves while nothing is wrong with it, and a little when something is.
@@ -88,6 +90,8 @@ pub struct Disk {
     asked: Asked,
     /// Messages that were ever changed behind everybody's back.
     falsified: BTreeSet<(GroupId, Sequence)>,
+    /// What a real engine found when it last opened each group.
+    opened_by_engine: BTreeMap<GroupId, Opened>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -183,11 +187,15 @@ impl Disk {
             store_busy_until: Time::ZERO,
             asked: Asked::default(),
             falsified: BTreeSet::new(),
+            opened_by_engine: BTreeMap::new(),
         }
     }
 
     /// What a process that starts now finds.
     pub fn opened(&self, group: GroupId) -> Opened {
+        if let Some(opened) = self.opened_by_engine.get(&group) {
+            return opened.clone();
+        }
         let Some(disk) = self.groups.get(&group) else {
             return Opened { standing: self.unwritten(group), ..Opened::default() };
         };
@@ -536,7 +544,10 @@ impl Disk {
         }
     }
 
-    fn takes(&mut self, range: impl Fn(&DiskConditions) -> &Range<Duration>) -> Duration {
+    pub(crate) fn takes(
+        &mut self,
+        range: impl Fn(&DiskConditions) -> &Range<Duration>,
+    ) -> Duration {
         self.dice.duration(range(&self.conditions)) * self.slowness
     }
 

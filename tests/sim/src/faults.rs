@@ -321,7 +321,9 @@ impl Cluster {
         let victim = Machine(dice.place(machines.len()));
         let other =
             Machine((victim.0 + 1 + dice.place(machines.len().max(2) - 1)) % machines.len());
-        if self.disturb_leaves(fault, (group, victim), lasts) {
+        if self.disturb_leaves(fault, (group, victim), lasts)
+            || self.disturb_driver(fault, (group, victim), lasts)
+        {
             return;
         }
         match fault {
@@ -508,13 +510,17 @@ impl Cluster {
             Relief::Space(machine) => {
                 let disk = self.disk_mut(machine);
                 (disk.full, disk.fail_next_write) = (false, false);
+                self.restore_space(machine);
                 self.repair(machine);
             }
             Relief::Weather => {
                 let usual = self.setup().network.clone();
                 self.network_mut().conditions = usual;
             }
-            Relief::Clock(machine) => self.drift_clock(machine, 0),
+            Relief::Clock(machine) => {
+                self.drift_clock(machine, 0);
+                self.restore_wall_clock(machine);
+            }
             Relief::Acks(machine) => self.network_mut().hear_acks_of(machine),
         }
     }

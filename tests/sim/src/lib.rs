@@ -39,6 +39,7 @@ pub mod coverage;
 pub mod deliveries;
 pub mod dice;
 pub mod disk;
+pub mod engine;
 pub mod faults;
 pub mod history;
 pub mod jetstream;

@@ -74,6 +74,29 @@ impl Log {
         damage
     }
 
+    /// Notes the damage that an engine has reported at its start.
+    pub(crate) fn note_damage(&mut self, damage: &[Damaged]) {
+        for damaged in damage {
+            match damaged {
+                Damaged::Vote(_) => self.rot.votes = true,
+                Damaged::Snapshot(_) => self.rot.snapshot = self.data.snapshot.is_none(),
+                Damaged::Log(_) => self.rot.missing = true,
+                _ => {}
+            }
+        }
+    }
+
+    /// Whether the member has lost nothing but the contents of some records.
+    pub(crate) fn is_complete(&self) -> bool {
+        let Rot { votes, snapshot, missing, .. } = self.rot;
+        !(votes || snapshot || missing) && self.standing() == Some(&Standing::Whole)
+    }
+
+    /// The first record that cannot be read.
+    pub(crate) fn first_corrupt(&self) -> Option<Index> {
+        self.rot.records.first().copied()
+    }
+
     /// Whether this record can be read.
     pub fn is_readable(&self, index: Index) -> bool {
         !self.rot.records.contains(&index)
@@ -182,6 +205,14 @@ impl Log {
 
     /// How a change breaks the contract of commands, if it does.
     pub fn objection(&self, change: &LogChange) -> Option<String> {
+        // A member whose vote on disk may be outdated replaces it by one for itself, so that it casts
+        // no other in that term. `OneVote` checks the votes that it sends.
+        if let LogChange::TermAndVote(new) = change
+            && self.is_impaired()
+            && self.vote().is_some_and(|old| old.term == new.term && new.vote.is_some())
+        {
+            return None;
+        }
         self.data.check_covered(change, self.snapshot_index()).err()
     }
 

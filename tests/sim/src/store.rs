@@ -63,10 +63,26 @@ impl Store {
 
     /// A run of so many messages cannot be read any more; whether there was one.
     pub fn lose_messages(&mut self, pick: u64, most: u64, counted: bool) -> bool {
-        let Some(place) = pick.checked_rem(self.data.messages.len() as u64) else { return false };
+        self.pick_range(pick, most)
+            .is_some_and(|(first, last)| self.lose_range(first, last, counted))
+    }
+
+    /// The first and last of up to `most` consecutive messages.
+    pub(crate) fn pick_range(&self, pick: u64, most: u64) -> Option<(Sequence, Sequence)> {
+        let place = pick.checked_rem(self.data.messages.len() as u64)?;
         let mut run = self.data.messages.keys().skip(place as usize).take(most.max(1) as usize);
-        let Some(first) = run.next().copied() else { return false };
-        let last = run.next_back().copied().unwrap_or(first);
+        let first = *run.next()?;
+        Some((first, run.next_back().copied().unwrap_or(first)))
+    }
+
+    /// Describes the first messages that cannot be read.
+    pub(crate) fn first_lost(&self) -> Option<Damage> {
+        let mut lost = self.lost.iter().filter(|(first, (last, _))| self.count(**first, *last) > 0);
+        lost.find_map(|(first, (last, _))| self.lost(*first, *last)).map(|lost| lost.damage)
+    }
+
+    /// Makes a range unreadable, unless it overlaps one that is. Returns whether it did.
+    pub(crate) fn lose_range(&mut self, first: Sequence, last: Sequence, counted: bool) -> bool {
         let apart = self.lost.range(..=last).next_back().is_none_or(|(_, (end, _))| *end < first);
         if apart {
             self.lost.insert(first, (last, counted));

@@ -15,9 +15,11 @@ use crate::checkers::Violation;
 use crate::client::ClientPlan;
 use crate::cluster::Cluster;
 use crate::cluster::application::Replicas;
+use crate::cluster::driver::Driver;
 use crate::coverage::Coverage;
 use crate::deliveries::DeliveryPlan;
 use crate::dice::{Dice, PerMillion};
+use crate::engine::StartEngine;
 use crate::faults::{self, Fault, FaultPlan};
 use crate::network::NetworkConditions;
 use crate::record::Record;
@@ -30,6 +32,13 @@ const BOUNDS: u64 = 0x62_6f_75_6e_64_73;
 const META: u64 = 0x6d_65_74_61;
 /// How many of the mixed runs have one.
 const WITH_META: PerMillion = 50_000;
+
+/// Separates the choice of JetStream runs from all other random numbers of a seed.
+const JETSTREAM: u64 = 0x6a_65_74;
+/// The share of the mixed runs without a meta group of their own that serve JetStream clients.
+const WITH_JETSTREAM: PerMillion = 200_000;
+/// Separates the random numbers of the drivers from all others of a seed.
+const DRIVER: u64 = 0x64_72_69_76_65_72;
 
 /// Separates the random numbers of linearizable reads from all others of a seed.
 const READS: u64 = 0x72_65_61_64_73;
@@ -63,7 +72,8 @@ pub enum Groups {
     Plain,
     /// One stream.
     Stream,
-    /// One to four, plain ones and streams, as the seed draws them; in one of twenty runs a meta group.
+    /// One to four, plain ones and streams, as the seed draws them; in one of twenty runs a meta group,
+    /// and in one of five JetStream clients.
     Mixed,
     /// A meta group, and streams and consumers that come and go.
     Meta,
@@ -74,6 +84,21 @@ impl Groups {
     fn of_seed(self, seed: u64) -> Self {
         let meta = self == Self::Mixed && Dice::new(seed ^ META).chance(WITH_META);
         if meta { Self::Meta } else { self }
+    }
+
+    /// Whether a seed's run of this kind is a JetStream run.
+    fn has_jetstream(self, seed: u64) -> bool {
+        self.of_seed(seed) == Self::Mixed && Dice::new(seed ^ JETSTREAM).chance(WITH_JETSTREAM)
+    }
+}
+
+impl Options {
+    /// Leaves out the faults that only the disk model has, if an engine replaces it.
+    fn for_engine(&self, engine: Option<StartEngine>) -> Self {
+        let mut options = self.clone();
+        let of_model = [Fault::Falsify, Fault::ReadFailures, Fault::SlowStore];
+        options.faults.retain(|fault| engine.is_none() || !of_model.contains(fault));
+        options
     }
 }
 
@@ -128,7 +153,20 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 
 /// Runs a seed once, telling this much.
 pub fn attempt(seed: u64, options: &Options, detail: Detail) -> Outcome {
-    attempt_with(seed, options, detail, None)
+    attempt_on(seed, options, detail, None)
+}
+
+/// Like [`attempt`], with a real storage engine instead of the disk model if one is given.
+pub fn attempt_on(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    engine: Option<StartEngine>,
+) -> Outcome {
+    if options.groups.has_jetstream(seed) {
+        return attempt_jetstream_on(seed, options, detail, engine);
+    }
+    attempt_groups(seed, &options.for_engine(engine), detail, None, engine)
 }
 
 /// Creates an application's state machines for nodes with these limits.
@@ -140,6 +178,16 @@ pub(crate) fn attempt_with(
     options: &Options,
     detail: Detail,
     application: Option<NewReplicas<'_>>,
+) -> Outcome {
+    attempt_groups(seed, options, detail, application, None)
+}
+
+fn attempt_groups(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    application: Option<NewReplicas<'_>>,
+    engine: Option<StartEngine>,
 ) -> Outcome {
     let options = &Options { groups: options.groups.of_seed(seed), ..options.clone() };
     let mut dice = Dice::new(seed);
@@ -164,7 +212,13 @@ pub(crate) fn attempt_with(
         // What is applied waits for each message that a slow store takes.
         setup.limits.store_in_flight = ByteCount::new(1);
     }
-    let mut cluster = Cluster::new(dice.bits(), setup);
+    // An application has a driver of its own, which need not send any of the optional events.
+    let mut cluster = if application.is_some() {
+        Cluster::new(dice.bits(), setup)
+    } else {
+        let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
+        Cluster::with_driver(dice.bits(), setup, driver)
+    };
     if let Some(new_replicas) = application {
         cluster.add_application(new_replicas(&cluster.setup().limits), dice);
     } else {
@@ -180,7 +234,17 @@ pub(crate) fn attempt_with(
 /// Runs a seed once with JetStream clients, which reach the nodes through a NATS server. It ignores
 /// [`Options::groups`].
 pub fn attempt_jetstream(seed: u64, options: &Options, detail: Detail) -> Outcome {
-    let options = &Options { groups: Groups::Meta, ..options.clone() };
+    attempt_jetstream_on(seed, options, detail, None)
+}
+
+/// Like [`attempt_jetstream`], with a real storage engine instead of the disk model if one is given.
+pub fn attempt_jetstream_on(
+    seed: u64,
+    options: &Options,
+    detail: Detail,
+    engine: Option<StartEngine>,
+) -> Outcome {
+    let options = &Options { groups: Groups::Meta, ..options.for_engine(engine) };
     let mut dice = Dice::new(seed);
     let mut setup = draw_setup(options, &mut dice);
     setup.timers = quick_timers();
@@ -198,7 +262,8 @@ pub fn attempt_jetstream(seed: u64, options: &Options, detail: Detail) -> Outcom
     if options.faults.len() == 1 || dice.chance(300_000) {
         plan.leaves_behind(&options.faults, &mut dice);
     }
-    finish(seed, Cluster::with_jetstream(setup, &mut dice), plan, options)
+    let driver = Driver::draw(&mut setup, engine, Dice::new(seed ^ DRIVER));
+    finish(seed, Cluster::with_jetstream(setup, driver, &mut dice), plan, options)
 }
 
 /// Injects the faults, lets the cluster settle, and collects the result.

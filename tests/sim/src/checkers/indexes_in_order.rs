@@ -3,7 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use jetwake::command::Role;
+use jetwake::command::{Command, LogChange, Role};
+use jetwake::event::RecoveryStatus;
 use jetwake::ids::{GroupId, Index, Term};
 
 use super::{Checker, Scene, Seen, Sight};
@@ -30,13 +31,20 @@ impl Checker for IndexesInOrder {
     }
 
     fn sights(&self) -> &'static [Sight] {
-        &[Sight::Started, Sight::Stands]
+        &[Sight::Started, Sight::Writes, Sight::Stands]
     }
 
     fn see(&mut self, machine: Machine, seen: &Seen<'_>, scene: &Scene<'_>) -> Result<(), String> {
         // A group that was let go and comes back begins anew.
         if let Seen::Started { group, .. } = seen {
             self.stands.remove(&(machine, *group));
+        }
+        // A member that finds a corrupt record may discard the committed ones that it has not applied.
+        if let Seen::Commanded(Command::Write { group, change, .. }) = seen
+            && matches!(change, LogChange::Standing(RecoveryStatus::Impaired(_)))
+            && let Some((_, before)) = self.stands.get_mut(&(machine, *group))
+        {
+            before.commit = before.applied;
         }
         let Seen::Stands { group, status } = seen else { return Ok(()) };
         // A group that reads its disk or stands aside promises nothing.

@@ -48,18 +48,21 @@ impl Cluster {
         }
         self.coverage.count("starts");
         self.tell(machine, None, |_| Kind::Started);
+        self.start_engine(machine);
+        self.start_driver(machine);
         self.start_leaf(machine);
         for group in 0..self.setup.groups.len() {
             let group = GroupId(group as u32);
             let disk = self.disks[machine.0].opened(group);
             self.look(machine, &Seen::Started { group, opened: &disk });
-            if self.own_settings.is_some() && self.incarnations[machine.0] == incarnation {
+            if self.is_self_managed(group) && self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::SelfManaged { group });
             }
             if self.incarnations[machine.0] == incarnation {
                 self.deliver(machine, Event::Opened { group, disk });
             }
         }
+        self.resume_reports(machine);
         self.links_change();
     }
 
@@ -98,10 +101,11 @@ impl Cluster {
         self.incarnations[machine.0] += 1;
         self.requests.retain(|_, pending| pending.machine != machine);
         self.end_leaf(machine);
-        let wreck = self.disks[machine.0].crash();
+        let wreck = self.crash_engine(machine).unwrap_or_else(|| self.disks[machine.0].crash());
         for (group, change) in &wreck.durable {
             self.became_durable(machine, *group, change);
         }
+        self.note_corrupt_records(machine);
         self.coverage.count("crashes");
         self.coverage.add("log writes lost", wreck.lost_writes as u64);
         self.coverage.add("log writes that nobody was told of", wreck.durable.len() as u64);

@@ -3,9 +3,9 @@
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage, Event};
 use jetwake::ids::GroupId;
-use jetwake::options::{ClientOptions, Options, ServerOptions};
 use jetwake::time::{Duration, Time};
 
+use super::driver::Driver;
 use super::perform::CONTRACT;
 use super::promises::Promises;
 use super::{Cluster, Due};
@@ -23,6 +23,9 @@ use crate::story::Detail;
 /// The interval at which a node tries to connect.
 const RECONNECT: Duration = Duration::from_millis(20);
 
+/// The time within which every pull expires, on a clock that is slow.
+const LONGEST_PULL: Duration = Duration::from_secs(1);
+
 /// Everything that a JetStream run adds to a cluster.
 #[derive(Debug)]
 pub(super) struct JetStream {
@@ -30,6 +33,8 @@ pub(super) struct JetStream {
     pub(super) server: Server,
     pub(super) clients: Clients,
     pub(super) promises: Promises,
+    /// Whether the workers have stopped pulling.
+    stopped: bool,
 }
 
 /// A scheduled step of a JetStream run.
@@ -54,14 +59,16 @@ pub(super) enum Step {
 impl Cluster {
     /// A cluster whose only configured group is the meta group, and whose nodes serve JetStream
     /// clients.
-    pub(crate) fn with_jetstream(setup: Setup, dice: &mut Dice) -> Self {
+    pub(crate) fn with_jetstream(setup: Setup, mut driver: Driver, dice: &mut Dice) -> Self {
+        driver.serve_clients();
         let mut server = Server::new(setup.machines, dice.fork());
         let plan = Plan::draw(setup.machines, dice);
         let clients = Clients::new(plan, setup.client_interval * 4, &mut server, dice.fork());
         let promises = Promises::default();
-        let jetstream = Box::new(JetStream { dice: dice.fork(), server, clients, promises });
+        let jetstream =
+            Box::new(JetStream { dice: dice.fork(), server, clients, promises, stopped: false });
         let mut cluster =
-            Self::create(dice.bits(), setup, Some(Default::default()), Some(jetstream));
+            Self::create(dice.bits(), setup, None, Some(jetstream), Some(Box::new(driver)));
         cluster.schedule(Time::ZERO, Step::ClientsAct);
         cluster
     }
@@ -82,21 +89,10 @@ impl Cluster {
         }
     }
 
-    /// Gives a new process the events that `jetwake node --jetstream --nats-leaf` begins with.
+    /// Lets a new process connect to the NATS server.
     pub(super) fn start_leaf(&mut self, machine: Machine) {
         let Some(jetstream) = &mut self.jetstream else { return };
         jetstream.server.close(machine);
-        let mut options = Options::default();
-        (options.erase_messages, options.read_summaries) = (true, true);
-        (options.repair_logs, options.quick_rejoin) = (true, true);
-        // A limit this low makes the few simulated groups take turns.
-        (options.one_way_commits, options.flushes_in_flight) =
-            (true, std::num::NonZeroUsize::new(2));
-        options.server = Some(ServerOptions::default());
-        options.clients = Some(ClientOptions::default());
-        let names = self.machines().iter().map(Machine::to_string).collect();
-        self.deliver(machine, Event::Options(Box::new(options)));
-        self.deliver(machine, Event::ServersNamed(names));
         let (incarnation, until) = (self.incarnations[machine.0], self.now);
         self.schedule(self.now + RECONNECT, Step::Connect { machine, incarnation, until });
     }
@@ -125,7 +121,7 @@ impl Cluster {
 
     pub(super) fn step_jetstream(&mut self, step: Step) {
         let Some(jetstream) = self.jetstream.as_deref_mut() else { return };
-        let (now, JetStream { server, clients, promises, .. }) = (self.now, jetstream);
+        let (now, JetStream { server, clients, promises, stopped, .. }) = (self.now, jetstream);
         match step {
             Step::Arrival(connection, _) if !server.is_open(connection) => {}
             Step::Arrival(Connection { machine, .. }, Frame::Close) => drop(server.close(machine)),
@@ -165,6 +161,7 @@ impl Cluster {
                     Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }),
                 );
             }
+            Step::ClientsAct if *stopped => {}
             Step::ClientsAct => {
                 clients.draining = self.healed;
                 let pause = clients.act(now, server);
@@ -176,6 +173,13 @@ impl Cluster {
             }
         }
         self.flush_jetstream();
+    }
+
+    /// Stops the workers, and waits until their last pulls have expired.
+    pub(super) fn stop_workers(&mut self) {
+        if self.jetstream.as_mut().is_some_and(|it| !std::mem::replace(&mut it.stopped, true)) {
+            self.advance(self.now + LONGEST_PULL);
+        }
     }
 
     /// Whether a delivery, or a client's message other than a pull, is on its way.

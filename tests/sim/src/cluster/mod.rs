@@ -10,6 +10,8 @@ mod bounded;
 mod checkpoint;
 mod clients;
 mod control;
+pub(crate) mod driver;
+mod engine;
 mod falsify;
 mod health;
 mod leaves;
@@ -98,6 +100,7 @@ pub struct Cluster {
     reader: reader::Reader,
     application: Option<Box<application::Application>>,
     jetstream: Option<Box<leaves::JetStream>>,
+    driver: Option<Box<driver::Driver>>,
     ledger: Ledger,
     inboxes: Inboxes,
     checkers: Checkers,
@@ -122,6 +125,8 @@ enum Due {
     Event { machine: Machine, incarnation: u32, event: Box<Event> },
     Applied { machine: Machine, incarnation: u32, group: GroupId },
     Request { machine: Machine, id: RequestId, group: GroupId, request: Request },
+    Driver(Machine, driver::Step),
+    Engine { machine: Machine, incarnation: u32, step: engine::Step },
     Links,
     Members(Scale),
     LeftBehind(Box<left_behind::LeftBehind>),
@@ -157,12 +162,12 @@ enum Asker {
 impl Cluster {
     /// A cluster whose every machine is started.
     pub fn new(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, None, None)
+        Self::create(seed, setup, None, None, None)
     }
 
     /// The same, with groups as `jetwake node` runs them: see [`Event::SelfManaged`].
     pub fn self_managed(seed: u64, setup: Setup) -> Self {
-        Self::create(seed, setup, Some(BTreeMap::new()), None)
+        Self::create(seed, setup, Some(BTreeMap::new()), None, None)
     }
 
     fn create(
@@ -170,6 +175,7 @@ impl Cluster {
         setup: Setup,
         own_settings: Option<BTreeMap<Machine, StreamConfig>>,
         jetstream: Option<Box<leaves::JetStream>>,
+        driver: Option<Box<driver::Driver>>,
     ) -> Self {
         let mut dice = Dice::new(seed);
         let machines = setup.machines;
@@ -208,6 +214,7 @@ impl Cluster {
             reader: reader::Reader::default(),
             application: None,
             jetstream,
+            driver,
             ledger,
             inboxes,
             checkers: Checkers::new(&setup.limits),
@@ -362,6 +369,12 @@ impl Cluster {
             Due::Request { machine, id, group, request } => {
                 self.request_arrives(machine, id, group, request);
             }
+            Due::Driver(machine, step) => self.step_driver(machine, step),
+            Due::Engine { machine, incarnation, step } => {
+                if self.incarnations[machine.0] == incarnation {
+                    self.step_engine(machine, step);
+                }
+            }
             Due::Links => self.tell_links(),
             Due::Members(scale) => self.change_on(scale),
             Due::LeftBehind(left) => self.goes_on_behind(*left),
@@ -457,6 +470,7 @@ impl Cluster {
         self.events += 1;
         let shown = process.clock.shows(self.now);
         self.tell_event(machine, &event);
+        self.cover_event(&event);
         let before = self.standings(&node);
         node.handle(shown, event);
         self.tell_commits(machine, &node, &before);

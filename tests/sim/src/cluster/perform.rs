@@ -1,6 +1,6 @@
 //! What a command does to the simulated world.
 
-use jetwake::command::{Command, Destination, LogChange, Misuse, Report, Role};
+use jetwake::command::{Command, Destination, LogChange, Misuse, Report, Role, StoreChange};
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, MachineSays};
 use jetwake::ids::{GroupId, Index, RequestId};
@@ -22,6 +22,7 @@ pub(super) const CONTRACT: &str = "the contract of commands";
 impl Cluster {
     pub(super) fn perform(&mut self, machine: Machine, command: Command) {
         let Some(command) = self.offer_to_application(machine, command) else { return };
+        self.submit_to_engine(machine, &command);
         let now = self.now;
         match command {
             Command::Send { to, subject, reply, payload } => {
@@ -39,6 +40,9 @@ impl Cluster {
             Command::Write { id, group, change } => {
                 self.cover_change(machine, group, &change);
                 self.ledger.asked(group, &change);
+                if matches!(change, LogChange::Standing(_)) {
+                    self.note_corrupt_records(machine);
+                }
                 let work = self.disks[machine.0].write(now, id, group, change);
                 if let Some(Some(work)) = self.keep_contract(machine, work) {
                     self.disk_works(machine, work);
@@ -52,6 +56,9 @@ impl Cluster {
                 self.applies(machine, group, touched(&mark));
                 if let Some(jetstream) = &mut self.jetstream {
                     jetstream.promises.store(group, &change);
+                }
+                if matches!(change, StoreChange::Erase(_)) {
+                    self.request_compaction(machine, group);
                 }
                 let told = self.record.keeps(Detail::Messages);
                 if let Some(what) = told.then(|| wording::store_change(&change, &mark)).flatten() {
@@ -145,6 +152,9 @@ impl Cluster {
     }
 
     fn disk_works(&mut self, machine: Machine, (at, work): (jetwake::time::Time, DiskWork)) {
+        if self.has_engines() {
+            return;
+        }
         let incarnation = self.incarnations[machine.0];
         self.agenda.put(at, Due::Disk { machine, incarnation, work });
     }
@@ -448,6 +458,10 @@ impl Cluster {
             }
             Event::MessagesLost { load, lost } => {
                 Some(Kind::DiskFailed(format!("load {load}: {}", lost.damage)))
+            }
+            Event::Corrupt { damaged, .. } => Some(Kind::DiskFailed(damaged.damage().to_string())),
+            Event::DiskFull(_) | Event::DiskExhausted(_) => {
+                Some(Kind::Fault(format!("its disk reports {event:?}")))
             }
             Event::Connected(peer) => reach(*peer, true),
             Event::Disconnected(peer) => reach(*peer, false),

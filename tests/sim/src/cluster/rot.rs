@@ -61,7 +61,7 @@ impl Cluster {
     }
 
     /// Whether a change of a group's members is under way anywhere: who has what is open then.
-    fn members_change(&self, group: GroupId) -> bool {
+    pub(super) fn members_change(&self, group: GroupId) -> bool {
         let status = |process: &crate::process::Process| process.node.as_ref()?.status(group);
         let mut standing = self.processes.iter().filter_map(status);
         standing.any(|status| status.change.is_some() || status.joining.is_some())
@@ -69,27 +69,46 @@ impl Cluster {
 
     /// The groups whose disks go bad. Where streams are resized at any time, it is the meta group
     /// alone: a disk may come to hold the only copy of a stream.
-    fn rotting(&self) -> Vec<GroupId> {
+    pub(super) fn rotting(&self) -> Vec<GroupId> {
         match self.assigned.meta {
             Some(meta) if self.jetstream.is_none() => vec![meta],
             _ => self.groups().collect(),
         }
     }
 
+    /// Whether a machine's disk has everything of a group that it ever promised.
+    pub(super) fn is_sound(&self, machine: Machine, group: GroupId) -> bool {
+        let disk = &self.disks[machine.0];
+        disk.is_sound(group) && disk.has_records(group) && !self.lacks_messages_of(machine, group)
+    }
+
+    /// Whether a group has a majority of intact members without this machine, and keeps its members.
+    pub(super) fn others_are_sound(&self, machine: Machine, group: GroupId) -> bool {
+        let members = self.members_of(group);
+        let others = members.iter().filter(|other| **other != machine);
+        let sound = others.filter(|other| self.is_sound(**other, group)).count();
+        sound > members.len() / 2 && !self.members_change(group)
+    }
+
+    /// Tells the ledger of the records that were corrupted under a running process, which is about
+    /// to discard them or has died.
+    pub(super) fn note_corrupt_records(&mut self, machine: Machine) {
+        let disk = &self.disks[machine.0];
+        for group in disk.groups().filter(|_| self.driver.is_some()) {
+            if let Some(index) = disk.log(group).and_then(|log| log.first_corrupt()) {
+                self.ledger.lost(machine, group, index, false);
+            }
+        }
+    }
+
     /// A process dies, its disk goes bad, and it comes back after a while; unless a quorum of the
     /// others must be repaired themselves.
     pub(crate) fn rot_for(&mut self, machine: Machine, rot: Rot, downtime: Duration) {
+        if self.has_engines() {
+            return self.damage_files(machine, downtime);
+        }
         for group in self.rotting() {
-            let members = self.members_of(group);
-            let others = members.iter().filter(|other| **other != machine);
-            let sound = |other: &&Machine| {
-                let disk = &self.disks[other.0];
-                disk.is_sound(group)
-                    && disk.has_records(group)
-                    && !self.lacks_messages_of(**other, group)
-            };
-            let sound = others.filter(sound).count();
-            if sound <= members.len() / 2 || self.members_change(group) {
+            if !self.others_are_sound(machine, group) {
                 continue;
             }
             if self.is_up(machine) {

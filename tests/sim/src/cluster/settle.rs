@@ -1,7 +1,7 @@
 //! The end of a run: the faults are over, the cluster comes to rest, and what it holds is held
 //! against what the clients were told.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use jetwake::command::Answer;
@@ -65,6 +65,7 @@ impl Cluster {
         for machine in self.machines() {
             self.network.hear_acks_of(machine);
             self.drift_clock(machine, 0);
+            self.restore_wall_clock(machine);
         }
         self.mend();
         for client in &mut self.clients {
@@ -77,6 +78,7 @@ impl Cluster {
             (disk.conditions.read_failures, disk.conditions.part_rot) = (0, 0);
             self.processes[machine.0].doom = None;
             self.processes[machine.0].dies_at_change = None;
+            self.restore_space(machine);
             self.resume(machine);
             // A group that stood aside takes part again when an operator restarts its server.
             if self.disks[machine.0].has_failed() || self.stands_aside(machine) {
@@ -436,7 +438,13 @@ impl Cluster {
         config: &ConsumerConfig,
     ) -> Result<(), (&'static str, String)> {
         let name = self.numbers.name(group);
-        let mut first = BTreeMap::new();
+        self.stop_workers();
+        self.rest("the replicas of a consumer agree", self.patience(), |cluster| {
+            cluster.agrees(group)
+                && cluster.all_is_committed(group)
+                && cluster.replicas_agree(group)
+        });
+        let mut first = None;
         for machine in self.members_of(group) {
             let file = self.newest_snapshot(machine, group).map_err(|what| (PROGRESS, what))?;
             let state = match file {
@@ -447,10 +455,10 @@ impl Cluster {
             let told = &self.histories[group.0 as usize].deliveries;
             told.check(config, &state)
                 .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
-            // JetStream workers go on pulling, which may add a step between two snapshots.
             let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
-            let index = snapshot.map(|it| it.index).filter(|_| self.jetstream.is_some());
-            let (one, same) = first.entry(index).or_insert_with(|| (machine, state.clone()));
+            let index = snapshot.map(|it| it.index);
+            let state = (index, state);
+            let (one, same) = first.get_or_insert_with(|| (machine, state.clone()));
             if *same != state {
                 let what = format!("{one} of {group} is in {same:?}, and {machine} in {state:?}");
                 return Err(("replicas are identical", what));

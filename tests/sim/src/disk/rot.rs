@@ -5,7 +5,7 @@
 //! its end at the border of two records, and an old copy of a whole disk, look like an earlier state
 //! of the disk; see [`Disk::copy`].
 
-use jetwake::event::Standing;
+use jetwake::event::{Damaged, Standing};
 use jetwake::ids::{GroupId, Index};
 
 use super::{Disk, GroupDisk};
@@ -81,6 +81,36 @@ impl Disk {
         let pick = self.dice.bits();
         let GroupDisk { log, store, .. } = self.groups.get_mut(&group)?;
         log.change_durable(|log| store.change_durable(|store| rot.damage(log, store, pick)))
+    }
+
+    /// Corrupts a committed record or some messages while the process runs. Returns false if there
+    /// are none.
+    pub(crate) fn corrupt(&mut self, group: GroupId, committed: Index) -> bool {
+        let Some(GroupDisk { log, store, .. }) = self.groups.get_mut(&group) else { return false };
+        let range = store.current().pick_range(self.dice.bits(), 1 + self.dice.below(16));
+        if let Some((first, last)) = range.filter(|_| self.dice.chance(500_000)) {
+            return store.for_each_copy(|store| store.lose_range(first, last, true));
+        }
+        let (base, last) = (log.current().base(), log.current().last().min(committed));
+        let index = base.plus(1 + self.dice.below(last.get().saturating_sub(base.get())));
+        let record = log.current().record(index).filter(|_| index <= last);
+        let is_durable = record.is_some() && record == log.durable().record(index);
+        if is_durable {
+            log.for_each_copy(|log| log.spoil_record(index));
+        }
+        is_durable
+    }
+
+    /// The first corrupt part of a group, as a background verification finds it.
+    pub(crate) fn verify(&self, group: GroupId) -> Option<Damaged> {
+        let log = self.log(group).filter(|log| log.first_corrupt().is_some());
+        let of_log = log.and_then(|log| log.damage().pop());
+        of_log.or_else(|| self.store(group)?.first_lost().map(Damaged::Store))
+    }
+
+    /// Whether a group has stored anything as a stream.
+    pub(crate) fn is_stream(&self, group: GroupId) -> bool {
+        self.store(group).is_some_and(|store| store.mark().is_some())
     }
 
     /// Whether all that was ever reported as written for a group is there.

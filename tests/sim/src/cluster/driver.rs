@@ -1,0 +1,289 @@
+//! What the program's driver adds to a node: its options, and the events that its disk and its
+//! clock report on their own. A scripted cluster has no driver, and its nodes get none of these.
+
+use std::num::NonZeroUsize;
+
+use jetwake::config::GroupKind;
+use jetwake::event::Event;
+use jetwake::ids::{ByteCount, GroupId};
+use jetwake::options::{ClientOptions, Options, ServerOptions};
+use jetwake::time::Duration;
+
+use super::engine::Engines;
+use super::{Cluster, Due};
+use crate::dice::{Dice, PerMillion};
+use crate::engine::StartEngine;
+use crate::faults::{Fault, Relief};
+use crate::network::Machine;
+use crate::setup::Setup;
+
+/// The share of runs with the program's options.
+const RECOMMENDED: PerMillion = 750_000;
+/// The share of runs with small values of the limits that only refuse or delay work.
+const SMALL_LIMITS: PerMillion = 250_000;
+/// The interval at which a disk reports corrupt data, until it is repaired.
+const VERIFY: Duration = Duration::from_millis(500);
+/// The longest time until a disk asks to compact a log that holds an erased message.
+const SURVEY: Duration = Duration::from_millis(250);
+
+/// The drivers of all machines.
+#[derive(Debug)]
+pub(crate) struct Driver {
+    options: Options,
+    self_managed: bool,
+    hosts: Vec<Host>,
+    pub(super) dice: Dice,
+    /// The storage engines, if the run uses them instead of the disk model.
+    pub(super) engines: Option<Engines>,
+}
+
+/// The faults of a machine that outlast its process.
+#[derive(Clone, Copy, Debug, Default)]
+struct Host {
+    room: Room,
+    /// How far the wall clock is behind the monotonic clock of the running process.
+    behind: Duration,
+    /// How far the wall clock had been set back when the process started.
+    set_back: Duration,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Room {
+    #[default]
+    Enough,
+    Low,
+    Exhausted,
+}
+
+/// A scheduled step of a machine's driver.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    /// A nearly full disk fills further.
+    Exhaust,
+    /// The disk reports the corrupt data of a group.
+    Verify(GroupId),
+}
+
+impl Driver {
+    /// Draws the options of a run, and adjusts its limits.
+    pub(crate) fn draw(setup: &mut Setup, engine: Option<StartEngine>, mut dice: Dice) -> Self {
+        let (mut options, mut self_managed) = (Options::recommended(), true);
+        if !dice.chance(RECOMMENDED) {
+            let Options { erase_messages, read_summaries, repair_logs, .. } = &mut options;
+            for on in [erase_messages, read_summaries, repair_logs, &mut self_managed] {
+                *on = dice.chance(500_000);
+            }
+            options.quick_rejoin = dice.chance(500_000);
+            options.one_way_commits = dice.chance(500_000);
+            options.flushes_in_flight = NonZeroUsize::new(dice.place(3));
+        }
+        if matches!(setup.groups[0], GroupKind::Meta(_)) {
+            options.server = Some(ServerOptions::default());
+        }
+        if dice.chance(SMALL_LIMITS) {
+            draw_small_limits(setup, &mut options, &mut dice);
+        }
+        let engines = engine.map(|start| Engines::new(start, setup, dice.fork()));
+        let hosts = vec![Host::default(); setup.machines];
+        Self { options, self_managed, hosts, dice, engines }
+    }
+
+    /// Makes the nodes serve NATS clients, as `jetwake node --jetstream --nats-leaf` does.
+    pub(super) fn serve_clients(&mut self) {
+        let mut clients = ClientOptions::default();
+        if self.dice.chance(SMALL_LIMITS) {
+            clients.cache = ByteCount::new(1 << self.dice.below(14));
+            clients.backlog = ByteCount::new(2_000 << self.dice.below(8));
+        }
+        (self.options.clients, self.self_managed) = (Some(clients), true);
+    }
+}
+
+/// The limits on sizes, stored bytes and message ids keep their defaults: at those, a stream cannot
+/// make the progress or detect the duplicates that the checkers require.
+fn draw_small_limits(setup: &mut Setup, options: &mut Options, dice: &mut Dice) {
+    let limits = &mut setup.limits;
+    for (limit, least) in [
+        (&mut limits.publishes_in_flight, 128),
+        (&mut limits.info_requests, 1),
+        (&mut limits.node_batches, 1),
+        (&mut limits.changes_waiting, 1),
+        (&mut limits.meta_requests, 1),
+        (&mut limits.consumer_steps, 8),
+        (&mut limits.consumer_pending, 4),
+        (&mut options.linearizable_reads, 1),
+    ] {
+        if dice.chance(500_000) {
+            *limit = least << dice.below(3);
+        }
+    }
+    limits.stream_catchup_messages = 1 << dice.below(8);
+    limits.stream_catchup_acks = limits.stream_catchup_messages as usize * 2;
+    // A few groups never reach the program's limit.
+    options.flushes_in_flight = NonZeroUsize::new(1 + dice.place(2));
+}
+
+impl Cluster {
+    /// A cluster whose nodes run under these drivers.
+    pub(crate) fn with_driver(seed: u64, setup: Setup, driver: Driver) -> Self {
+        Self::create(seed, setup, None, None, Some(Box::new(driver)))
+    }
+
+    /// Whether a configured group gets [`Event::SelfManaged`].
+    pub(super) fn is_self_managed(&self, group: GroupId) -> bool {
+        let is_consumer = matches!(self.groups[group.0 as usize], GroupKind::Consumer(_));
+        let by_driver = self.driver.as_ref().is_some_and(|driver| driver.self_managed);
+        self.own_settings.is_some() || by_driver && !is_consumer
+    }
+
+    /// Whether the nodes run with [`Options::repair_logs`].
+    pub(super) fn repairs_logs(&self) -> bool {
+        self.driver.as_ref().is_some_and(|driver| driver.options.repair_logs)
+    }
+
+    /// Gives a new process the events that precede [`Event::Opened`].
+    pub(super) fn start_driver(&mut self, machine: Machine) {
+        let Some(driver) = &mut self.driver else { return };
+        let (options, host) = (driver.options.clone(), &mut driver.hosts[machine.0]);
+        // A new process takes its time from the wall clock.
+        let behind = std::mem::take(&mut host.behind);
+        host.set_back += behind;
+        self.processes[machine.0].clock.set_back(self.now, behind);
+        let names = self.machines().iter().map(Machine::to_string).collect();
+        self.deliver(machine, Event::Options(Box::new(options)));
+        self.deliver(machine, Event::ServersNamed(names));
+    }
+
+    /// Gives a new process the reports of its disk that follow [`Event::Opened`].
+    pub(super) fn resume_reports(&mut self, machine: Machine) {
+        let Some(driver) = self.driver.as_ref().filter(|it| it.engines.is_none()) else { return };
+        self.report_room(machine, Room::Enough, driver.hosts[machine.0].room);
+    }
+
+    /// Replaces a fault by its counterpart in the program, in about half of the cases. Returns
+    /// whether it did.
+    pub(crate) fn disturb_driver(
+        &mut self,
+        fault: Fault,
+        (group, victim): (GroupId, Machine),
+        lasts: Duration,
+    ) -> bool {
+        if self.disturb_engine(fault, victim, lasts) {
+            return true;
+        }
+        let has_engines = self.has_engines();
+        let Some(Driver { hosts, dice, .. }) = self.driver.as_deref_mut() else { return false };
+        if dice.chance(500_000) {
+            return false;
+        }
+        match fault {
+            Fault::ClockJump => {
+                hosts[victim.0].behind += lasts;
+                let by = hosts[victim.0].behind;
+                self.note(Some(victim), "wall clocks set back");
+                self.deliver(victim, Event::WallClockBehind { by });
+                self.relieve_after(lasts * 2, Relief::Clock(victim));
+                true
+            }
+            _ if has_engines => false,
+            Fault::FullDisk => {
+                let exhausted = self.now + dice.duration(&(Duration::ZERO..lasts * 2));
+                let room = hosts[victim.0].room.max(Room::Low);
+                self.set_room(victim, room);
+                self.agenda.put(exhausted, Due::Driver(victim, Step::Exhaust));
+                self.relieve_after(lasts, Relief::Space(victim));
+                true
+            }
+            Fault::Snapshot if self.disks[victim.0].is_stream(group) => {
+                self.request_compaction(victim, group);
+                true
+            }
+            Fault::Rot => self.corrupt(victim, group),
+            _ => false,
+        }
+    }
+
+    /// Makes the disk model ask for the compaction of a stream's log soon.
+    pub(super) fn request_compaction(&mut self, machine: Machine, group: GroupId) {
+        let Some(driver) = self.driver.as_mut().filter(|it| it.engines.is_none()) else { return };
+        let at = self.now + driver.dice.duration(&(Duration::ZERO..SURVEY));
+        let (incarnation, event) = (self.incarnations[machine.0], Event::CompactLog(group));
+        self.agenda.put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+    }
+
+    /// Corrupts a record or messages under a running process, if the group can repair them.
+    fn corrupt(&mut self, machine: Machine, group: GroupId) -> bool {
+        let committed = self.ledger.group(group).map(|it| it.committed_through());
+        let corrupted = self.is_up(machine)
+            && self.rotting().contains(&group)
+            && self.others_are_sound(machine, group)
+            && self.disks[machine.0].corrupt(group, committed.unwrap_or_default());
+        if corrupted {
+            self.note(Some(machine), "data corrupted under a running node");
+            self.agenda.put(self.now + VERIFY, Due::Driver(machine, Step::Verify(group)));
+        }
+        corrupted
+    }
+
+    pub(super) fn step_driver(&mut self, machine: Machine, step: Step) {
+        let Some(driver) = &self.driver else { return };
+        match step {
+            Step::Exhaust if driver.hosts[machine.0].room == Room::Low => {
+                self.set_room(machine, Room::Exhausted);
+            }
+            Step::Exhaust => {}
+            Step::Verify(group) => {
+                let Some(damaged) = self.disks[machine.0].verify(group) else { return };
+                self.deliver(machine, Event::Corrupt { group, damaged });
+                self.agenda.put(self.now + VERIFY, Due::Driver(machine, step));
+            }
+        }
+    }
+
+    /// Counts an event that only a driver sends.
+    pub(super) fn cover_event(&mut self, event: &Event) {
+        self.coverage.count(match event {
+            Event::DiskFull(true) => "disks reported as nearly full",
+            Event::DiskExhausted(true) => "disks reported as exhausted",
+            Event::CompactLog(_) => "compactions requested by disks",
+            Event::Corrupt { .. } => "corruption reported by disks",
+            Event::Summaries { .. } => "summaries read",
+            _ => return,
+        });
+    }
+
+    fn set_room(&mut self, machine: Machine, room: Room) {
+        let Some(driver) = &mut self.driver else { return };
+        let before = std::mem::replace(&mut driver.hosts[machine.0].room, room);
+        self.report_room(machine, before, room);
+    }
+
+    fn report_room(&mut self, machine: Machine, before: Room, room: Room) {
+        let (full, exhausted) = (room >= Room::Low, room == Room::Exhausted);
+        if full != (before >= Room::Low) {
+            self.deliver(machine, Event::DiskFull(full));
+        }
+        if exhausted != (before == Room::Exhausted) {
+            self.deliver(machine, Event::DiskExhausted(exhausted));
+        }
+    }
+
+    /// Frees a machine's disk, and ends its write failures.
+    pub(crate) fn restore_space(&mut self, machine: Machine) {
+        self.set_room(machine, Room::Enough);
+        self.restore_engine(machine);
+    }
+
+    /// Sets a machine's wall clock right again.
+    pub(crate) fn restore_wall_clock(&mut self, machine: Machine) {
+        let Some(driver) = &mut self.driver else { return };
+        let Host { behind, set_back, .. } = &mut driver.hosts[machine.0];
+        let (behind, set_back) = (std::mem::take(behind), std::mem::take(set_back));
+        if !set_back.is_zero() {
+            self.jump_clock(machine, set_back);
+        }
+        if !behind.is_zero() {
+            self.deliver(machine, Event::WallClockBehind { by: Duration::ZERO });
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! The interface through which a real storage engine runs under simulated nodes.
+//!
+//! The simulator owns the files while a node is down, and may damage them. It compares what the
+//! engine recovers with its own model of the disk.
+
+use std::collections::BTreeMap;
+
+use jetwake::command::Command;
+use jetwake::event::{Event, Opened};
+use jetwake::ids::GroupName;
+
+use crate::dice::Dice;
+
+/// The states that a good number of runs with an engine reaches.
+pub const STATES: &[&str] = &[
+    "files deleted",
+    "files truncated",
+    "files with a flipped bit",
+    "groups with damage on two nodes",
+    "starts of the real engine",
+    "summaries read",
+];
+
+/// The contents of a node's files, by name.
+pub type Files = BTreeMap<String, Vec<u8>>;
+
+/// A started engine, and the contents of each configured group.
+pub type Started = (Box<dyn Engine>, Vec<Opened>);
+
+/// Starts an engine on a copy of these files, with a seed and the configured groups.
+pub type StartEngine = fn(&Files, u64, &[GroupName]) -> Result<Started, String>;
+
+/// A running storage engine without threads or a clock. It must be deterministic.
+pub trait Engine {
+    /// Performs a disk command. A write may wait for [`commit`](Self::commit).
+    fn execute(&mut self, command: Command);
+
+    /// Completes the writes so far. Returns whether it needs another call for background work.
+    fn commit(&mut self) -> bool;
+
+    /// Does the periodic work. It is called four times a second.
+    fn tick(&mut self);
+
+    /// Returns the events since the last call.
+    fn events(&mut self) -> Vec<Event>;
+
+    /// Leaves this many eighths of the free space at which the engine reports a full disk, or lifts
+    /// the limit.
+    fn leave_free(&mut self, eighths: Option<u64>);
+
+    /// Fails one change of the files, after this many more have succeeded.
+    fn fail_after(&mut self, operations: usize);
+
+    /// Cuts the power, and returns the files that are left.
+    fn cut_power(self: Box<Self>, seed: u64) -> Files;
+}
+
+/// Flips a bit in one file, truncates it or deletes it. Returns the state that this reaches and a
+/// description, or `None` if it changed nothing.
+pub(crate) fn damage(files: &mut Files, dice: &mut Dice) -> Option<(&'static str, String)> {
+    // Rare kinds of file, and the newest file of a kind, get more than their share.
+    let kind = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");
+    let used = |bytes: &[u8]| bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
+    let mut names: Vec<_> = files.iter().filter(|(_, bytes)| used(bytes) > 0).collect();
+    let chosen = kind(dice.pick(&names)?.0);
+    let mut kinds: Vec<_> = names.iter().map(|(name, _)| kind(name)).collect();
+    kinds.dedup();
+    let chosen = if dice.chance(500_000) { &chosen } else { dice.pick(&kinds)? };
+    names.retain(|(name, _)| kind(name) == *chosen);
+    let name = if dice.chance(500_000) { names.last() } else { dice.pick(&names) }?.0.clone();
+    let bytes = files.get_mut(&name)?;
+    let at = dice.place(used(bytes));
+    Some(match dice.below(4) {
+        0 => {
+            files.remove(&name);
+            ("files deleted", format!("loses the file {name}"))
+        }
+        1 => {
+            bytes.truncate(at);
+            ("files truncated", format!("has {name} truncated to {at} bytes"))
+        }
+        _ => {
+            bytes[at] ^= 1 << dice.below(8);
+            ("files with a flipped bit", format!("has a bit flipped in byte {at} of {name}"))
+        }
+    })
+}
