@@ -14,6 +14,7 @@ use bytes::Bytes;
 use self::recent::Recent;
 use super::filter_tree::FilterTree;
 use crate::command::Answer;
+use crate::event::ClientMessage;
 use crate::ids::{GroupId, RequestId};
 
 /// The prefix of API subjects.
@@ -77,6 +78,9 @@ pub struct ClientCounters {
     pub api_errors: u64,
     /// Error responses to publishes and API requests, by `err_code`.
     pub refusals: BTreeMap<u16, u64>,
+    /// Deliveries that were dropped, and publishes that were refused, because no consumer can
+    /// receive a message that exceeds the server's `max_payload`.
+    pub undeliverable: u64,
 }
 
 /// The state of the connection.
@@ -119,6 +123,28 @@ impl ClientLink {
         self.max_payload
     }
 
+    /// Whether consumers could receive a publish. If not, it is counted. A server passes on larger
+    /// messages than it takes from this node if a reload or another server has a higher limit.
+    pub(crate) fn admit_publish(&mut self, message: &ClientMessage) -> bool {
+        let max = self.max_payload.filter(|_| self.leaf).unwrap_or(u64::MAX);
+        // A server adds this field to an imported request, and the stream does not store it.
+        let fits = message.size() <= max
+            || without_field(message.clone(), "Nats-Request-Info:").size() <= max;
+        self.counters.undeliverable += u64::from(!fits);
+        fits
+    }
+
+    /// Removes the fields that JetStream has added to a delivery, as far as it would exceed the
+    /// server's limit with them. The publisher's own fields and the payload are never changed.
+    pub(super) fn shorten(&self, mut message: ClientMessage) -> ClientMessage {
+        for field in ["Nats-Stream-Source:", "Nats-Pin-Id:"] {
+            if self.max_payload.is_some_and(|max| message.size() > max) {
+                message = without_field(message, field);
+            }
+        }
+        message
+    }
+
     /// Whether the response to this request is for a NATS client, and not for the driver.
     pub(crate) const fn owns(&self, id: RequestId) -> bool {
         self.enabled && id.get() >= FIRST_CLIENT_REQUEST
@@ -159,6 +185,15 @@ impl ClientLink {
         };
         subjects.into_iter().flatten()
     }
+}
+
+/// Removes the header lines that begin with `field`, and the header if it has no others.
+fn without_field(message: ClientMessage, field: &str) -> ClientMessage {
+    let lines = message.header.split_inclusive(|byte| *byte == b'\n');
+    let kept = lines.filter(|line| !line.starts_with(field.as_bytes()));
+    let header: Bytes = kept.flatten().copied().collect();
+    let header = if header == "NATS/1.0\r\n\r\n" { Bytes::new() } else { header };
+    ClientMessage { header, ..message }
 }
 
 fn is_bucket(subject: &[u8]) -> bool {

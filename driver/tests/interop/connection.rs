@@ -11,10 +11,13 @@ use jetwake_driver::transport::nats::{NatsAccess, ServedStream, Service};
 use jetwake_driver::transport::tls::Security;
 use jetwake_driver::transport::{Bounds, Inbound, PeerTransport, Transport, TransportSettings};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::bed::{self, PATIENCE};
+use super::bed::{self, Bed, PATIENCE, Plan, Release};
 use super::leaf::{DEFAULT_DOMAIN, Layout, Rig, eventually};
+use super::ports::Ports;
 use super::raw::{Raw, header};
 
 async fn transport() -> (Transport, tokio::sync::mpsc::Receiver<Inbound>) {
@@ -282,6 +285,246 @@ async fn a_leaf_names_the_line_that_the_server_lacks_and_connects_once_it_is_the
     let Some(rig) = server(true, "jetstream { store_dir: STORE, domain: hub }", "") else { return };
     let link = Link::start(&rig, "domain = 'hub'").await.expect("it keeps trying");
     link.reports("the server's own JetStream has the domain \"hub\"").await;
+}
+
+/// The account `APP` with these settings, for clients and leaves without credentials.
+fn account(settings: &str, others: &str) -> String {
+    format!(
+        "accounts {{ APP {{ users: [{{ user: app }}], {settings} }}\n{others} }}\n\
+         no_auth_user: app\ndefault_js_domain {{ APP: \"\" }}\n"
+    )
+}
+
+/// One node behind a server with this configuration, and a client.
+async fn node_behind(config: String) -> Option<(Rig, Raw)> {
+    let rig = Rig::start_with(Layout { config, ..Layout::of(1) }).await?;
+    let client = Raw::connect(&rig.server_address(0));
+    Some((rig, client))
+}
+
+/// Waits until the first node's `/healthz` has a text. A fault must be in the log too.
+async fn health_has(rig: &Rig, text: &str) {
+    let health = eventually(text, async || {
+        let mut http = tokio::net::TcpStream::connect(rig.http_address(0)).await.expect("a node");
+        http.write_all(b"GET /healthz HTTP/1.1\r\nConnection: close\r\n\r\n").await.expect("HTTP");
+        let mut health = String::new();
+        http.read_to_string(&mut health).await.expect("a response");
+        if health.contains(text) { Ok(health) } else { Err(health) }
+    });
+    if health.await.starts_with("HTTP/1.1 503") {
+        rig.logs(0, text).await;
+    }
+}
+
+async fn add_stream(rig: &Rig, name: &str) {
+    let config = json!({"name": name, "subjects": [format!("{name}.>")], "allow_direct": true});
+    rig.create(&rig.client(0).await, config).await;
+}
+
+/// Creates a consumer of the stream `S`.
+async fn add_consumer(rig: &Rig, name: &str) {
+    let config = json!({"durable_name": name, "ack_policy": "explicit"});
+    let (client, request) = (rig.client(0).await, json!({"stream_name": "S", "config": config}));
+    let subject = format!("CONSUMER.CREATE.S.{name}");
+    eventually("a consumer", async || bed::api(&client, &subject, &request).await).await;
+}
+
+/// Publishes until a stream stores the message.
+async fn store(client: &mut Raw, subject: &str, payload: &[u8]) {
+    eventually("an ack", async || match client.ask(subject.as_bytes(), b"", payload) {
+        ack if ack["seq"].as_u64() > Some(0) => Ok(()),
+        other => Err(other),
+    })
+    .await;
+}
+
+/// The next message of a consumer of the stream `S`.
+fn pull(rig: &Rig, consumer: &str) -> super::raw::Received {
+    let mut client = Raw::connect(&rig.server_address(0));
+    client.request(format!("$JS.API.CONSUMER.MSG.NEXT.S.{consumer}").as_bytes(), b"", b"1");
+    client.receive()
+}
+
+#[tokio::test]
+async fn a_leaf_does_not_serve_beside_its_servers_jetstream_without_a_domain() {
+    let jetstream = "jetstream { store_dir: STORE }\n";
+    let Some(rig) = server(true, &format!("{jetstream}{DEFAULT_DOMAIN}"), "") else { return };
+    let link = Link::start(&rig, "").await.expect("it keeps trying");
+    link.reports("another JetStream answers at $JS.API.>").await;
+    assert_eq!(Link::connect(&rig, "domain = 'edge'").await.transport.nats_warnings(), [""; 0]);
+
+    let config = format!("{jetstream}{}", account("", "OTHER { jetstream: enabled }"));
+    let Some((rig, _)) = node_behind(config).await else { return };
+    health_has(&rig, "(error 10039): give jetwake a domain").await;
+}
+
+#[tokio::test]
+async fn a_jetstream_that_appears_later_is_reported() {
+    let Some((rig, mut other)) = node_behind(DEFAULT_DOMAIN.into()).await else { return };
+    other.send("SUB $JS.API.> 1\r\n");
+    let probe = other.receive();
+    assert_eq!(probe.subject, b"$JS.API.INFO");
+    other.publish(&probe.reply, b"", br#"{"memory":0,"storage":0}"#);
+    other.flush();
+    health_has(&rig, "another JetStream answers at $JS.API.>").await;
+}
+
+#[tokio::test]
+async fn a_max_payload_that_a_reload_raises_is_found_before_a_larger_message_is_stored() {
+    let config = format!("{DEFAULT_DOMAIN}max_payload: 10000\n");
+    let Some((rig, _)) = node_behind(config).await else { return };
+    add_stream(&rig, "S").await;
+    add_consumer(&rig, "C").await;
+    let file = rig.dir(0).with_file_name(bed::name(0)).with_extension("conf");
+    let config = std::fs::read_to_string(&file).expect("the server's configuration");
+    std::fs::write(file, config.replace("payload: 10000", "payload: 30001")).expect("a file");
+    signal(rig.server_process(0), Signal::HUP);
+    let reloaded = async || rig.server_log(0).contains("Reloaded server").then_some(()).ok_or("");
+    eventually("a reload", reloaded).await;
+    let (mut client, large) = (Raw::connect(&rig.server_address(0)), vec![b'x'; 30_001]);
+    assert_eq!(client.ask(b"S.a", b"", &large)["error"]["err_code"], 10054);
+    rig.logs(0, "max_payload is 30001 bytes").await;
+    store(&mut client, "S.a", &large).await;
+    assert!(pull(&rig, "C").payload == large);
+    health_has(&rig, "200 OK").await;
+}
+
+#[tokio::test]
+async fn a_response_above_the_accounts_max_payload_does_not_cost_the_connection() {
+    let config = account("limits { max_payload: 5000 }", "");
+    let Some((mut rig, mut client)) = node_behind(config).await else { return };
+    add_stream(&rig, "S").await;
+    add_consumer(&rig, "C").await;
+    store(&mut client, "S.a", &[b'x'; 5000]).await;
+    let refused = client.ask(b"$JS.API.STREAM.MSG.GET.S", b"", br#"{"seq":1}"#);
+    assert!(refused["error"].to_string().contains("max_payload of 5000"), "{refused}");
+    assert!(!rig.log(0).contains("disconnected from"));
+
+    rig.kill_server(0);
+    rig.layout.config = account("limits { max_payload: 4000 }", "");
+    rig.run_server(0);
+    rig.logs(0, "max_payload is 4000 bytes").await;
+    add_consumer(&rig, "D").await;
+    let mut client = Raw::connect(&rig.server_address(0));
+    client.request(b"$JS.API.CONSUMER.MSG.NEXT.S.D", b"", b"1");
+    client.flush();
+    health_has(&rig, "max_payload of 4000 bytes, so consumers cannot receive it").await;
+}
+
+#[tokio::test]
+async fn consumers_share_subscriptions_at_the_servers_limit_and_refused_ones_are_repeated() {
+    let config = format!("{DEFAULT_DOMAIN}max_subscriptions: 40\n");
+    let Some((rig, mut client)) = node_behind(config).await else { return };
+    add_stream(&rig, "S").await;
+    for number in 0..10 {
+        add_consumer(&rig, &format!("C{number}")).await;
+    }
+    rig.logs(0, "shared subscriptions").await;
+    add_stream(&rig, "T").await;
+    store(&mut client, "T.a", b"x").await;
+    store(&mut client, "S.a", b"x").await;
+    let delivery = pull(&rig, "C9");
+    client.request(&delivery.reply, b"", b"+ACK");
+    assert_eq!(client.receive().header, b"");
+    health_has(&rig, "200 OK").await;
+
+    let subjects: Vec<_> = (0..30).map(|number| format!("many.{number}")).collect();
+    let api = rig.client(0).await;
+    rig.create(&api, json!({"name": "MANY", "subjects": subjects})).await;
+    add_stream(&rig, "LAST").await;
+    health_has(&rig, "raise max_subscriptions").await;
+    bed::api(&api, "STREAM.DELETE.MANY", &json!({})).await.expect("the stream is deleted");
+    store(&mut Raw::connect(&rig.server_address(0)), "LAST.a", b"x").await;
+}
+
+#[tokio::test]
+async fn a_message_that_two_imports_merge_is_reported() {
+    let imports = ["S", "T"]
+        .map(|to| format!("{{ stream: {{ account: SHOP, subject: \"{to}.>\" }}, prefix: {to} }}"));
+    let both = "{ stream: { account: SHOP, subject: \"S.new.>\" }, prefix: U }";
+    let shop = "SHOP { users: [{ user: shop, password: shop }], exports: [{ stream: \">\" }] }";
+    let config = account(&format!("imports: [{}, {both}]", imports.join(", ")), shop);
+    let Some((rig, _)) = node_behind(config).await else { return };
+    for name in ["S", "T", "U"] {
+        add_stream(&rig, name).await;
+    }
+    let shop = async_nats::ConnectOptions::with_user_and_password("shop".into(), "shop".into());
+    let shop = shop.connect(rig.url(0)).await.expect("the server accepts the user");
+    for subject in ["S.old", "T.new"] {
+        shop.publish(subject, "x".into()).await.expect("a connection");
+    }
+    let (client, last) = (rig.client(0).await, json!({"seq": 1}));
+    eventually("a message", async || bed::api(&client, "STREAM.MSG.GET.T", &last).await).await;
+    health_has(&rig, "200 OK").await;
+    shop.publish("S.new.1", "x".into()).await.expect("a connection");
+    health_has(&rig, "misses messages: the account also imports them as").await;
+}
+
+#[tokio::test]
+async fn a_subject_that_the_permissions_deny_is_reported_while_a_stream_has_it() {
+    let user =
+        "authorization { users: [{ user: a, permissions: { subscribe: { deny: hidden } } }] }";
+    let config = format!("{DEFAULT_DOMAIN}{user}\nno_auth_user: a\n");
+    let Some((rig, _)) = node_behind(config).await else { return };
+    let client = rig.client(0).await;
+    rig.create(&client, json!({"name": "S", "subjects": ["hidden"]})).await;
+    health_has(&rig, "the permissions of the node's user do not allow it").await;
+    bed::api(&client, "STREAM.DELETE.S", &json!({})).await.expect("the stream is deleted");
+    health_has(&rig, "200 OK").await;
+}
+
+#[tokio::test]
+async fn a_node_at_its_storage_limit_is_unhealthy_until_messages_are_removed() {
+    let layout = Layout::of(1).flags(&["--limit", "stored_bytes=1000"]);
+    let Some(rig) = Rig::start_with(layout).await else { return };
+    add_stream(&rig, "S").await;
+    let mut client = Raw::connect(&rig.server_address(0));
+    store(&mut client, "S.a", &[0; 1000]).await;
+    assert_eq!(client.ask(b"S.a", b"", b"x")["error"]["err_code"], 10023);
+    health_has(&rig, "stored_bytes is reached").await;
+    assert_eq!(client.ask(b"$JS.API.STREAM.PURGE.S", b"", b"")["error"], Value::Null);
+    health_has(&rig, "200 OK").await;
+}
+
+#[tokio::test]
+async fn a_delivery_fits_max_payload_without_the_field_that_names_its_source() {
+    let config = format!("{DEFAULT_DOMAIN}max_payload: 5000\n");
+    let Some((rig, mut client)) = node_behind(config).await else { return };
+    add_stream(&rig, "A").await;
+    rig.create(&rig.client(0).await, json!({"name": "S", "sources": [{"name": "A"}]})).await;
+    add_consumer(&rig, "C").await;
+    let own = header("Key: value");
+    for (header, size) in [(&own[..], 5000 - own.len()), (b"", 5000)] {
+        assert_eq!(client.ask(b"A.a", header, &vec![0; size])["error"], Value::Null);
+        let delivery = pull(&rig, "C");
+        assert_eq!((&delivery.header[..], delivery.payload.len()), (header, size));
+    }
+    store(&mut client, "A.a", b"small").await;
+    assert!(pull(&rig, "C").header.starts_with(b"NATS/1.0\r\nNats-Stream-Source: A 3"));
+}
+
+#[tokio::test]
+async fn a_subject_with_an_at_sign_is_delivered_whole_or_reported() {
+    for release in [Release::Newest, Release::Older] {
+        let ports = Ports::claim();
+        let address = format!("127.0.0.1:{}", ports.port(0));
+        let accounts = Some(format!("{}leafnodes {{ listen: {address:?} }}\n", account("", "")));
+        let plan = Plan { accounts, ..super::clients::plain(release) };
+        let Some(bed) = Bed::start(&plan).await else { return };
+        let mut link = Link::at(true, &address, "").await.expect("the server accepts the leaf");
+        assert!(matches!(link.next().await, ClientEvent::Connected { .. }));
+        let mut client = Raw::connect(&bed.url(0).replace("nats://", ""));
+        client.send("SUB inbox 1\r\n");
+        client.sync();
+        let reply = "$JS.ACK.S.C.1.1.1.1.0".into();
+        let message = ClientMessage { reply, ..message("to.me@example.org", "") };
+        link.perform([ClientCommand::Deliver { to: "inbox".into(), queue: Bytes::new(), message }])
+            .await;
+        let is_cut = client.receive().subject != b"to.me@example.org";
+        let is_reported = link.transport.nats_warnings().concat().contains("to.me@example.org");
+        let is_old = release.played() == Release::Older;
+        assert_eq!((is_cut, is_reported), (is_old, is_old), "{release:?}");
+    }
 }
 
 #[tokio::test]

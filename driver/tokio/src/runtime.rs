@@ -159,6 +159,8 @@ pub struct Runtime<S> {
     monitoring: Option<Monitoring>,
     /// The reason for which the node must stop.
     conflict: Option<String>,
+    /// When the node last logged that it has reached a storage limit.
+    storage_limit_logged: Option<Time>,
     pub(crate) hub: Hub,
 }
 
@@ -205,6 +207,7 @@ impl<S: Storage> Runtime<S> {
             throttle: LogThrottle::default(),
             monitoring: None,
             conflict: None,
+            storage_limit_logged: None,
             hub,
         };
         let now = runtime.clock.now();
@@ -479,6 +482,8 @@ impl<S: Storage> Runtime<S> {
         }
         self.hub.update_watchers(&self.node, &|id| self.names.server(Some(id)));
         self.transport.flush_clients();
+        self.transport.note_client_counters(self.node.client_counters());
+        self.log_storage_limit(now);
         self.storage.turn_ends();
     }
 }

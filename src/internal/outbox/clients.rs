@@ -88,7 +88,10 @@ impl Outbox {
         (to, queue): Subscription,
         message: ClientMessage,
     ) -> Result<(), NotSent> {
-        self.admit_to_clients(&message)?;
+        let message = self.clients.shorten(message);
+        let admitted = self.admit_to_clients(&message);
+        self.clients.counters.undeliverable += u64::from(admitted == Err(NotSent::TooLarge));
+        admitted?;
         self.push(Command::Client(ClientCommand::Deliver { to, queue, message }));
         Ok(())
     }

@@ -109,6 +109,19 @@ impl Node {
         if link.enabled { Some(link.max_payload().is_some()) } else { None }
     }
 
+    /// The name of a storage limit that the node's streams have reached, so that it refuses
+    /// publishes: `stored_bytes`, `max_file_store` or `max_memory_store`.
+    pub fn reached_storage_limit(&self) -> Option<&'static str> {
+        let ([memory, files], server) = (self.pace.stored, self.pace.options.server.as_ref());
+        if memory.saturating_add(files) >= self.config.limits.stored_bytes.get() {
+            Some("stored_bytes")
+        } else if files > server?.disk.get() {
+            Some("max_file_store")
+        } else {
+            (memory > server?.memory.get()).then_some("max_memory_store")
+        }
+    }
+
     /// Whether this node leads a consumer, and takes its pull requests and acks now.
     pub fn delivers(&self, consumer: GroupId) -> bool {
         let connected = self.out.clients.leaf && self.clients_connected() == Some(true);

@@ -129,14 +129,27 @@ impl Node {
     }
 
     fn refuse_as_too_many(&mut self, group: GroupId, reply: &Bytes) {
+        self.refuse_publish(group, reply, TOO_MANY_REQUESTS, ApiError::STREAM_TOO_MANY_REQUESTS);
+    }
+
+    fn refuse_publish(
+        &mut self,
+        group: GroupId,
+        reply: &Bytes,
+        header: &'static [u8],
+        error: ApiError,
+    ) {
         let stream = self.group_at(group).map_or("", |group| &group.info.topic.stream);
-        let error = ApiError::STREAM_TOO_MANY_REQUESTS;
         let json = PublishAckResponse::error(stream, error.clone()).to_bytes();
         self.count_refusal(&error);
-        let _ = self.send_reply(reply, Bytes::from_static(TOO_MANY_REQUESTS), json);
+        let _ = self.send_reply(reply, Bytes::from_static(header), json);
     }
 
     pub(super) fn handle_client_publish(&mut self, group: GroupId, message: ClientMessage) {
+        if !self.out.clients.admit_publish(&message) {
+            let error = ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM;
+            return self.refuse_publish(group, &message.reply, b"", error);
+        }
         if !self.admit_to_backlog(&message) {
             return self.refuse_as_too_many(group, &message.reply);
         }

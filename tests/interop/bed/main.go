@@ -12,10 +12,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"reflect"
 	"slices"
 	"strings"
 	"sync/atomic"
+	"syscall"
 	"time"
 	"unsafe" // also for go:linkname
 
@@ -121,6 +123,7 @@ func run() error {
 	if !running.ReadyForConnections(startWait) {
 		return errors.New("the server is not ready")
 	}
+	reloadOnHangup(running)
 	answer(map[string]any{"release": server.VERSION})
 	lines := bufio.NewScanner(os.Stdin)
 	for lines.Scan() {
@@ -141,6 +144,19 @@ func run() error {
 	running.Shutdown()
 	running.WaitForShutdown()
 	return lines.Err()
+}
+
+// reloadOnHangup makes the server read its configuration again at each SIGHUP, as nats-server does.
+func reloadOnHangup(running *server.Server) {
+	hangups := make(chan os.Signal, 1)
+	signal.Notify(hangups, syscall.SIGHUP)
+	go func() {
+		for range hangups {
+			if err := running.Reload(); err != nil {
+				running.Errorf("cannot reload: %v", err)
+			}
+		}
+	}()
 }
 
 // settleSystemAccount stores the system account before the start does. In 2.10 the queue to other servers begins

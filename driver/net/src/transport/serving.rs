@@ -3,6 +3,7 @@
 
 use jetwake::command::{ClientCommand, Role};
 use jetwake::event::ClientEvent;
+use jetwake::node::ClientCounters;
 use jetwake::options::ClientOptions;
 
 use super::Transport;
@@ -99,6 +100,25 @@ impl Transport {
             return clients.problem();
         }
         None
+    }
+
+    /// The ways in which the NATS server's setup keeps the node from serving clients correctly
+    /// although it is connected, each with its remedy. They have been logged.
+    pub fn nats_warnings(&self) -> Vec<String> {
+        #[cfg(feature = "nats")]
+        if let Some(clients) = &self.clients {
+            return clients.warnings();
+        }
+        Vec::new()
+    }
+
+    /// Takes the core's `Node::client_counters` at the end of a turn. If a message has exceeded
+    /// `max_payload`, the transport finds out whether a new connection would have a higher limit.
+    pub fn note_client_counters(&mut self, counters: &ClientCounters) {
+        #[cfg(feature = "nats")]
+        if let Some(clients) = &mut self.clients {
+            clients.note_counters(counters);
+        }
     }
 
     /// Serves the clients of a NATS server without the core's help: their requests arrive as

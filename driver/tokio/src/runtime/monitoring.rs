@@ -13,6 +13,7 @@ use jetwake::time::Time;
 
 use super::requests::Publish;
 use super::{Runtime, Storage};
+use crate::LOG;
 use crate::monitor::{GroupSample, Kind, Latencies, Monitor, Probe, Sample};
 use crate::transport::{Drops, Requester};
 
@@ -24,6 +25,12 @@ const STARTUP_GRACE: Duration = Duration::from_secs(5);
 
 /// The time after which a publish that is being timed is assumed to get no ack.
 const ACK_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval of the log lines while a storage limit is reached.
+const STORAGE_LIMIT_INTERVAL: Duration = Duration::from_mins(1);
+
+fn storage_problem(limit: &str) -> String {
+    format!("{limit} is reached, so the node refuses publishes: remove messages or raise the limit")
+}
 
 /// A monitor, and the statistics that the loop keeps for it.
 pub(super) struct Monitoring {
@@ -116,6 +123,16 @@ impl<S: Storage> Runtime<S> {
         }
     }
 
+    /// Warns while the node refuses publishes because of a storage limit.
+    pub(super) fn log_storage_limit(&mut self, now: Time) {
+        if let Some(limit) = self.node.reached_storage_limit()
+            && self.storage_limit_logged.is_none_or(|at| now.since(at) >= STORAGE_LIMIT_INTERVAL)
+        {
+            self.storage_limit_logged = Some(now);
+            tracing::warn!(target: LOG, "{}", storage_problem(limit));
+        }
+    }
+
     pub(super) fn answer_probe(&mut self, probe: Probe) {
         let Some(monitoring) = self.monitoring.as_ref().filter(|_| !probe.reply.is_closed()) else {
             return;
@@ -132,6 +149,8 @@ impl<S: Storage> Runtime<S> {
             problems: self.transport.nats_problem().into_iter().collect(),
             ..Sample::default()
         };
+        sample.problems.extend(self.transport.nats_warnings());
+        sample.problems.extend(self.node.reached_storage_limit().map(storage_problem));
         let now = self.clock.now();
         self.sample_groups(now, &monitoring.commits, &mut sample);
         self.sample_assignments(&mut sample);

@@ -288,6 +288,7 @@ impl NatsAccess {
 }
 
 /// Credentials that are not a file.
+#[derive(Clone)]
 pub(super) enum Login {
     Token(String),
     User { name: String, password: String },

@@ -6,10 +6,12 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use jetwake::command::ClientCommand;
 use jetwake::event::{ClientEvent, ClientMessage};
+use jetwake::node::ClientCounters;
 use jetwake::options::{ClientOptions, ConfiguredStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -17,9 +19,10 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{NatsAccess, NatsError};
 use super::codec::Dialect;
-use super::connection::{Batch, Connection, Status};
+use super::connection::{Batch, Connection, Limits, Status};
 use super::dial::Dialer;
 use super::sender::Sender;
+use super::warnings::Warning;
 use crate::transport::{Drops, Shared};
 
 /// Maximum time that a starting node waits to learn whether the server accepts it.
@@ -77,6 +80,8 @@ pub(in crate::transport) struct ClientsLink {
     can_pause: bool,
     /// The part of [`MAX_EVENTS`] that this turn of the event loop has used.
     taken: usize,
+    /// The core's latest counts of oversized and of undeliverable messages.
+    oversized: (u64, u64),
 }
 
 impl ClientsLink {
@@ -122,6 +127,7 @@ impl ClientsLink {
             bounds: Arc::clone(&shared.bounds),
             drops: Arc::clone(&drops),
             advertised: Vec::new(),
+            limits: Limits::default(),
         };
         let (started, failures) = oneshot::channel();
         // A server buffers for a leaf without limit, but disconnects a client that falls behind.
@@ -146,6 +152,7 @@ impl ClientsLink {
             pause_ends: None,
             can_pause: true,
             taken: 0,
+            oversized: (0, 0),
         })
     }
 
@@ -207,19 +214,22 @@ impl ClientsLink {
         {
             return None;
         }
-        let Batch { mut events, subscriptions, weight, urgent, read_ahead, sender } =
+        let Batch { mut events, subscriptions, weight, urgent, read_ahead, sender, resubscribe } =
             self.next.take().or_else(|| self.batches.try_recv().ok())?;
         self.status.untaken.release(weight);
         self.status.read_ahead.release(read_ahead);
         self.taken += events.len().max(MAX_EVENTS / MAX_BATCHES);
         self.can_pause = !urgent;
         self.sender = sender.or(self.sender.take());
+        if let Some(sender) = self.sender.as_mut().filter(|_| resubscribe) {
+            sender.repeat_subscriptions();
+        }
         if let Some(sender) = self.sender.as_ref().filter(|_| !subscriptions.is_empty()) {
             let mut ids = subscriptions.into_iter();
             events.retain(|event| match event {
                 ClientEvent::Message(ClientMessage { subject, .. })
                 | ClientEvent::Discarded { subject, .. } => {
-                    !ids.next().is_some_and(|id| sender.is_copy(subject, id))
+                    !ids.next().is_some_and(|id| sender.subscriptions.is_copy(subject, id))
                 }
                 _ => true,
             });
@@ -265,5 +275,31 @@ impl ClientsLink {
     /// The reason why there is no connection; `None` while there is one.
     pub(in crate::transport) fn problem(&self) -> Option<String> {
         self.status.problem()
+    }
+
+    /// The faults of the current connection.
+    pub(in crate::transport) fn warnings(&self) -> Vec<String> {
+        let refusal = self.sender.as_ref().and_then(|sender| sender.subscriptions.refusal());
+        self.status.warnings.texts().into_iter().chain(refusal).collect()
+    }
+
+    /// Acts on the messages that have exceeded `max_payload` since the last call.
+    pub(in crate::transport) fn note_counters(&mut self, counters: &ClientCounters) {
+        let now = (counters.oversized, counters.undeliverable);
+        let before = std::mem::replace(&mut self.oversized, now);
+        let Some(sender) = self.sender.as_ref().filter(|_| now != before) else { return };
+        let is_undeliverable = now.1 != before.1;
+        // Large responses are common, and the server logs each trial that it refuses.
+        if is_undeliverable || !self.status.is_limit_exact.load(Ordering::Relaxed) {
+            self.status.oversized.notify_one();
+        }
+        if is_undeliverable {
+            self.status.warnings.raise(Warning::Oversized, || {
+                format!(
+                    "a message exceeds the NATS server's max_payload of {} bytes, so consumers cannot receive it: raise max_payload for every server and for the account",
+                    sender.max_payload
+                )
+            });
+        }
     }
 }

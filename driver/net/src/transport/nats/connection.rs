@@ -3,18 +3,23 @@
 //! Each read becomes one batch of events for the event loop, in the order of arrival.
 
 use std::convert::Infallible;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use jetwake::event::{ClientEvent, ClientMessage};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
 use super::dial::{Address, Dialer, Failure, Handshake, Socket};
-use super::sender::{Output, Sender};
+use super::max_payload::Trials;
+use super::probe::{self, Probe};
+use super::sender::{Output, Sender, abridged};
+use super::subscriptions::{self, Form};
+use super::warnings::{Warning, Warnings};
 use crate::LOG;
 use crate::text::printable;
 use crate::transport::backpressure::RequestWindow;
@@ -45,6 +50,12 @@ const PONG_INTERVAL: Duration = Duration::from_millis(100);
 const MAX_PINGS: u32 = 2;
 /// Timeout of a write that makes no progress. Upstream: `DEFAULT_FLUSH_DEADLINE`.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Interval of the probes for another JetStream, and of the retries of refused subscriptions.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// Minimum interval of the checks whether the server's `max_payload` was raised.
+const TRIAL_INTERVAL: Duration = Duration::from_secs(30);
+/// Maximum size of the message with which a first connection checks `max_payload`.
+const MAX_FIRST_TRIAL: u64 = 1024 * 1024;
 
 /// Input for the event loop.
 #[derive(Debug, Default)]
@@ -60,6 +71,8 @@ pub(super) struct Batch {
     pub(super) read_ahead: usize,
     /// The sending side of a new connection, if the events begin with `Connected`.
     pub(super) sender: Option<Box<Sender>>,
+    /// Whether to send all subscriptions again.
+    pub(super) resubscribe: bool,
 }
 
 impl Batch {
@@ -89,10 +102,23 @@ pub(super) struct Status {
     pub(super) untaken: RequestWindow,
     /// The bytes of the urgent ones among them.
     pub(super) read_ahead: RequestWindow,
+    pub(super) warnings: Arc<Warnings>,
+    /// Notified when a message has exceeded the connection's `max_payload`.
+    pub(super) oversized: Notify,
+    /// Whether the server has refused a trial of a larger message since the node connected.
+    pub(super) is_limit_exact: AtomicBool,
     problem: Mutex<Option<String>>,
 }
 
 impl Status {
+    /// Counts a batch as waiting, and passes it to the event loop.
+    fn push(&self, batches: &mpsc::UnboundedSender<Batch>, batch: Batch) {
+        self.untaken.acquire(1, batch.weight);
+        self.read_ahead.acquire(1, batch.read_ahead);
+        // The task is aborted when the receiver is dropped.
+        let _ = batches.send(batch);
+    }
+
     /// The reason why there is no connection; `None` while there is one.
     pub(super) fn problem(&self) -> Option<String> {
         self.problem.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -112,6 +138,19 @@ pub(super) struct Connection {
     pub(super) drops: Arc<Drops>,
     /// The servers that the cluster has advertised.
     pub(super) advertised: Vec<Address>,
+    pub(super) limits: Limits,
+}
+
+/// What earlier leaf connections have shown about limits that the server does not announce.
+#[derive(Debug, Default)]
+pub(super) struct Limits {
+    /// The latest `max_payload`, if it differed from the announced one.
+    max_payload: Option<u64>,
+    /// Whether a connection has ended. A message above `max_payload` may have been the reason, even
+    /// if the server's error did not arrive.
+    in_doubt: bool,
+    /// Whether the server has refused a subscription because of its limit.
+    few_subscriptions: bool,
 }
 
 impl Connection {
@@ -205,18 +244,94 @@ impl Connection {
         self.status.set_problem(Some(problem));
     }
 
+    fn trials<'a>(&self, address: &'a Address) -> Trials<'a> {
+        Trials { dialer: self.dialer.clone(), address, timeout: self.bounds.handshake }
+    }
+
+    /// The `max_payload` that applies to a new leaf connection; `None` if the check has ended it.
+    async fn max_payload(&mut self, address: &Address, link: &mut Handshake) -> Option<u64> {
+        self.status.is_limit_exact.store(false, Ordering::Relaxed);
+        let (announced, known) = (link.info.max_payload, self.limits.max_payload);
+        if !std::mem::replace(&mut self.limits.in_doubt, true) {
+            if link.info.is_in_named_account() {
+                let sent = link.send_unheard(announced.min(MAX_FIRST_TRIAL));
+                timeout(self.bounds.handshake, sent).await.ok()?.ok()?;
+            }
+            return Some(announced);
+        }
+        let trials = self.trials(address);
+        let Some(found) = trials.measure(known.unwrap_or(announced), known.is_some()).await else {
+            tracing::warn!(target: LOG, "NATS server {address}: cannot verify max_payload on a second connection");
+            return Some(known.unwrap_or(announced).min(announced));
+        };
+        self.limits.max_payload = (found != announced).then_some(found);
+        if found != announced {
+            self.status.is_limit_exact.store(true, Ordering::Relaxed);
+            tracing::warn!(target: LOG, "NATS server {address}: max_payload is {found} bytes for this node, although the server announces {announced}");
+        }
+        Some(found)
+    }
+
     /// Serves one connection until it is lost.
-    async fn serve(&mut self, address: &Address, link: Handshake) {
+    async fn serve(&mut self, address: &Address, mut link: Handshake) {
+        let (dialect, probe) = (self.dialer.dialect, Probe::new(self.dialer.api()));
+        let is_leaf = dialect == Dialect::Leaf;
+        if is_leaf {
+            let Some(max_payload) = self.max_payload(address, &mut link).await else { return };
+            link.info.max_payload = max_payload;
+        }
+        let suspects = AtomicBool::new(link.may_reach(&probe));
         let Handshake { socket, input, info, interest, .. } = link;
         tracing::info!(target: LOG, "connected to the NATS server for clients at {address}");
-        self.status.set_problem(None);
+        let status = Arc::clone(&self.status);
+        if is_leaf && info.jetstream && probe.api == "$JS.API." {
+            status.warnings.raise(Warning::ServerAnswers, || {
+                format!(
+                    "NATS server {address} has JetStream, and answers some API requests before jetwake does (error 10039): give jetwake a domain (--domain)"
+                )
+            });
+        }
+        status.set_problem(None);
         self.dialer.probes = false;
         self.advertised = address.advertised(&info);
-        let (dialect, max_payload) = (self.dialer.dialect, info.max_payload);
+        let form = match is_leaf {
+            true if self.limits.few_subscriptions => Form::Shared,
+            true if info.is_in_named_account() => Form::Marked,
+            _ => Form::Exact,
+        };
+        let (max_payload, may_probe) = (info.max_payload, is_leaf && probe.is_allowed(&info));
         let (output, chunks) = Output::new();
-        let sender = Sender::new(dialect, info, output.clone(), Arc::clone(&self.drops));
+        let (drops, warnings) = (Arc::clone(&self.drops), Arc::clone(&status.warnings));
+        let sender = Sender::new((dialect, form), info, output.clone(), drops, warnings);
         let events = [ClientEvent::Connected { max_payload }].into_iter().chain(interest).collect();
         self.push(Batch { events, sender: Some(Box::new(sender)), ..Batch::default() });
+        let batches = self.batches.clone();
+        let checks = async {
+            loop {
+                sleep(CHECK_INTERVAL).await;
+                if may_probe && suspects.load(Ordering::Relaxed) {
+                    output.push(probe.request(dialect).into_bytes());
+                }
+                if status.warnings.has(Warning::SubscriptionLimit) {
+                    status.push(&batches, Batch { resubscribe: true, ..Batch::default() });
+                }
+            }
+        };
+        // A reload changes the limit only for new leaf connections.
+        let trials = self.trials(address);
+        let raised = async {
+            loop {
+                status.oversized.notified().await;
+                if is_leaf {
+                    match trials.accepts(max_payload.saturating_add(1)).await {
+                        Some(true) => return,
+                        Some(false) => status.is_limit_exact.store(true, Ordering::Relaxed),
+                        None => {}
+                    }
+                }
+                sleep(TRIAL_INTERVAL).await;
+            }
+        };
         let (socket, writer) = tokio::io::split(socket);
         let mut reader = Reader {
             connection: self,
@@ -224,6 +339,9 @@ impl Connection {
             socket,
             input,
             output: &output,
+            form,
+            probe: &probe,
+            suspects: &suspects,
             max_message: usize::try_from(max_payload).unwrap_or(usize::MAX).saturating_add(EXCESS),
             last_pong: Instant::now(),
             errors: 0,
@@ -232,7 +350,13 @@ impl Connection {
             biased;
             ended = write(writer, chunks, &output.unwritten) => ended,
             ended = reader.run() => ended,
+            ended = checks => ended,
+            () = raised => {
+                self.limits.max_payload = Some(max_payload);
+                Err("reconnecting, because its max_payload was raised".into())
+            }
         };
+        status.warnings.clear();
         output.unwritten.wake();
         tracing::warn!(target: LOG, "disconnected from the NATS server for clients at {address}: {why}");
         self.drops.nats_disconnects.add(1);
@@ -241,10 +365,7 @@ impl Connection {
     }
 
     fn push(&self, batch: Batch) {
-        self.status.untaken.acquire(1, batch.weight);
-        self.status.read_ahead.acquire(1, batch.read_ahead);
-        // The task is aborted when the receiver is dropped.
-        let _ = self.batches.send(batch);
+        self.status.push(&self.batches, batch);
     }
 }
 
@@ -275,6 +396,10 @@ struct Reader<'a> {
     socket: ReadHalf<Box<dyn Socket>>,
     input: BytesMut,
     output: &'a Output,
+    form: Form,
+    probe: &'a Probe,
+    /// Whether the server has reported a subscriber that may be another JetStream.
+    suspects: &'a AtomicBool,
     max_message: usize,
     last_pong: Instant,
     /// The number of errors that the server has sent.
@@ -312,17 +437,30 @@ impl Reader<'_> {
     fn decode(&mut self, batch: &mut Batch) -> Result<usize, String> {
         let dialect = self.connection.dialer.dialect;
         loop {
+            if self.form == Form::Marked {
+                self.check_markers();
+            }
             let decoded = codec::decode(dialect, &mut self.input, self.max_message);
             let op = match decoded.map_err(|why| why.to_string())? {
                 Decoded::Op(op) => op,
                 Decoded::Missing(length) => return Ok(length),
             };
             match op {
+                Op::Message(answer, _) if answer.subject == self.probe.inbox => {
+                    if let Some(found) = Probe::found(&answer.payload) {
+                        let text =
+                            || probe::second_jetstream(&format!("{}>", self.probe.api), &found);
+                        self.connection.status.warnings.raise(Warning::SecondJetStream, text);
+                    }
+                }
                 Op::Message(message, id) => {
                     batch.events.push(ClientEvent::Message(message));
                     batch.subscriptions.extend((dialect == Dialect::Client).then_some(id));
                 }
                 Op::Interest { subject, queue, present } => {
+                    if self.probe.may_reach(&subject) {
+                        self.suspects.store(true, Ordering::Relaxed);
+                    }
                     batch.events.push(ClientEvent::Interest { subject, queue, present });
                 }
                 Op::Ping => self.output.push(PONG.to_vec()),
@@ -331,6 +469,9 @@ impl Reader<'_> {
                     if let Ok(info) = serde_json::from_slice(&json) {
                         self.connection.advertised = self.address.advertised(&info);
                     }
+                }
+                Op::Error(text) if text.to_lowercase().contains("maximum subscriptions") => {
+                    self.subscription_refused()?;
                 }
                 // If an error is fatal, the server closes the connection.
                 Op::Error(text) => {
@@ -341,6 +482,35 @@ impl Reader<'_> {
                 }
             }
         }
+    }
+
+    /// Reports the next message if it stands for a second one, which the server has not sent.
+    fn check_markers(&self) {
+        let Some((subject, missed)) = subscriptions::missed_copy(&self.input) else { return };
+        self.connection.status.warnings.raise(Warning::MergedImports, || {
+            format!(
+                "the stream of {} misses messages: the account also imports them as {}, and the NATS server sends a leaf one copy; import them once, and let one stream source the other",
+                abridged(missed),
+                abridged(subject)
+            )
+        });
+    }
+
+    /// Handles the server's limit on subscriptions. A leaf first reconnects with fewer of them.
+    fn subscription_refused(&mut self) -> Result<(), String> {
+        if self.connection.dialer.dialect == Dialect::Leaf && self.form != Form::Shared {
+            self.connection.limits.few_subscriptions = true;
+            return Err(
+                "max_subscriptions is reached: reconnecting with shared subscriptions".into()
+            );
+        }
+        self.connection.status.warnings.raise(Warning::SubscriptionLimit, || {
+            format!(
+                "NATS server {} refuses subscriptions, so some streams or consumers get no messages: raise max_subscriptions for the server, account and user",
+                self.address
+            )
+        });
+        Ok(())
     }
 
     async fn wait_for_event_loop(&mut self) {

@@ -11,7 +11,7 @@ use async_nats::{ConnectErrorKind, ServerAddr};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::BytesMut;
 use jetwake::event::{ClientEvent, ClientMessage};
-use jetwake::wire::ApiError;
+use jetwake::subject::matches;
 use nkeys::KeyPair;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -24,6 +24,7 @@ use tokio_rustls::rustls::{self, ClientConfig};
 use super::access::{self, Login, NatsAccess, NatsError};
 use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
 use super::info::Info;
+use super::probe::{self, Probe};
 use super::tls;
 use super::urls::Urls;
 use crate::text::printable;
@@ -31,8 +32,8 @@ use crate::transport::body::Hello;
 
 /// Timeout of the probe for another JetStream on the same API subjects.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-/// The header of that probe. A jetwake node answers it with "bad request".
-const PROBE_HEADER: &str = "NATS/1.0\r\nJetwake-Probe: 1\r\n\r\n";
+/// The subject of messages that only try a size. No permission denies a subject below `_R_`.
+const TRIAL_SUBJECT: &str = "_R_.jetwake";
 /// Silence after which a server that must use TLS is taken to have `handshake_first`.
 const TLS_FIRST_DELAY: Duration = Duration::from_millis(500);
 /// Maximum size of a message during the handshake.
@@ -126,12 +127,13 @@ impl Failure {
 }
 
 /// The settings for connecting to any server of one cluster.
+#[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) dialect: Dialect,
     /// The configured servers.
     pub(super) servers: Vec<Address>,
-    /// Whether to check for another JetStream. Only a client connection needs to: a server never
-    /// passes the API of its own JetStream to a leaf.
+    /// Whether another JetStream in the account keeps the node from connecting. Once the node has
+    /// served clients, only the JetStream of a leaf's own server does.
     pub(super) probes: bool,
     access: NatsAccess,
     login: Option<Login>,
@@ -180,7 +182,7 @@ impl Dialer {
     }
 
     /// The prefix of the API's subjects, with its trailing dot.
-    fn api(&self) -> String {
+    pub(super) fn api(&self) -> String {
         let domain = self.access.domain.as_deref().filter(|domain| !domain.is_empty());
         domain.map_or_else(|| "$JS.API.".into(), |domain| format!("$JS.{domain}.API."))
     }
@@ -205,16 +207,54 @@ impl Dialer {
         let options = self.connect_options(&link.info.nonce)?;
         link.round_trip(&format!("CONNECT {options}\r\n")).await?;
         match self.dialect {
-            Dialect::Leaf => self.check_api_reaches_leaf(&mut link).await?,
+            Dialect::Leaf => {
+                self.check_api_reaches_leaf(&mut link).await?;
+                // A leaf gets no 503, so it only asks if something subscribes.
+                let probe = Probe::new(self.api());
+                if (self.probes || link.info.jetstream)
+                    && probe.is_allowed(&link.info)
+                    && link.may_reach(&probe)
+                    && let Some(found) = link.probe(&probe).await?
+                {
+                    let api = format!("{}>", probe.api);
+                    return Err(Failure::Withheld(probe::second_jetstream(&api, &found)));
+                }
+            }
             Dialect::Client => {
                 // The INFO with the account's own `max_payload` follows the first PONG.
                 link.round_trip("").await?;
-                if self.probes {
-                    self.check_no_jetstream(&mut link).await?;
+                if self.probes
+                    && let Some(found) = link.probe(&Probe::new(self.api())).await?
+                {
+                    return Err(Failure::HasJetStream { api: format!("{}>", self.api()), found });
                 }
             }
         }
         Ok(link)
+    }
+
+    /// Whether the server accepts a message of this size from a new leaf connection. The trial
+    /// announces the message and ends the connection, so nothing is published.
+    pub(super) async fn accepts(mut self, address: &Address, size: u64) -> Result<bool, Failure> {
+        // Under the node's own name, the server would close the connection that serves clients.
+        self.name += "-max_payload";
+        let mut link = self.open(address).await?;
+        let mut options = self.connect_options(&link.info.nonce)?;
+        // This spares the server from listing the subscriptions of other leaves.
+        options["isolate"] = true.into();
+        link.round_trip(&format!("CONNECT {options}\r\n")).await?;
+        link.send(format!("LMSG {TRIAL_SUBJECT} {size}\r\n").as_bytes()).await?;
+        // The server may have closed the connection already.
+        let _ = link.socket.shutdown().await;
+        while let Ok(op) = link.next().await {
+            if let Op::Error(text) = op {
+                return match text.to_lowercase().contains("maximum payload") {
+                    true => Ok(false),
+                    false => Err(Failure::Unavailable(printable(&text).to_string())),
+                };
+            }
+        }
+        Ok(true)
     }
 
     /// Opens the socket, starts TLS if either side requires it, and reads the server's `INFO`.
@@ -337,29 +377,6 @@ impl Dialer {
             link.info.remote_account
         )))
     }
-
-    /// Fails if another JetStream answers the API, because the two would give conflicting answers.
-    async fn check_no_jetstream(&self, link: &mut Handshake) -> Result<(), Failure> {
-        let (api, inbox) = (self.api(), format!("_INBOX.{:x}", crate::randomness::draw()));
-        let size = PROBE_HEADER.len();
-        let probe = format!("HPUB {api}INFO {inbox} {size} {size}\r\n{PROBE_HEADER}\r\n");
-        link.send(format!("SUB {inbox} 0\r\n{probe}").as_bytes()).await?;
-        let answer = timeout(PROBE_TIMEOUT, link.message()).await.ok().transpose()?;
-        link.round_trip("UNSUB 0\r\n").await?;
-        // Silence or a 503 means that no JetStream answers there.
-        let Some(answer) = answer.filter(|answer| !answer.payload.is_empty()) else {
-            return Ok(());
-        };
-        let harmless =
-            [ApiError::BAD_REQUEST, ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
-        match crate::client::refusal(&answer.payload) {
-            Some(error) if harmless.iter().any(|one| one.is(&error)) => Ok(()),
-            found => Err(Failure::HasJetStream {
-                api: format!("{api}>"),
-                found: found.map_or_else(|| "it is enabled".into(), |error| error.to_string()),
-            }),
-        }
-    }
 }
 
 /// Signs a nonce with an nkey from `file`. Returns the public key and the signature.
@@ -410,6 +427,34 @@ impl Handshake {
         self.send(&[operations.as_bytes(), PING].concat()).await?;
         while self.step().await? != Some(Op::Pong) {}
         Ok(())
+    }
+
+    /// Publishes a message of this size that nobody receives. Fails if the server closes the leaf's
+    /// connection because of it.
+    pub(super) async fn send_unheard(&mut self, size: u64) -> Result<(), Failure> {
+        if self.has_subscriber(|filter| matches(filter, TRIAL_SUBJECT.as_bytes())) {
+            return Ok(());
+        }
+        let payload = "x".repeat(usize::try_from(size).unwrap_or_default());
+        self.round_trip(&format!("LMSG {TRIAL_SUBJECT} {size}\r\n{payload}\r\n")).await
+    }
+
+    fn has_subscriber(&self, fits: impl Fn(&[u8]) -> bool) -> bool {
+        let is_one = |event: &ClientEvent| matches!(event, ClientEvent::Interest { subject, .. } if fits(subject));
+        self.interest.iter().any(is_one)
+    }
+
+    /// Whether the server has reported a subscriber that may answer a probe.
+    pub(super) fn may_reach(&self, probe: &Probe) -> bool {
+        self.has_subscriber(|filter| probe.may_reach(filter))
+    }
+
+    /// Summarizes the answer of another JetStream, if there is one.
+    async fn probe(&mut self, probe: &Probe) -> Result<Option<String>, Failure> {
+        self.send(probe.request(self.dialect).as_bytes()).await?;
+        let answer = timeout(PROBE_TIMEOUT, self.message()).await.ok().transpose()?;
+        self.round_trip(&probe.end(self.dialect)).await?;
+        Ok(answer.and_then(|answer| Probe::found(&answer.payload)))
     }
 
     async fn message(&mut self) -> Result<ClientMessage, Failure> {

@@ -7,6 +7,7 @@ use serde::Deserialize;
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Info {
+    pub(super) version: String,
     pub(super) max_payload: u64,
     pub(super) headers: bool,
     pub(super) tls_required: bool,
@@ -33,6 +34,18 @@ pub(super) struct Info {
 impl Info {
     pub(super) const fn is_from_leaf_port(&self) -> bool {
         self.info_on_connect || !self.leafnode_urls.is_empty()
+    }
+
+    /// Whether a leaf is outside the default account, which has neither imports nor limits.
+    pub(super) fn is_in_named_account(&self) -> bool {
+        self.remote_account != "$G"
+    }
+
+    /// Whether the server takes a delivery's subject from behind the last `@` of its reply subject,
+    /// so that it cuts a subject which contains one.
+    pub(super) fn cuts_subjects(&self) -> bool {
+        let mut numbers = self.version.split('.').map(str::parse::<u32>);
+        matches!((numbers.next(), numbers.next()), (Some(Ok(2)), Some(Ok(..=10))))
     }
 }
 

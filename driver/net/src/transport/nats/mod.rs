@@ -15,9 +15,13 @@ mod dial;
 mod filters;
 mod forwarding;
 mod info;
+mod max_payload;
+mod probe;
 mod sender;
+mod subscriptions;
 mod tls;
 mod urls;
+mod warnings;
 
 use std::collections::BTreeMap;
 use std::str::Utf8Error;

@@ -1,7 +1,6 @@
 //! Encodes the node's commands for one connection. It runs in the event loop, and hands the output
 //! of a turn to the connection's task in one piece.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -10,8 +9,10 @@ use jetwake::event::ClientMessage;
 use tokio::sync::mpsc;
 
 use super::codec::{Dialect, Outgoing};
-use super::filters::{Filters, first_wildcard};
+use super::filters::Filters;
 use super::info::{Info, Permission};
+use super::subscriptions::{Form, Subscriptions};
+use super::warnings::{Warning, Warnings};
 use crate::LOG;
 use crate::transport::Drops;
 use crate::transport::backpressure::RequestWindow;
@@ -20,8 +21,6 @@ use crate::transport::backpressure::RequestWindow;
 const CHUNK: usize = 256 * 1024;
 /// Maximum bytes that wait to be written. Further messages are dropped and counted.
 const MAX_UNWRITTEN: usize = 128 * 1024 * 1024;
-/// The bit that is set in the IDs of queue subscriptions.
-const QUEUE_IDS: usize = 1 << (usize::BITS - 1);
 
 /// The queue of bytes that wait to be written to one socket.
 #[derive(Clone, Debug)]
@@ -63,14 +62,11 @@ pub(super) struct Sender {
     buffer: Vec<u8>,
     /// The reason why messages are dropped until the next flush, if any.
     blocked: Option<&'static str>,
-    max_payload: u64,
-    may_subscribe: Permission,
+    pub(super) max_payload: u64,
+    /// Whether the server cuts the subject of a delivery at an `@`.
+    cuts_subjects: bool,
     may_publish: Permission,
-    /// The ID of each subscription, by subject and queue group.
-    subscriptions: BTreeMap<(Bytes, Bytes), usize>,
-    last_id: usize,
-    /// The IDs of a client's subscriptions that have no queue group.
-    plain: Filters<usize>,
+    pub(super) subscriptions: Subscriptions,
     /// The queue groups of a leaf's account. A server passes a leaf's message to a queue group only
     /// if the message names the group.
     pub(super) queue_groups: Filters<Bytes>,
@@ -79,46 +75,58 @@ pub(super) struct Sender {
     /// The queue groups of the current message.
     queues: Vec<Bytes>,
     drops: Arc<Drops>,
+    warnings: Arc<Warnings>,
     /// The number of messages dropped on this connection.
     dropped: u64,
 }
 
 impl Sender {
-    pub(super) fn new(dialect: Dialect, info: Info, output: Output, drops: Arc<Drops>) -> Self {
+    pub(super) fn new(
+        (dialect, form): (Dialect, Form),
+        info: Info,
+        output: Output,
+        drops: Arc<Drops>,
+        warnings: Arc<Warnings>,
+    ) -> Self {
         Self {
             dialect,
             output,
             buffer: Vec::new(),
             blocked: None,
             max_payload: info.max_payload,
-            may_subscribe: info.import,
+            cuts_subjects: info.cuts_subjects(),
             may_publish: info.export,
-            subscriptions: BTreeMap::new(),
-            last_id: 0,
-            plain: Filters::default(),
+            subscriptions: Subscriptions::new(dialect, form, info.import),
             queue_groups: Filters::default(),
             congested: false,
             queues: Vec::new(),
             drops,
+            warnings,
             dropped: 0,
         }
     }
 
     pub(super) fn perform(&mut self, command: ClientCommand) {
         match command {
-            ClientCommand::Subscribe { subject, queue } => self.subscribe(subject, queue),
+            ClientCommand::Subscribe { subject, queue } => {
+                self.subscriptions.add(&mut self.buffer, (subject, queue));
+            }
             ClientCommand::Unsubscribe { subject, queue } => {
-                if let Some(id) = self.subscriptions.remove(&(subject.clone(), queue.clone())) {
-                    self.plain.set(&subject, id, false);
-                    // The subscription itself was sendable.
-                    let _ = self.dialect.unsubscribe(&mut self.buffer, (&subject, &queue), id);
-                }
+                self.subscriptions.remove(&mut self.buffer, (subject, queue));
             }
             ClientCommand::Publish(message) => self.send(&message.subject, b"", &message),
             ClientCommand::Deliver { to, queue, message } => {
                 self.queues.extend(Some(queue).filter(|queue| !queue.is_empty()));
                 // With any other reply subject, subscribers would see the suffix.
                 let is_ack = message.reply.starts_with(b"$JS.ACK.");
+                if is_ack && self.cuts_subjects && message.subject.contains(&b'@') {
+                    self.warnings.raise(Warning::CutSubject, || {
+                        format!(
+                            "the NATS server delivers {} without the part up to the last @: upgrade it from version 2.10 or older",
+                            abridged(&message.subject)
+                        )
+                    });
+                }
                 self.send(&to, if is_ack { &message.subject[..] } else { b"" }, &message);
             }
             other => tracing::error!(target: LOG, "unsupported NATS command: {other:?}"),
@@ -141,31 +149,9 @@ impl Sender {
         };
     }
 
-    /// Whether a message of this subscription is a second copy. A client gets one for each
-    /// subscription that matches; the copy of the oldest one without a queue group counts.
-    pub(super) fn is_copy(&self, subject: &[u8], id: usize) -> bool {
-        self.plain.matching(subject).any(|other| *other < id)
-    }
-
-    fn subscribe(&mut self, subject: Bytes, queue: Bytes) {
-        let key = (subject, queue);
-        if self.subscriptions.contains_key(&key) {
-            return;
-        }
-        let (subject, queue) = &key;
-        self.last_id += 1;
-        let id = if queue.is_empty() { self.last_id } else { QUEUE_IDS | self.last_id };
-        // For a subscription with wildcards, the server filters the messages instead.
-        let why = if first_wildcard(subject).is_none() && !self.may_subscribe.allows(subject) {
-            "the server does not allow it"
-        } else if self.dialect.subscribe(&mut self.buffer, (subject, queue), id).is_err() {
-            "it is too long or contains white space"
-        } else {
-            self.plain.set(subject, id, self.dialect == Dialect::Client && queue.is_empty());
-            self.subscriptions.insert(key, id);
-            return;
-        };
-        tracing::error!(target: LOG, subject = %abridged(subject), "cannot subscribe: {why}");
+    /// Asks again for the subscriptions that the server may have refused.
+    pub(super) fn repeat_subscriptions(&mut self) {
+        self.subscriptions.repeat(&mut self.buffer);
     }
 
     fn send(&mut self, to: &[u8], shown: &[u8], message: &ClientMessage) {
@@ -213,6 +199,6 @@ impl Sender {
 }
 
 /// The beginning of a subject, safe for a log.
-fn abridged(subject: &[u8]) -> impl std::fmt::Display {
+pub(super) fn abridged(subject: &[u8]) -> impl std::fmt::Display {
     subject[..subject.len().min(256)].escape_ascii()
 }
