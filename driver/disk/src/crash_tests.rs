@@ -3,6 +3,7 @@
 //! `JETWAKE_DISK_TEST_SEEDS` sets the number of random workloads per test.
 
 mod conformance;
+mod damage;
 mod rig;
 
 use std::ops::RangeInclusive;
@@ -18,7 +19,7 @@ use crate::engine::Sizes;
 use crate::fuzzing::{TINY, read_files};
 use crate::simulated::{Files, Simulated};
 use crate::state::encode;
-use crate::{index, segment};
+use crate::{index, segment, watermark};
 
 fn seeds() -> RangeInclusive<u64> {
     1..=std::env::var("JETWAKE_DISK_TEST_SEEDS").map_or(1, |seeds| seeds.parse().unwrap())
@@ -52,6 +53,13 @@ fn assert_prefix(
 fn run(rig: &mut Rig, workload: &Workload, from: usize) -> Vec<Event> {
     let steps = workload.steps[from..].iter().chain([&Step::Commit]);
     steps.flat_map(|step| rig.step(step)).collect()
+}
+
+fn without(files: &Files, names: &[&str]) -> Files {
+    let mut left = Files::default();
+    let kept = files.contents().filter(|(name, _)| !names.contains(name));
+    kept.for_each(|(name, bytes)| left.put(name, bytes.into()));
+    left
 }
 
 fn cut_power(rig: &Rig) -> Files {
@@ -235,21 +243,15 @@ fn lost_changes_impair_every_group_until_the_node_has_recorded_that() {
         files.put(&name, bytes);
         files
     };
-    let without = |name: String| {
-        let mut files = Files::default();
-        whole
-            .contents()
-            .filter(|file| file.0 != name)
-            .for_each(|(name, bytes)| files.put(name, bytes.into()));
-        files
-    };
+    let no_index = [index::NAME, index::BACKUP, watermark::NAME];
     let cases = [
         zeroed(segment::name(2), 100),
         zeroed(segment::name(last), 100),
-        zeroed(index::NAME.into(), usize::MAX),
-        without(segment::name(2)),
-        without(segment::name(last)),
-        without(index::NAME.into()),
+        without(&zeroed(index::NAME.into(), usize::MAX), &no_index[1..]),
+        without(&whole, &[&segment::name(2)]),
+        without(&whole, &[&segment::name(last)]),
+        without(&whole, &no_index),
+        without(&whole, &[index::NAME, index::BACKUP, &segment::name(1)]),
     ];
     let impaired =
         |group: &Contents| matches!(group.opened.damage[..], [Damaged::Vote(_), Damaged::Log(_)]);
@@ -287,7 +289,8 @@ fn a_torn_record_that_imitates_later_batches_is_no_damage() {
     workload.append(0, imitation.into());
     rig.volume.files().history = Some(Vec::new());
     run(&mut rig, &workload, before);
-    let unsynced = rig.volume.files().history.take().unwrap().pop().unwrap();
+    // The last two operations are the fsync and the write of the watermark.
+    let unsynced = rig.volume.files().history.take().unwrap().into_iter().nth_back(1).unwrap();
     for seed in 0..40 {
         let found = Rig::start(unsynced.after_power_cut(&mut Random::new(seed), 4)).contents();
         assert_eq!(assert_prefix(&workload, &found, before..=before, "torn"), before);

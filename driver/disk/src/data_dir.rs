@@ -1,4 +1,4 @@
-//! A node's data directory: its lock, its format version, and atomic file replacement.
+//! A node's data directory: its lock, its format version, its server, and atomic file replacement.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, Read, Write};
@@ -10,6 +10,8 @@ use super::files::{create_private, private_file};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
+/// The file with the name of the server that the directory belongs to.
+const SERVER: &str = "server";
 /// A newly created file system contains this directory.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
 /// The contents of `format`. The number increases with every change that older releases cannot
@@ -51,6 +53,31 @@ impl DataDir {
         &self.path
     }
 
+    /// Locks a directory of the current format against nodes, without changing it. The lock lasts
+    /// until the file is closed. A copy of a directory may have no such file.
+    pub(super) fn inspect(path: &Path) -> Result<Option<File>, DiskError> {
+        let file = path.join(FORMAT);
+        let found = fs::read(&file).map_err(|error| DiskError::io(&file, error))?;
+        if found != VERSION.as_bytes() {
+            return Err(other_format(file, &found));
+        }
+        match File::open(path.join(LOCK)) {
+            Ok(lock) => held(path, &lock, lock.try_lock_shared()).map(|()| Some(lock)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(DiskError::io(&path.join(LOCK), error)),
+        }
+    }
+
+    /// Refuses the directory of another server. One that names no server becomes this one's.
+    pub(super) fn claim(&self, name: &str) -> Result<(), DiskError> {
+        let file = self.path.join(SERVER);
+        match server(&self.path)? {
+            Some(found) if found == name => Ok(()),
+            Some(found) => Err(DiskError::OtherServer { file, found, expected: name.into() }),
+            None => write_server(&self.path, name),
+        }
+    }
+
     /// Durably marks the directory as having the current format.
     pub(super) fn set_format(&self) -> Result<(), DiskError> {
         write_format(&self.path)
@@ -68,20 +95,68 @@ fn lock(dir: &Path) -> Result<File, DiskError> {
     let path = dir.join(LOCK);
     let opened = private_file().read(true).open(&path);
     let mut lock = opened.map_err(|error| DiskError::io(&path, error))?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut holder = String::new();
-            // Best effort: the error is useful without the process ID too.
-            let _ = (&lock).take(20).read_to_string(&mut holder);
-            return Err(DiskError::InUse { folder: dir.to_owned(), pid: holder.trim().into() });
-        }
-        Err(TryLockError::Error(error)) => return Err(DiskError::io(&path, error)),
-    }
+    held(dir, &lock, lock.try_lock())?;
     lock.set_len(0)
         .and_then(|()| writeln!(lock, "{}", std::process::id()))
         .map_err(|error| DiskError::io(&path, error))?;
     Ok(lock)
+}
+
+/// Converts the result of an attempt to lock a directory.
+fn held(dir: &Path, lock: &File, result: Result<(), TryLockError>) -> Result<(), DiskError> {
+    result.map_err(|error| match error {
+        TryLockError::WouldBlock => {
+            let mut holder = String::new();
+            // Best effort: the error is useful without the process ID too.
+            let _ = lock.take(20).read_to_string(&mut holder);
+            DiskError::InUse { folder: dir.to_owned(), pid: holder.trim().into() }
+        }
+        TryLockError::Error(error) => DiskError::io(&dir.join(LOCK), error),
+    })
+}
+
+/// The server that a directory belongs to, if it names one.
+fn server(dir: &Path) -> Result<Option<String>, DiskError> {
+    let path = dir.join(SERVER);
+    let found = match fs::read(&path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        found => found.map_err(|error| DiskError::io(&path, error))?,
+    };
+    let name = found.strip_suffix(b"\n").unwrap_or(&found);
+    Ok((!name.is_empty()).then(|| String::from_utf8_lossy(name).into_owned()))
+}
+
+/// Prepares a missing or empty directory for a copy, and returns the directory of its segments. It
+/// has no `format` yet, so no node opens it.
+pub(super) fn begin_copy(to: &Path) -> Result<PathBuf, DiskError> {
+    let segments = to.join(SEGMENTS);
+    let prepare = || {
+        make_dir(to)?;
+        for entry in fs::read_dir(to)? {
+            if entry?.file_name() != LOST_AND_FOUND {
+                return Err(io::Error::other("expected a new or empty directory for the copy"));
+            }
+        }
+        make_dir(&segments)
+    };
+    prepare().map_err(|error| DiskError::io(to, error))?;
+    Ok(segments)
+}
+
+/// Makes a copy a data directory of the same server as the original.
+pub(super) fn complete_copy(from: &Path, to: &Path) -> Result<(), DiskError> {
+    server(from)?.map_or(Ok(()), |name| write_server(to, &name))?;
+    write_format(to)
+}
+
+fn write_server(dir: &Path, name: &str) -> Result<(), DiskError> {
+    let path = dir.join(SERVER);
+    replace(&path, format!("{name}\n").as_bytes()).map_err(|error| DiskError::io(&path, error))
+}
+
+fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
+    let found = String::from_utf8_lossy(&found[..found.len().min(64)]).into_owned();
+    DiskError::Format { file, found, expected: VERSION }
 }
 
 /// Returns whether the directory has format 2.
@@ -90,11 +165,7 @@ fn check_format(dir: &Path) -> Result<bool, DiskError> {
     match fs::read(&path) {
         Ok(found) if found == VERSION.as_bytes() => Ok(false),
         Ok(found) if found == LEGACY_VERSION.as_bytes() => Ok(true),
-        Ok(found) => Err(DiskError::Format {
-            file: path,
-            found: String::from_utf8_lossy(&found[..found.len().min(64)]).into_owned(),
-            expected: VERSION,
-        }),
+        Ok(found) => Err(other_format(path, &found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let entries = fs::read_dir(dir).map_err(|error| DiskError::io(dir, error))?;
             let temporary = temporary(&path);

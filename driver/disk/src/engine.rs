@@ -142,6 +142,7 @@ pub(crate) struct Engine {
 }
 
 /// The index file.
+#[derive(Default)]
 struct Indexed {
     position: Position,
     length: u64,
@@ -149,6 +150,8 @@ struct Indexed {
     total: u64,
     /// Whether the state has changed since.
     stale: bool,
+    /// Whether a group was created since.
+    lacks_group: bool,
 }
 
 impl Engine {
@@ -158,7 +161,9 @@ impl Engine {
 
     /// Returns a reader for this engine's jobs.
     pub(crate) fn new_reader(&self) -> Reader {
-        Reader::new(self.volume.clone(), self.state.seed)
+        let mut reader = Reader::new(self.volume.clone(), self.state.seed);
+        reader.corrupt.clone_from(&self.reader.corrupt);
+        reader
     }
 
     /// The bytes that the next commit would write.
@@ -434,7 +439,7 @@ impl Engine {
             result = index::write(&*self.volume, position, &self.state);
         }
         match result {
-            Ok(length) => self.indexed = Indexed { position, length, total, stale: false },
+            Ok(length) => self.indexed = Indexed { position, length, total, ..Indexed::default() },
             Err(WriteError::Full(_)) => {}
             Err(WriteError::Fatal(failure)) => self.fail(failure),
         }
@@ -444,11 +449,21 @@ impl Engine {
     pub(crate) fn tick(&mut self) {
         if self.failed.is_none() {
             self.writer.confirm();
+            self.writer.watermark.sync().unwrap_or_else(|failure| self.fail(failure));
         }
         if self.flush() {
             self.commit();
             self.check_room();
+            self.preserve_corrupt();
             self.look_for_garbage();
+        }
+    }
+
+    /// Writes a small index again if it lacks a group. Only one change has the group's name, and
+    /// without it the later ones are of no use. Call it with every tick.
+    pub(crate) fn index_new_groups(&mut self) {
+        if std::mem::take(&mut self.indexed.lacks_group) && self.indexed.length < self.sizes.block {
+            self.write_index();
         }
     }
 
@@ -458,6 +473,7 @@ impl Engine {
     /// Not everything is durable. The commands concerned were reported as failed.
     pub(crate) fn close(mut self) -> Result<(), Failure> {
         self.commit();
+        self.preserve_corrupt();
         if self.indexed.stale {
             self.write_index();
         }

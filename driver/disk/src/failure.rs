@@ -39,6 +39,11 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
+/// Whether the process or the system has too many open files.
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
 /// Whether a read error indicates a bad disk or bad contents. Any other error, such as a missing
 /// permission or a lack of memory, may be temporary, so the data must not be treated as lost.
 pub(crate) fn is_corrupt(error: &io::Error) -> bool {

@@ -1,16 +1,20 @@
 //! The file `index`: the [`State`] as of one position in the segments.
 //!
 //! A start reads it, and replays only the batches after that position. The file holds two equal
-//! copies, each with its own checksum, and is replaced atomically.
+//! copies, each with its own checksum, and is replaced atomically. `index.backup` holds a third,
+//! because the segments that an index describes cannot be read without it.
 
 use std::io;
 
-use crate::failure::{WriteError, from_io, unless_corrupt};
+use crate::failure::{WriteError, from_io};
 use crate::segment::{Position, Seed};
 use crate::state::{Group, State, encode};
-use crate::volume::Volume;
+use crate::volume::{Volume, read_around_bad_sectors};
 
 pub(crate) const NAME: &str = "index";
+pub(crate) const BACKUP: &str = "index.backup";
+/// Follows the name of a file that was set aside, and precedes a number.
+pub(crate) const DAMAGED: &str = ".damaged-";
 pub(crate) const TEMPORARY: &str = "index.tmp";
 pub(crate) const MAGIC: &[u8; 8] = b"jwindex3";
 
@@ -20,6 +24,8 @@ pub(crate) struct Index {
     pub(crate) state: State,
     /// Whether one of the copies is corrupt.
     pub(crate) degraded: bool,
+    /// Whether the release that wrote it keeps the file `synced`.
+    pub(crate) has_watermark: bool,
 }
 
 /// Replaces the index durably, and returns its length. The segments must be durable up to
@@ -29,15 +35,16 @@ pub(crate) fn write(
     position: Position,
     state: &State,
 ) -> Result<u64, WriteError> {
-    let mut copy = encode(&(position, state), MAGIC.to_vec());
+    // A reader that does not know the last field ignores it.
+    let mut copy = encode(&(position, state, true), MAGIC.to_vec());
     copy.extend(Seed(0).sum(&copy).to_le_bytes());
-    let replace = || {
+    let replace = |name, copies: &[&[u8]]| {
         let file = volume.create(TEMPORARY)?;
-        file.write(0, &[&copy, &copy])?;
+        file.write(0, copies)?;
         file.sync()?;
-        volume.rename(TEMPORARY, NAME)
+        volume.rename(TEMPORARY, name)
     };
-    if let Err(error) = replace() {
+    if let Err(error) = replace(BACKUP, &[&copy]).and_then(|()| replace(NAME, &[&copy, &copy])) {
         // The previous index is intact, and the next attempt starts with a new file.
         let _ = volume.remove(TEMPORARY);
         return Err(WriteError::of(&volume.path().join(TEMPORARY), &error));
@@ -46,30 +53,28 @@ pub(crate) fn write(
     Ok(2 * copy.len() as u64)
 }
 
-/// Reads the index, whose file has this length. Returns `None` if both copies are corrupt.
+/// Reads the index or its backup, whose file has this length. Returns `None` if no copy is intact.
 ///
 /// # Errors
 /// An error that does not indicate corruption.
-pub(crate) fn read(volume: &dyn Volume, length: u64) -> io::Result<Option<Index>> {
-    let (file, half) = (volume.open(NAME)?, length / 2);
-    let (mut found, mut degraded) = (None, false);
-    for offset in [0, half] {
-        let copy = unless_corrupt(file.read(offset, half as usize))?;
-        match copy.as_deref().and_then(verify) {
-            Some(body) if found.is_none() => found = decode(body),
-            Some(_) => {}
-            None => degraded = true,
-        }
-    }
-    Ok(found.map(|(position, state)| Index { position, state, degraded }))
+pub(crate) fn read(volume: &dyn Volume, name: &str, length: u64) -> io::Result<Option<Index>> {
+    let bytes = read_around_bad_sectors(&*volume.open_to_read(name)?, 0, length)?;
+    let (first, second) = bytes.split_at(bytes.len() / 2);
+    // If the file's length has changed, the first copy ends at the second's magic or at the end.
+    let ends = memchr::memmem::find_iter(&bytes, MAGIC).chain([bytes.len()]);
+    let mut copies = [first, second].into_iter().chain(ends.map(|end| &bytes[..end]));
+    let index = copies.find_map(verify).and_then(decode);
+    Ok(index.map(|index| Index { degraded: name == NAME && first != second, ..index }))
 }
 
-fn decode(body: &[u8]) -> Option<(Position, State)> {
-    let (position, state): (Position, State) = postcard::from_bytes(body).ok()?;
+fn decode(body: &[u8]) -> Option<Index> {
+    let ((position, state), rest) = postcard::take_from_bytes::<(Position, State)>(body).ok()?;
     let is_valid = |group: &Group| {
         group.blocks.is_valid() && group.before.checked_add(group.log.len() as u64).is_some()
     };
-    state.groups.values().all(is_valid).then_some((position, state))
+    let has_watermark = rest.first() == Some(&1);
+    let valid = state.groups.values().all(is_valid);
+    valid.then_some(Index { position, state, degraded: false, has_watermark })
 }
 
 fn verify(copy: &[u8]) -> Option<&[u8]> {

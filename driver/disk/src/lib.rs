@@ -11,11 +11,15 @@
 //! |---|---|
 //! | `lock` | locked by the node that uses the directory; holds its process ID |
 //! | `format` | the format version |
+//! | `server` | the name of the server that the directory belongs to |
 //! | `segments/0000000001.seg`, … | data, and the changes that refer to it |
-//! | `segments/index` | the state of all groups as of one position in the segments |
+//! | `segments/synced` | the position up to which the segments were fsynced |
+//! | `segments/index`, `index.backup` | the state of all groups as of one position in the segments |
 //! | `segments/reserve.1`, … | space that is given up when the disk is full |
 
 mod blocks;
+#[doc(hidden)]
+pub mod check;
 #[cfg(test)]
 mod crash_tests;
 mod data_dir;
@@ -25,16 +29,20 @@ mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod gaps;
 mod index;
 mod legacy;
 mod reader;
 mod replay;
+mod restore;
 mod segment;
-#[cfg(any(test, feature = "fuzzing"))]
 mod simulated;
+#[doc(hidden)]
+pub mod simulation;
 mod state;
 mod unclaimed;
 mod volume;
+mod watermark;
 mod writer;
 
 use std::io;
@@ -115,12 +123,46 @@ pub enum DiskError {
         /// The cause. It is part of the message, and therefore not exposed as the source.
         error: io::Error,
     },
+    /// The directory holds the votes and data of a server with another name.
+    #[error(
+        "{}: this is the data directory of server {found:?}, not of {expected:?}: check the name and the \
+         volume; only if the directory really is this server's, correct the name in that file",
+        file.display()
+    )]
+    OtherServer {
+        /// The `server` file.
+        file: PathBuf,
+        /// The name in it.
+        found: String,
+        /// The name of the server that tried to open the directory.
+        expected: String,
+    },
+    /// No copy of the index is intact, and there are no peers to recover from.
+    #[error(
+        "{}: `index` and `index.backup` are missing or corrupt, and cannot be rebuilt from the segments; \
+         nothing was changed: restore the directory from a backup, or start with another directory",
+        folder.display()
+    )]
+    IndexLost {
+        /// The directory of the segments.
+        folder: PathBuf,
+    },
 }
 
 impl DiskError {
     fn io(file: &Path, error: io::Error) -> Self {
         Self::Io { file: file.to_owned(), error }
     }
+}
+
+/// The server that opens a data directory.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Owner<'a> {
+    /// Its name. The directory records the first name, and refuses any other.
+    pub name: &'a str,
+    /// Whether it has no peers, so that nothing can replace what its disk has lost.
+    pub alone: bool,
 }
 
 /// A node's open data directory and its two I/O threads.
@@ -209,7 +251,19 @@ impl Disk {
         groups: &[GroupName],
         report: impl Fn(Event) + Send + Sync + 'static,
     ) -> Result<(Self, Vec<Opened>), DiskError> {
+        Self::open_as(dir, None, groups, report)
+    }
+
+    /// Like [`open`](Self::open), on behalf of a server.
+    #[doc(hidden)]
+    pub fn open_as(
+        dir: &Path,
+        owner: Option<Owner<'_>>,
+        groups: &[GroupName],
+        report: impl Fn(Event) + Send + Sync + 'static,
+    ) -> Result<(Self, Vec<Opened>), DiskError> {
         let dir = DataDir::open(dir)?;
+        owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
         let volume: Arc<dyn Volume> = Arc::new(Directory(dir.segments()?));
         if dir.legacy {
             legacy::convert(&dir, &volume, groups)?;
@@ -229,7 +283,8 @@ impl Disk {
             store_fsyncs: store_fsyncs.clone(),
         };
         let sizes = Sizes::of(volume.space());
-        let mut engine = Engine::start(volume, sizes, groups, out)?;
+        let alone = owner.is_some_and(|owner| owner.alone);
+        let mut engine = Engine::start_as(volume, sizes, groups, out, alone)?;
         unclaimed::warn(dir.path(), engine.state(), groups);
         let open = |(id, name)| engine.open_group(GroupId(id), name, false);
         let opened = (0..).zip(groups).map(open).collect();
@@ -326,6 +381,7 @@ fn run(mut engine: Engine, queue: &Receiver<Command>) {
         engine.work();
         if Instant::now() >= next_tick {
             engine.tick();
+            engine.index_new_groups();
             engine.verify();
             next_tick = Instant::now() + TICK;
         }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::Sender;
 
 use bytes::Bytes;
 use jetwake::command::Place;
@@ -14,9 +15,9 @@ use jetwake::event::{Damage, Damaged, Event, Failure, LostMessages, StoredMessag
 use jetwake::ids::{GroupId, LoadId, Sequence};
 
 use crate::blocks::{Block, Run, decode_summary, decode_table};
-use crate::failure::{damage, from_io, is_corrupt};
+use crate::failure::{damage, from_io, is_corrupt, is_out_of_descriptors};
 use crate::segment::{self, Extent, Seed};
-use crate::volume::{File, Volume, write_zeros};
+use crate::volume::{File, Volume, await_descriptor, write_zeros};
 use crate::{LOG, MAX_OPEN_TABLES};
 
 /// The number of blocks that a reader keeps, to serve consecutive small reads.
@@ -94,11 +95,13 @@ pub(crate) struct Reader {
     files: BTreeMap<u32, Box<dyn File>>,
     /// The most recently read blocks, newest first.
     recent: VecDeque<Contents>,
+    /// Receives the segment of each piece of corrupt data.
+    pub(crate) corrupt: Option<Sender<u32>>,
 }
 
 impl Reader {
     pub(crate) fn new(volume: Arc<dyn Volume>, seed: Seed) -> Self {
-        Self { volume, seed, files: BTreeMap::new(), recent: VecDeque::new() }
+        Self { volume, seed, files: BTreeMap::new(), recent: VecDeque::new(), corrupt: None }
     }
 
     /// Performs a job, and returns the event that completes it.
@@ -280,10 +283,14 @@ impl Reader {
     }
 
     /// Reads and verifies an extent. `what` describes it.
-    fn read(&mut self, source: &Source, what: &dyn Fn() -> String) -> Result<Bytes, Failure> {
+    pub(crate) fn read(
+        &mut self,
+        source: &Source,
+        what: &dyn Fn() -> String,
+    ) -> Result<Bytes, Failure> {
         let extent = source.extent;
         if extent == Extent::LOST {
-            let what = format!("{}: corrupt before the data directory was converted", what());
+            let what = format!("{}: lost to earlier damage", what());
             return Err(Failure::Damaged(damage(self.volume.path(), None, what)));
         }
         match self.unverified(source) {
@@ -310,12 +317,24 @@ impl Reader {
             if self.files.len() >= MAX_OPEN_TABLES {
                 self.files.pop_first();
             }
-            self.files.insert(segment, self.volume.open(&segment::name(segment))?);
+            let open = || self.volume.open_to_read(&segment::name(segment));
+            let file = match open() {
+                Err(error) if is_out_of_descriptors(&error) => {
+                    self.files.clear();
+                    await_descriptor(self.volume.path(), open)?
+                }
+                file => file?,
+            };
+            self.files.insert(segment, file);
         }
         Ok(&*self.files[&segment])
     }
 
     fn corrupt(&self, extent: Extent, what: &dyn Fn() -> String, why: &str) -> Failure {
+        if let Some(corrupt) = &self.corrupt {
+            // This fails only after the engine has stopped.
+            let _ = corrupt.send(extent.segment);
+        }
         let what = format!("{}: {why}", what());
         Failure::Damaged(damage(&self.path(extent.segment), Some(extent.offset), what))
     }

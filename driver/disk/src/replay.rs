@@ -2,27 +2,37 @@
 //!
 //! A crash can leave any part of the unsynced batches. They were never reported as durable, and are
 //! safe to discard. A batch that went bad after its fsync may hold acknowledged data, and is not.
-//! Each header therefore says how much of its segment was durable, and a segment is fsynced before
-//! the next one is written.
+//! The [watermark](crate::watermark) and each header therefore say how much was durable, and a
+//! segment is fsynced before the next one is written.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 
 use jetwake::event::Damage;
 
-use crate::DiskError;
 use crate::failure::{damage, is_full, unless_corrupt};
+use crate::gaps::AfterGap;
 use crate::segment::{self, DATA, HEADER, Header, MAGIC, Position, Seed};
 use crate::state::{Change, State};
-use crate::volume::{File, Volume};
+use crate::volume::{File, Volume, read_around_bad_sectors};
+use crate::{DiskError, LOG};
+
+/// What is known about the last fsync, apart from what the segments say.
+#[derive(Clone, Copy)]
+pub(crate) enum Evidence {
+    /// The segments were durable at least up to here.
+    Synced(Position),
+    /// The watermark is lost, so an incomplete batch may have been durable.
+    Lost,
+}
 
 /// The end of a replay.
 pub(crate) enum End {
     /// The state has every durable change. New batches go to this file and position.
     Complete(Box<dyn File>, Position),
-    /// The state lacks changes that may have been reported as durable, from this segment on.
-    Broken(u32, Damage),
+    /// The state lacks changes that may have been reported as durable, from this position on.
+    Broken(Position, Damage),
 }
 
 /// A batch with a valid header and valid changes.
@@ -58,23 +68,62 @@ pub(crate) fn replay(
     segments: &BTreeMap<u32, u64>,
     state: &mut State,
     mut from: Position,
+    evidence: Evidence,
 ) -> Result<End, DiskError> {
     loop {
-        let name = segment::name(from.segment);
-        let path = volume.path().join(&name);
         let Some(&length) = segments.get(&from.segment).filter(|length| **length >= from.offset)
         else {
+            let path = volume.path().join(segment::name(from.segment));
             let what = "the segment is missing or truncated";
-            return Ok(End::Broken(from.segment, damage(&path, Some(from.offset), what)));
+            return Ok(End::Broken(from, damage(&path, Some(from.offset), what)));
         };
         let followed = segments.range(from.segment..).skip(1).any(|(_, length)| *length > 0);
-        let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
-        let segment = Segment { file, path: path.clone(), length, seed: state.seed };
-        match segment.replay(state, from, followed).map_err(|error| DiskError::io(&path, error))? {
+        let segment = Segment::open(volume, from.segment, length, state.seed)?;
+        let path = segment.path.clone();
+        let end = segment.replay(state, from, followed, evidence);
+        match end.map_err(|error| DiskError::io(&path, error))? {
             Some(end) => return Ok(end),
             None => from = Position { segment: from.segment.saturating_add(1), offset: 0 },
         }
     }
+}
+
+/// Applies every readable batch after the position at which a replay broke, and makes it durable.
+/// Returns the groups whose logs are known to have their last record.
+///
+/// # Errors
+/// An error that does not indicate corruption.
+pub(crate) fn replay_after_gap(
+    volume: &dyn Volume,
+    segments: &BTreeMap<u32, u64>,
+    state: &mut State,
+    mut next: Position,
+    evidence: Evidence,
+) -> Result<BTreeSet<u64>, DiskError> {
+    let mut after_gap = AfterGap::default();
+    for (&number, &length) in segments.range(next.segment..) {
+        let segment = Segment::open(volume, number, length, state.seed)?;
+        let failed = |error| DiskError::io(&segment.path, error);
+        let start = next.max(Position { segment: number, offset: 0 });
+        for (at, _) in segment.headers(start).map_err(failed)? {
+            if at < next {
+                continue;
+            }
+            let Some(batch) = segment.batch(at).map_err(failed)? else { continue };
+            let Some(changes) = batch.decode() else { continue };
+            if at != next {
+                after_gap = AfterGap::default();
+            }
+            changes.into_iter().for_each(|(group, change)| after_gap.apply(state, group, change));
+            next = match batch.header.last {
+                true => Position { segment: number.saturating_add(1), offset: 0 },
+                false => Position { offset: batch.end(), ..at },
+            };
+        }
+        segment.file.sync().map_err(failed)?;
+    }
+    let complete = matches!(evidence, Evidence::Synced(mark) if mark <= next);
+    Ok(if complete { after_gap.appended } else { BTreeSet::new() })
 }
 
 struct Segment {
@@ -85,8 +134,21 @@ struct Segment {
 }
 
 impl Segment {
+    fn open(volume: &dyn Volume, number: u32, length: u64, seed: Seed) -> Result<Self, DiskError> {
+        let name = segment::name(number);
+        let path = volume.path().join(&name);
+        let file = volume.open(&name).map_err(|error| DiskError::io(&path, error))?;
+        Ok(Self { file, path, length, seed })
+    }
+
     /// Returns `None` if the batches continue in the next segment.
-    fn replay(self, state: &mut State, from: Position, followed: bool) -> io::Result<Option<End>> {
+    fn replay(
+        self,
+        state: &mut State,
+        from: Position,
+        followed: bool,
+        evidence: Evidence,
+    ) -> io::Result<Option<End>> {
         let (mut batches, mut at, mut synced) = (Vec::new(), from, from.offset);
         while let Some(batch) = self.batch(at)? {
             (at.offset, synced) = (batch.end(), synced.max(batch.header.synced));
@@ -96,9 +158,20 @@ impl Segment {
                 break;
             }
         }
-        synced = if followed { u64::MAX } else { synced.max(self.synced_after(at)?) };
+        let marked = match evidence {
+            Evidence::Synced(mark) => mark.max(from),
+            Evidence::Lost => from,
+        };
+        synced = match followed || marked.segment > from.segment {
+            true => u64::MAX,
+            false => {
+                let later = self.headers(at)?.into_iter().map(|(_, header)| header.synced);
+                later.fold(synced.max(marked.offset), u64::max)
+            }
+        };
         let broken = |offset, what: &str| {
-            Ok(Some(End::Broken(from.segment, damage(&self.path, Some(offset), what))))
+            let found = damage(&self.path, Some(offset), what);
+            Ok(Some(End::Broken(Position { offset, ..from }, found)))
         };
         let (mut end, mut last) = (from, false);
         for batch in batches {
@@ -110,15 +183,25 @@ impl Segment {
             }
             for (group, change) in changes {
                 if let Err(why) = state.apply(group, change) {
-                    return broken(end.offset, &format!("a change is impossible: {why}"));
+                    return broken(batch.end(), &format!("a change is impossible: {why}"));
                 }
             }
             (end.offset, last) = (batch.end(), batch.header.last);
         }
         if !last && end.offset < synced {
-            return broken(end.offset, "corrupt batch: a later one shows that it was fsynced");
+            return broken(end.offset, "batches that were fsynced are corrupt or missing");
         }
         if !followed {
+            // Bytes that cannot be read are never discarded.
+            let rest = self.read(end.offset, self.length - end.offset)?;
+            match (rest.map(|rest| rest.iter().all(|byte| *byte == 0)), evidence) {
+                _ if last => {}
+                (Some(true), _) => {}
+                (Some(false), Evidence::Synced(_)) => {
+                    tracing::info!(target: LOG, "{}: the write at byte {} was interrupted before its fsync", self.path.display(), end.offset);
+                }
+                _ => return broken(end.offset, "a batch that may have been fsynced is corrupt"),
+            }
             // Remains of later batches must not become valid again behind new ones.
             self.file.truncate(end.offset)?;
             self.file.sync()?;
@@ -149,20 +232,16 @@ impl Segment {
         Ok(None)
     }
 
-    /// Searches the rest of the segment for headers, and returns the most that one says was
-    /// durable. If the rest is unreadable, it has to assume that everything was.
-    fn synced_after(&self, from: Position) -> io::Result<u64> {
-        let Some(rest) = self.read(from.offset, self.length - from.offset)? else {
-            return Ok(u64::MAX);
-        };
+    /// Searches the rest of the segment for valid headers. Returns each with its batch's position.
+    fn headers(&self, from: Position) -> io::Result<Vec<(Position, Header)>> {
+        let rest = read_around_bad_sectors(&*self.file, from.offset.min(self.length), self.length)?;
         let header = |found: usize| {
             let offset = from.offset + found as u64;
             let starts = [Some(offset), offset.checked_sub(HEADER as u64)].into_iter().flatten();
             let mut starts = starts.map(|offset| Position { offset, ..from });
-            starts.find_map(|at| Header::decode(&rest[found..], at, self.seed))
+            starts.find_map(|at| Some((at, Header::decode(&rest[found..], at, self.seed)?)))
         };
-        let headers = memchr::memmem::find_iter(&rest, MAGIC).filter_map(header);
-        Ok(headers.map(|header| header.synced).max().unwrap_or(0))
+        Ok(memchr::memmem::find_iter(&rest, MAGIC).filter_map(header).collect())
     }
 
     /// Checks the data of a batch that may be torn. If it is complete, this writes it again: after

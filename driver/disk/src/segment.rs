@@ -56,7 +56,7 @@ pub(crate) struct Extent {
 }
 
 impl Extent {
-    /// Stands for data that was already corrupt in an earlier format. Reading it fails.
+    /// Stands for data that is known to be lost. Reading it fails.
     pub(crate) const LOST: Self = Self { segment: 0, offset: 0, length: 0, sum: 0 };
 
     pub(crate) const fn position(&self) -> Position {

@@ -66,6 +66,8 @@ pub(crate) struct Files {
     pub(crate) read: usize,
     /// The operation that fails, and its error.
     pub(crate) fault: Option<(usize, Errno)>,
+    /// The number of coming attempts to open a file that find no free descriptor.
+    pub(crate) without_descriptor: usize,
     /// If set, receives the state before each operation that changes something.
     pub(crate) history: Option<Vec<Files>>,
 }
@@ -174,7 +176,12 @@ impl Volume for Simulated {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(Handle(self.clone(), self.files().inode(name)?)))
+        let mut files = self.files();
+        if let Some(left) = files.without_descriptor.checked_sub(1) {
+            files.without_descriptor = left;
+            return Err(Errno::MFILE.into());
+        }
+        Ok(Box::new(Handle(self.clone(), files.inode(name)?)))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {

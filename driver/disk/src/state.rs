@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use jetwake::event::{Damaged, RecoveryStatus, StoreMark, TermAndVote};
+use jetwake::event::{Damage, Damaged, RecoveryStatus, StoreMark, TermAndVote};
 use serde::{Deserialize, Serialize};
 
 use crate::blocks::{Block, Blocks, Run};
@@ -26,7 +26,7 @@ pub(crate) struct State {
     pub(crate) groups: BTreeMap<u64, Group>,
     /// Segments with erased messages. They are emptied, overwritten and deleted.
     pub(crate) to_shred: BTreeSet<u32>,
-    /// Segments that could not be replayed. Only an operator deletes them.
+    /// Segments with bytes that could not be read or replayed. Only an operator deletes them.
     pub(crate) preserved: BTreeSet<u32>,
 }
 
@@ -211,6 +211,14 @@ impl State {
 }
 
 impl Group {
+    /// Records that votes may be lost, and with `log_end` also the last records.
+    pub(crate) fn note_loss(&mut self, found: &Damage, log_end: bool) {
+        let log_end = log_end || self.findings.iter().any(|found| matches!(found, Damaged::Log(_)));
+        self.findings.retain(|found| matches!(found, Damaged::Store(_)));
+        self.findings.push(Damaged::Vote(found.clone()));
+        self.findings.extend(log_end.then(|| Damaged::Log(found.clone())));
+    }
+
     /// The index of the last record.
     pub(crate) fn last(&self) -> u64 {
         self.before.saturating_add(self.log.len() as u64)

@@ -9,8 +9,19 @@ use jetwake::limits::Limits;
 use jetwake::wire::ConfigureStream;
 
 use crate::files::{self, format_size};
-use crate::state::{Chunks, State};
+use crate::state::{Chunks, Group, State};
 use crate::{LOG, segment};
+
+/// Names a group, and its stream if the store has the configuration.
+pub(crate) fn describe(group: &Group) -> String {
+    let configured = group.configured.as_ref();
+    match configured.and_then(|entry| ConfigureStream::decode(entry, &Limits::default()).ok()) {
+        Some(stream) => {
+            format!("stream {} (group {})", stream.config.name.escape_debug(), group.name)
+        }
+        None => format!("group {}", group.name),
+    }
+}
 
 /// Logs one warning for each group that is not in `claimed` and was not created at run time, and
 /// for corrupt files that were set aside.
@@ -20,15 +31,7 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
         if group.assigned || claimed.contains(group.name.as_str()) {
             continue;
         }
-        let configured = group.configured.as_ref();
-        let what = match configured
-            .and_then(|entry| ConfigureStream::decode(entry, &Limits::default()).ok())
-        {
-            Some(stream) => {
-                format!("stream {} (group {})", stream.config.name.escape_debug(), group.name)
-            }
-            None => format!("group {}", group.name),
-        };
+        let what = describe(group);
         let messages = format_size(group.message_bytes());
         let log = format_size(group.log_bytes() + group.chunks(false).map_or(0, Chunks::length));
         tracing::warn!(
@@ -39,8 +42,8 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
     }
     if let Some((first, last)) = state.preserved.first().zip(state.preserved.last()) {
         tracing::warn!(
-            target: LOG, "{}: {} segments from {} to {} could not be replayed, and are kept but not used; \
-             delete them to free the space",
+            target: LOG, "{}: {} segments from {} to {} are kept, because parts of them could not be read \
+             or replayed; `jetwake check` says which of them are still in use",
             dir.display(), state.preserved.len(), segment::name(*first), segment::name(*last),
         );
     }
@@ -48,7 +51,7 @@ pub(crate) fn warn(dir: &Path, state: &State, claimed: &[GroupName]) {
         let path = entry.path();
         if path.extension().is_some_and(|end| end.as_encoded_bytes().starts_with(b"damaged-")) {
             tracing::warn!(
-                target: LOG, "{}: a damaged database of {} is kept but not used; delete it to free the space",
+                target: LOG, "{}: a damaged database of {} is kept but not used; it may hold the only copy of some messages",
                 path.display(),
                 format_size(files::size(&path)),
             );

@@ -4,9 +4,17 @@ use std::fs;
 use std::io::{self, IoSlice};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
+use crate::LOG;
 use crate::data_dir::sync_dir;
+use crate::failure::{is_out_of_descriptors, unless_corrupt};
 use crate::files::private_file;
+
+/// The unit in which the operating system caches a file, in bytes.
+const PAGE: u64 = 4096;
+/// The pause between two attempts to get a file descriptor, and the number of pauses.
+const DESCRIPTOR_WAIT: (Duration, u32) = (Duration::from_millis(50), 1200);
 
 /// One directory of files. A new name, a rename and a removal are durable only after
 /// [`sync`](Self::sync).
@@ -16,6 +24,10 @@ pub(crate) trait Volume: Send + Sync {
     /// The name and length of each file.
     fn list(&self) -> io::Result<Vec<(String, u64)>>;
     fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
+    /// Opens a file that will not be changed. Does not wait for a file descriptor.
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn File>> {
+        self.open(name)
+    }
     /// Creates a file, or empties an existing one.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
@@ -52,7 +64,6 @@ pub(crate) struct Space {
 pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
     // Page by page: the kernel may cache a larger write as one unit, and then writes all of that
     // unit again whenever a byte of it changes.
-    const PAGE: u64 = 4096;
     let mut at = from;
     while at < to {
         let length = (PAGE - at % PAGE).min(to - at);
@@ -60,6 +71,38 @@ pub(crate) fn write_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()>
         at += length;
     }
     Ok(())
+}
+
+/// Reads a range of a file, with zeros in place of the pages that the disk cannot read.
+pub(crate) fn read_around_bad_sectors(file: &dyn File, from: u64, to: u64) -> io::Result<Vec<u8>> {
+    if let Some(bytes) = unless_corrupt(file.read(from, (to - from) as usize))? {
+        return Ok(bytes);
+    }
+    let (mut bytes, mut at) = (Vec::new(), from);
+    while at < to {
+        let length = (PAGE - at % PAGE).min(to - at) as usize;
+        bytes.extend(unless_corrupt(file.read(at, length))?.unwrap_or_else(|| vec![0; length]));
+        at += length as u64;
+    }
+    Ok(bytes)
+}
+
+/// Repeats an operation for up to a minute while there is no free file descriptor. Connections
+/// compete for them, and a failure would halt the groups concerned until a restart.
+pub(crate) fn await_descriptor<T>(
+    dir: &Path,
+    operation: impl Fn() -> io::Result<T>,
+) -> io::Result<T> {
+    for pauses in 0..DESCRIPTOR_WAIT.1 {
+        match operation() {
+            Err(error) if is_out_of_descriptors(&error) && pauses == 0 => {
+                tracing::warn!(target: LOG, "{}: waiting to open a file: {error}; raise the limit (`ulimit -n`)", dir.display());
+            }
+            Err(error) if is_out_of_descriptors(&error) => std::thread::sleep(DESCRIPTOR_WAIT.0),
+            result => return result,
+        }
+    }
+    operation()
 }
 
 /// A directory of the operating system.
@@ -84,11 +127,17 @@ impl Volume for Directory {
     }
 
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(fs::File::options().read(true).write(true).open(self.0.join(name))?))
+        let open = || fs::File::options().read(true).write(true).open(self.0.join(name));
+        Ok(Box::new(await_descriptor(&self.0, open)?))
+    }
+
+    fn open_to_read(&self, name: &str) -> io::Result<Box<dyn File>> {
+        Ok(Box::new(fs::File::open(self.0.join(name))?))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
-        Ok(Box::new(private_file().read(true).truncate(true).open(self.0.join(name))?))
+        let create = || private_file().read(true).truncate(true).open(self.0.join(name));
+        Ok(Box::new(await_descriptor(&self.0, create)?))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -100,7 +149,7 @@ impl Volume for Directory {
     }
 
     fn sync(&self) -> io::Result<()> {
-        sync_dir(&self.0)
+        await_descriptor(&self.0, || sync_dir(&self.0))
     }
 
     fn space(&self) -> Option<Space> {

@@ -14,6 +14,7 @@ use crate::failure::{WriteError, from_io};
 use crate::reader::Source;
 use crate::segment::{self, DATA, Extent, Header, Position, Seed};
 use crate::volume::{File, Volume, write_zeros};
+use crate::watermark::WatermarkFile;
 
 /// An fsync that extends a file also writes the file system's metadata, which takes longer than a
 /// small batch itself. The writer therefore extends the file with zeros ahead of such batches.
@@ -49,6 +50,7 @@ pub(crate) struct Writer {
     written: Position,
     /// The durable bytes of that segment. All earlier segments are durable.
     synced: u64,
+    pub(crate) watermark: WatermarkFile,
     /// Complete batches.
     queue: VecDeque<Batch>,
     /// The batch that receives new data and changes.
@@ -68,6 +70,7 @@ impl Writer {
         (seed, segment_bytes): (Seed, u64),
         mut segments: BTreeMap<u32, u64>,
         (file, end): (Box<dyn File>, Position),
+        watermark: WatermarkFile,
         unconfirmed: bool,
     ) -> Self {
         segments.insert(end.segment, end.offset);
@@ -79,6 +82,7 @@ impl Writer {
             file,
             written: end,
             synced: end.offset,
+            watermark,
             queue: VecDeque::new(),
             open: Batch { at: end, ..Batch::default() },
             unsynced_changes: false,
@@ -152,8 +156,8 @@ impl Writer {
         Source { extent, staged }
     }
 
-    /// Stages an empty batch if nothing on disk shows yet that the last fsync completed. Without it,
-    /// a start would take corruption of the batches before that fsync for a torn write.
+    /// Stages an empty batch if nothing on disk shows yet that the last fsync completed. Should the
+    /// watermark be lost, this is the only evidence.
     pub(crate) fn confirm(&mut self) {
         if self.unconfirmed && self.queue.is_empty() {
             self.close_batch();
@@ -230,6 +234,7 @@ impl Writer {
             self.file.sync().map_err(|error| from_io(&path(), &error))?;
             self.synced = self.written.offset;
             self.unconfirmed |= std::mem::take(&mut self.unsynced_changes);
+            self.watermark.advance(self.written)?;
         }
         Ok(())
     }

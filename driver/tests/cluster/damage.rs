@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use crate::rig::{Cluster, NAMES, eventually};
+use crate::rig::{Cluster, NAMES, eventually, jetwake};
 
 /// A way for the disk of a node to go bad, and words of what the node says of it then.
 struct Damage {
@@ -34,8 +34,12 @@ const DAMAGES: [Damage; 6] = [
         says: "the segment is missing",
     },
     Damage {
-        what: "both copies of the index",
-        does: |dir| fs::write(dir.join("segments/index"), [0; 4096]).expect("the file"),
+        what: "the index, and all that could replace it",
+        does: |dir| {
+            for name in ["index", "index.backup", "synced"] {
+                fs::write(dir.join("segments").join(name), [0; 4096]).expect("the file");
+            }
+        },
         says: "the index is missing or corrupt",
     },
     Damage {
@@ -161,4 +165,32 @@ fn a_running_leader_repairs_a_record_that_a_follower_needs() {
     // It counts towards a quorum without a restart.
     cluster.stop(behind);
     publish(&cluster, 15..20);
+}
+
+#[test]
+fn check_names_damage_and_a_node_recovers_on_the_salvaged_copy() {
+    let mut cluster = Cluster::start();
+    publish(&cluster, 0..5);
+    publish(&cluster, 5..10);
+    let expected: Vec<_> = (0..10).map(line).collect();
+    eventually("every message", || (cluster.payloads(0) == expected).then_some(()));
+    let (dir, old) = (cluster.path("data-n1"), cluster.path("old"));
+    let check = |dir: &Path, salvage: &[&Path]| {
+        let flags = salvage.iter().flat_map(|to| [Path::new("--salvage"), to]);
+        let output = jetwake().arg("check").arg(dir).args(flags).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+    let expect = |(code, text): (Option<i32>, String), expected: i32, words: &str| {
+        assert!(code == Some(expected) && text.contains(words), "{code:?}: {text}");
+    };
+    expect(check(&dir, &[]), 1, "in use by another node");
+    cluster.stop(0);
+    expect(check(&dir, &[]), 0, "10 messages");
+    fs::rename(&dir, &old).unwrap();
+    flip_in(&old, &line(7));
+    expect(check(&old, &[]), 1, "wrong checksum; messages ");
+    expect(check(&old, &[&cluster.path("data-n2")]), 1, "expected a new or empty directory");
+    expect(check(&old, &[&dir]), 0, "copied what is readable");
+    cluster.run(0);
+    eventually("every message", || (cluster.payloads(0) == expected).then_some(()));
 }

@@ -163,3 +163,14 @@ fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
     rig.disk.close();
     assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory), blank());
 }
+
+/// nats-server's `TestNRGMemoryWALEmptiesSnapshotsDir`.
+#[test]
+fn nrg_memory_wal_empties_snapshots_dir() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut rig, name) = (Rig::open(dir.path()), name("S-R3M-memory"));
+    open(&rig, C, &name, StorageType::Memory);
+    assert!(populate(&mut rig, C).snapshot.is_some());
+    rig.disk.close();
+    assert_eq!(open(&Rig::open(dir.path()), C, &name, StorageType::Memory).snapshot, None);
+}

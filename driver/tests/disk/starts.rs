@@ -6,11 +6,13 @@ use std::os::unix::fs::symlink;
 
 use bytes::Bytes;
 use jetwake::command::LogChange;
-use jetwake::event::{Standing, TermAndVote};
+use jetwake::event::{Damaged, Standing, TermAndVote};
 use jetwake::ids::{Index, Term};
-use jetwake_driver::disk::{Disk, DiskError};
+use jetwake_driver::disk::check::check;
+use jetwake_driver::disk::{Disk, DiskError, Owner};
 
-use crate::rig::{A, Rig, names};
+use crate::files::{copy, files, segments};
+use crate::rig::{A, B, Rig, names, record};
 
 /// Red when a file that cannot be opened now counts as lost: the log goes with it then, and is whole.
 #[test]
@@ -53,4 +55,55 @@ fn a_volume_that_was_just_made_is_no_foreign_folder() {
     rig.fill(A, 1, 3);
     rig.disk.close();
     Rig::open(folder.path()).check(A, 1, 3);
+}
+
+#[test]
+fn a_directory_refuses_every_server_but_the_first() {
+    let dir = tempfile::tempdir().unwrap();
+    let open = |name| Disk::open_as(dir.path(), Some(Owner { name, alone: false }), &[], drop);
+    // An earlier release recorded no name.
+    Rig::open(dir.path()).fill(A, 1, 3);
+    drop(open("n1").unwrap());
+    let error = open("n2").unwrap_err().to_string();
+    assert!(error.contains(r#"of server "n1", not of "n2""#), "{error}");
+    drop(open("n1").unwrap());
+    Rig::open(dir.path()).check(A, 1, 3);
+}
+
+#[test]
+fn a_salvaged_copy_has_what_follows_a_gap_and_reports_the_loss() {
+    let dir = tempfile::tempdir().unwrap();
+    let [live, crashed, whole, salvaged] =
+        ["live", "crashed", "whole", "salvaged"].map(|name| dir.path().join(name));
+    Rig::open(&live).disk.close();
+    let mut rig = Rig::open(&live);
+    rig.add(B, &[1, 2, 3], 100);
+    let (index, term) = (Index::ZERO, Term::new(1));
+    rig.write(A, LogChange::TermAndVote(TermAndVote { term, vote: None }));
+    rig.write(A, LogChange::Snapshot { index, term, file: Bytes::from_static(b"state") });
+    (1..=30).for_each(|index| rig.fill(A, index, index));
+    copy(&live, &crashed);
+    rig.disk.close();
+    assert_eq!(check(&live, Some(&whole)).unwrap().damage, [""; 0]);
+    assert_eq!(Rig::open(&whole).opened, Rig::open(&live).opened);
+
+    let segment = segments(&crashed).remove(0);
+    let (mut bytes, tenth) = (fs::read(&segment).unwrap(), record(A, 10));
+    let at = bytes.windows(tenth.len()).position(|window| window == tenth).unwrap();
+    bytes[at..][..1000].fill(0);
+    fs::write(&segment, bytes).unwrap();
+    let contents = || {
+        let mut paths = Vec::new();
+        files(&crashed, &mut paths);
+        paths.into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect::<Vec<_>>()
+    };
+    let before = contents();
+    let damage = check(&crashed, Some(&salvaged)).unwrap().damage;
+    assert!(damage[0].contains("0000000001.seg") && damage[1].contains("record 10 "), "{damage:?}");
+    assert!(contents() == before);
+    let mut rig = Rig::open(&salvaged);
+    assert!(matches!(rig.opened[0].damage[..], [Damaged::Vote(_), Damaged::Log(_)]));
+    rig.check(A, 1, 9);
+    rig.check(A, 13, 30);
+    assert_eq!(rig.sequences(B, 100), [1, 2, 3]);
 }

@@ -32,7 +32,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::LOG;
 use crate::clock::Clock;
-use crate::disk::{Disk, DiskError};
+use crate::disk::{Disk, DiskError, Owner};
 use crate::embed::{Hub, StreamHandle};
 use crate::monitor::{Fsyncs, Monitor};
 use crate::open_files;
@@ -160,7 +160,7 @@ impl Server {
         // Before the disk is opened, so that health checks get a 503 while the node reads it.
         let start_monitor = |address| Monitor::start(address, &settings.dir);
         let monitor = server.http.as_deref().map(start_monitor).transpose()?;
-        let (disk, opened) = open_disk(&settings.dir, names, report).await?;
+        let (disk, opened) = open_disk(settings, names, report).await?;
         if let Some(monitor) = &monitor {
             let Fsyncs { log, store } = monitor.fsyncs().clone();
             disk.observe_fsyncs(
@@ -231,12 +231,17 @@ impl Server {
 /// Opens the disk on a thread that nothing waits for, unlike those of `spawn_blocking`. The disk
 /// survives an exit at any point.
 async fn open_disk(
-    dir: &Path,
+    settings: &Settings,
     names: Vec<GroupName>,
     report: impl Fn(Event) + Send + Sync + 'static,
 ) -> Result<(Disk, Vec<Opened>), DiskError> {
-    let ((done, opened), path) = (oneshot::channel(), dir.to_owned());
-    let open = move || drop(done.send(Disk::open(&path, &names, report)));
+    let ((done, opened), dir) = (oneshot::channel(), &settings.dir);
+    let (path, name) = (dir.clone(), settings.name.clone());
+    let alone = settings.way == PeerTransport::Direct && settings.peers.is_empty();
+    let open = move || {
+        let owner = Owner { name: &name, alone };
+        drop(done.send(Disk::open_as(&path, Some(owner), &names, report)));
+    };
     let failed = |error| DiskError::Io { file: dir.to_owned(), error };
     std::thread::Builder::new().name("disk-open".into()).spawn(open).map_err(failed)?;
     opened.await.map_err(|_| failed(std::io::Error::other("a disk thread exited unexpectedly")))?

@@ -7,6 +7,7 @@ mod access;
 #[cfg(feature = "nats")]
 mod adopt;
 mod certify;
+mod check;
 mod completions;
 mod decode;
 mod demo;
@@ -77,6 +78,7 @@ enum Command {
     #[cfg(feature = "nats")]
     Adopt(Box<adopt::AdoptArguments>),
     Certify(certify::CertifyArguments),
+    Check(check::CheckArguments),
     Replay(replay::ReplayArguments),
     Sim(sim::SimArguments),
     Decode(crate::decode::DecodeArguments),
@@ -142,6 +144,7 @@ fn run(command: Command) -> Result<(), Failure> {
         #[cfg(feature = "nats")]
         Command::Adopt(arguments) => adopt::run(*arguments),
         Command::Certify(arguments) => certify::run(arguments),
+        Command::Check(arguments) => check::run(&arguments),
         Command::Replay(arguments) => replay::run(arguments),
         Command::Sim(arguments) => sim::run(arguments),
         Command::Decode(arguments) => decode::run(&arguments),

@@ -51,6 +51,15 @@ impl Rig {
     }
 
     pub(super) fn on(volume: &Simulated, sizes: Sizes) -> Result<Self, DiskError> {
+        Self::with(volume, sizes, false)
+    }
+
+    /// The engine of a server without peers.
+    pub(super) fn alone(files: Files) -> Result<Self, DiskError> {
+        Self::with(&Simulated::new(files), TINY, true)
+    }
+
+    fn with(volume: &Simulated, sizes: Sizes, alone: bool) -> Result<Self, DiskError> {
         let ((job, jobs), (event, events)) = (channel(), channel());
         let out = Outputs {
             report: Arc::new(move |one| drop(event.send(one))),
@@ -58,7 +67,7 @@ impl Rig {
             ..Outputs::discarded()
         };
         let names: Vec<_> = (0..GROUPS).map(name).collect();
-        let engine = Engine::start(Arc::new(volume.clone()), sizes, &names, out)?;
+        let engine = Engine::start_as(Arc::new(volume.clone()), sizes, &names, out, alone)?;
         Ok(Self { volume: volume.clone(), reader: engine.new_reader(), engine, jobs, events })
     }
 

@@ -22,6 +22,7 @@ impl Engine {
         let number = self.next_number;
         self.next_number = number.wrapping_add(1);
         self.numbers.insert(name.into(), number);
+        self.indexed.lacks_group = true;
         // Creating a group never fails.
         let _ = self.apply(number, Change::Create { name: name.into(), assigned });
         number

@@ -5,6 +5,7 @@
 //! Moving data is an ordinary change, after which the next survey finds the segment unused.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::mpsc::Receiver;
 
 use jetwake::event::Event;
 use jetwake::ids::{GroupId, Sequence};
@@ -50,6 +51,8 @@ pub(super) struct Reclaim {
     merged: BTreeSet<u32>,
     /// Segments with a bad sector. They stay until their data is removed or repaired.
     unreadable: BTreeSet<u32>,
+    /// The segments in which reads find corruption, if the server has no peers.
+    pub(super) corrupt: Option<Receiver<u32>>,
     /// The items to move, each with its group's number. They may have changed since the survey.
     queue: VecDeque<(u64, Item)>,
     /// The bytes written at the end of the last step.
@@ -91,6 +94,16 @@ fn visit_log(group: &Group, mut visit: impl FnMut(Item, Extent)) {
 }
 
 impl Engine {
+    /// Keeps the segments with corrupt data that no peer can replace, even once nothing refers to it.
+    pub(super) fn preserve_corrupt(&mut self) {
+        let found = self.reclaim.corrupt.iter().flat_map(Receiver::try_iter);
+        let before = self.state.preserved.len();
+        self.state.preserved.extend(found.filter(|found| self.writer.segments.contains_key(found)));
+        if self.state.preserved.len() > before {
+            self.write_index();
+        }
+    }
+
     /// Runs a survey if one is due, and acts on it.
     pub(super) fn look_for_garbage(&mut self) {
         self.reclaim.pause = self.reclaim.pause.saturating_sub(1);

@@ -1,30 +1,30 @@
-//! Starts an engine: reads the index, and replays the batches after it.
+//! Starts an engine on the state that a volume holds, and records what the volume has lost.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::mpsc::channel;
 
-use jetwake::event::{Damage, Damaged};
+use jetwake::event::Damage;
 use jetwake::ids::GroupName;
 use jetwake::memory::MemoryDisk;
 
 use super::space::{RESERVE, Room};
 use super::{Engine, Indexed, Outputs, Reclaim, Sizes, Verifier, Waiting};
-use crate::failure::{damage, into_error};
-use crate::index::{self, Index};
+use crate::failure::into_error;
+use crate::index;
 use crate::reader::Reader;
-use crate::replay::{End, replay};
+use crate::replay::End;
+use crate::restore::Restored;
 use crate::segment::{self, Position, Seed};
 use crate::state::{Group, State};
 use crate::volume::{File, Volume};
+use crate::watermark::{self, Watermark, WatermarkFile};
 use crate::writer::Writer;
 use crate::{DiskError, LOG};
 
-/// The name that an index gets if both of its copies are corrupt.
-const DAMAGED_INDEX: &str = "index.damaged";
-
 impl Engine {
     /// Opens the files of a volume, or creates them. Everything that it finds is durable when this
-    /// returns. If the index is lost, the `configured` groups are notified.
+    /// returns. If changes are lost, the stored groups and the `configured` ones are notified.
     ///
     /// # Errors
     /// An error that does not indicate corruption.
@@ -34,64 +34,68 @@ impl Engine {
         configured: &[GroupName],
         out: Outputs,
     ) -> Result<Self, DiskError> {
-        let io = |name: &str, error| DiskError::io(&volume.path().join(name), error);
+        Self::start_as(volume, sizes, configured, out, false)
+    }
+
+    /// Like [`start`](Self::start). A server that is `alone` has no peers to recover from, so it
+    /// also applies the changes that follow lost ones, and does not start without an index.
+    pub(crate) fn start_as(
+        volume: Arc<dyn Volume>,
+        sizes: Sizes,
+        configured: &[GroupName],
+        out: Outputs,
+        alone: bool,
+    ) -> Result<Self, DiskError> {
         // A killed process may have created or renamed a file without an fsync.
-        let files = volume.sync().and_then(|()| volume.list());
-        let files =
-            BTreeMap::from_iter(files.map_err(|error| DiskError::io(volume.path(), error))?);
-        let numbered = |(name, length): (&String, &u64)| Some((segment::number(name)?, *length));
-        let segments: BTreeMap<u32, u64> = files.iter().filter_map(numbered).collect();
-        if files.contains_key(index::TEMPORARY) {
-            volume.remove(index::TEMPORARY).map_err(|error| io(index::TEMPORARY, error))?;
+        volume.sync().map_err(|error| DiskError::io(volume.path(), error))?;
+        let restored = Restored::read(&*volume, alone)?;
+        let lost_index = restored.lost_index(&*volume);
+        let Restored { files, segments, watermark, replayed, continued, harmless } = restored;
+        if alone && lost_index.is_some() {
+            return Err(DiskError::IndexLost { folder: volume.path().to_owned() });
         }
-        let length = files.get(index::NAME).copied();
-        let found = length.map(|length| index::read(&*volume, length)).transpose();
-        let found = found.map_err(|error| io(index::NAME, error))?.flatten();
-        let mut indexed = Indexed {
-            position: Position::default(),
-            length: length.unwrap_or(0),
-            total: 0,
-            stale: false,
-        };
-        let (mut state, end, degraded) = match found {
-            Some(Index { position, mut state, degraded }) => {
-                indexed.position = position;
-                let end = replay(&*volume, &segments, &mut state, position)?;
-                (state, Some(end), degraded)
+        if files.contains_key(index::TEMPORARY) {
+            let failed = |error| DiskError::io(&volume.path().join(index::TEMPORARY), error);
+            volume.remove(index::TEMPORARY).map_err(failed)?;
+        }
+        harmless.iter().for_each(|found| tracing::warn!(target: LOG, "{found}; writing it again"));
+        let length = files.get(index::NAME).copied().unwrap_or(0);
+        let mut indexed = Indexed { length, ..Indexed::default() };
+        let mut degraded = !harmless.is_empty() || files.get(index::BACKUP) != Some(&(length / 2));
+        let (mut state, end) = match replayed {
+            Some((index, end)) => {
+                indexed.position = index.position;
+                (index.state, Some(end))
             }
             None => {
-                let mut state = State { seed: Seed(volume.random()), ..State::default() };
-                if length.is_some() {
-                    volume
-                        .rename(index::NAME, DAMAGED_INDEX)
-                        .map_err(|error| io(index::NAME, error))?;
-                }
-                let lost = length.is_some() || segments.values().any(|length| *length > 0);
-                let group =
-                    |name: &GroupName| Group { name: name.as_str().into(), ..Group::default() };
-                state.groups.extend((0..).zip(configured.iter().filter(|_| lost).map(group)));
-                let found = damage(
-                    &volume.path().join(index::NAME),
-                    None,
-                    "the index is missing or corrupt",
-                );
-                (state, lost.then_some(End::Broken(0, found)), false)
+                let state = State { seed: Seed(volume.random()), ..State::default() };
+                (state, lost_index.map(|found| End::Broken(Position::default(), found)))
             }
         };
         let (file, end) = match end {
             Some(End::Complete(file, end)) => (file, end),
             end => {
-                let mut next =
-                    segments.last_key_value().map_or(0, |(last, _)| *last).saturating_add(1);
-                if let Some(End::Broken(segment, found)) = end {
-                    note_loss(&mut state, &found);
-                    state.preserved.extend(segments.keys().filter(|later| **later > segment));
+                let mut last = segments.last_key_value().map_or(0, |(last, _)| *last);
+                if let Some(End::Broken(at, found)) = end {
+                    let sequel = match alone {
+                        true => "this server has no peers, and continues with what is readable",
+                        false => "all groups recover from their peers",
+                    };
+                    tracing::error!(target: LOG, "{found}; acknowledged writes may be lost; {sequel}");
+                    note_loss(&mut state, configured, &continued, &found);
+                    state.preserved.extend(segments.range(at.segment..).map(|(later, _)| later));
                     // A new file must not hide that a segment is missing, should this start crash.
-                    next = next.max(segment.saturating_add(1));
+                    last = last.max(at.segment).max(watermark.map_or(0, |at| at.position.segment));
+                    if at == Position::default() {
+                        set_aside(&*volume, &files, last)?;
+                    }
                 }
-                begin(&*volume, &state, next, &mut indexed)?
+                degraded = false;
+                begin(&*volume, &state, last.saturating_add(1), &mut indexed)?
             }
         };
+        let mark = Watermark { position: end, seed: state.seed };
+        let watermark = WatermarkFile::open(volume.clone(), mark).map_err(into_error)?;
         // A segment that was created but never continued is created again when it is needed.
         let segments: BTreeMap<u32, u64> =
             segments.into_iter().filter(|(segment, _)| *segment <= end.segment).collect();
@@ -103,6 +107,7 @@ impl Engine {
             (state.seed, sizes.segment),
             segments,
             (file, end),
+            watermark,
             indexed.stale,
         );
         let mut room = Room::default();
@@ -131,12 +136,11 @@ impl Engine {
             verifier: Verifier::default(),
             encoded: Vec::new(),
         };
+        if alone {
+            (engine.reader.corrupt, engine.reclaim.corrupt) = Some(channel()).unzip();
+        }
         engine.reclaim.changed();
         engine.check_room();
-        if degraded {
-            let path = engine.volume.path().join(index::NAME);
-            tracing::warn!(target: LOG, "{}: one of the two copies is corrupt; the other replaces it", path.display());
-        }
         // Otherwise each of a series of crashes would add to the next replay.
         if degraded || engine.indexed.position.segment < end.segment {
             engine.write_index();
@@ -145,13 +149,37 @@ impl Engine {
     }
 }
 
-/// Records that changes to any group may be lost. The groups keep their earlier state.
-fn note_loss(state: &mut State, found: &Damage) {
-    tracing::error!(target: LOG, "{found}; all groups recover from their peers");
-    for group in state.groups.values_mut() {
-        group.findings.retain(|found| matches!(found, Damaged::Store(_)));
-        group.findings.extend([Damaged::Vote(found.clone()), Damaged::Log(found.clone())]);
+/// Records that changes to any group may be lost, its creation included.
+fn note_loss(
+    state: &mut State,
+    configured: &[GroupName],
+    continued: &BTreeSet<u64>,
+    found: &Damage,
+) {
+    for name in configured {
+        if state.groups.values().all(|group| group.name != name.as_str()) {
+            let number = state.groups.last_key_value().map_or(0, |(last, _)| last.wrapping_add(1));
+            state.groups.insert(number, Group { name: name.as_str().into(), ..Group::default() });
+        }
     }
+    for (number, group) in &mut state.groups {
+        group.note_loss(found, !continued.contains(number));
+    }
+}
+
+/// Keeps the files that describe the segments up to `last`, which a new index would replace.
+fn set_aside(
+    volume: &dyn Volume,
+    files: &BTreeMap<String, u64>,
+    last: u32,
+) -> Result<(), DiskError> {
+    for name in [index::NAME, index::BACKUP, watermark::NAME] {
+        if files.contains_key(name) {
+            let renamed = volume.rename(name, &format!("{name}{}{last}", index::DAMAGED));
+            renamed.map_err(|error| DiskError::io(&volume.path().join(name), error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Creates a segment, and an index that starts the replay there.

@@ -1,0 +1,155 @@
+//! Files that are truncated, zeroed or missing at a start.
+
+use super::*;
+use crate::DiskError;
+
+/// The files of a killed node, whose groups have had one fsync for each publish.
+fn killed(rounds: usize) -> (Workload, Rig) {
+    let (mut workload, mut rig) = (Workload::new(1), Rig::start(Files::default()));
+    for round in 0..rounds {
+        workload.publish(round % GROUPS, (2, 60), true, Vec::new());
+        workload.push(Step::Commit);
+    }
+    run(&mut rig, &workload, 0);
+    (workload, rig)
+}
+
+fn file(files: &Files, name: &str) -> Vec<u8> {
+    files.contents().find(|file| file.0 == name).unwrap().1.to_vec()
+}
+
+fn with(files: &Files, name: &str, bytes: Vec<u8>) -> Files {
+    let mut files = files.clone();
+    files.put(name, bytes);
+    files
+}
+
+fn newest_segment(files: &Files) -> String {
+    segment::name(files.contents().filter_map(|(name, _)| segment::number(name)).max().unwrap())
+}
+
+#[test]
+fn the_loss_of_any_end_of_the_newest_segment_is_reported() {
+    let (workload, mut rig) = killed(16);
+    let killed = rig.volume.files().clone();
+    rig.step(&Step::Tick);
+    for whole in [killed, cut_power(&rig)] {
+        let name = newest_segment(&whole);
+        let (bytes, mut reported) = (file(&whole, &name), 0);
+        let starts = memchr::memmem::find_iter(&bytes, segment::MAGIC);
+        for at in starts.chain((0..bytes.len()).step_by(37)) {
+            for length in [at, bytes.len()] {
+                let mut bytes = bytes[..at].to_vec();
+                bytes.resize(length, 0);
+                let found = Rig::start(with(&whole, &name, bytes)).contents();
+                let impaired = found.iter().all(|group| !group.opened.damage.is_empty());
+                assert!(impaired || found == workload.result(), "{at} of {length} bytes are left");
+                reported += usize::from(impaired);
+            }
+        }
+        assert!(reported > 20, "{reported}");
+    }
+}
+
+#[test]
+fn without_the_watermark_an_incomplete_batch_counts_as_a_loss() {
+    let (_, rig) = killed(4);
+    let (whole, name) = (without(&rig.volume.files(), &[watermark::NAME]), segment::name(1));
+    let mut bytes = file(&whole, &name);
+    bytes.truncate(memchr::memmem::rfind(&bytes, segment::MAGIC).unwrap() + 60);
+    let mut files = with(&whole, &name, bytes);
+    assert!(Rig::start(files.clone()).contents().iter().all(|group| !group.faults.is_empty()));
+
+    // A release without a watermark wrote this index, and the batch is a torn write as before.
+    let mut copy = file(&whole, index::BACKUP);
+    copy.truncate(copy.len() - 9);
+    copy.extend(segment::Seed(0).sum(&copy).to_le_bytes());
+    files = with(&without(&files, &[index::BACKUP]), index::NAME, copy.repeat(2));
+    assert!(Rig::start(files).contents().iter().all(|group| group.faults.is_empty()));
+}
+
+#[test]
+fn a_lost_or_short_index_or_watermark_costs_nothing() {
+    let (workload, rig) = killed(30);
+    let volume = rig.volume.clone();
+    rig.engine.close().unwrap();
+    let whole = volume.files().clone();
+    let names = [index::NAME, index::BACKUP, watermark::NAME];
+    let mut cases = vec![without(&whole, &names[..2]), without(&whole, &names[1..])];
+    for name in names {
+        let bytes = file(&whole, name);
+        cases.extend([without(&whole, &[name]), with(&whole, name, vec![0; bytes.len()])]);
+        cases.extend([0, bytes.len() - 2].map(|left| with(&whole, name, bytes[..left].into())));
+    }
+    let bytes = file(&whole, index::NAME);
+    for left in [bytes.len() / 2, bytes.len() - 2] {
+        cases.push(with(&without(&whole, &names[1..]), index::NAME, bytes[..left].into()));
+    }
+    for (case, files) in cases.into_iter().enumerate() {
+        let mut rig = Rig::alone(files).unwrap();
+        assert!(rig.contents() == workload.result(), "case {case}");
+        let files = cut_power(&rig);
+        assert!(names.iter().all(|name| !file(&files, name).is_empty()), "case {case}");
+    }
+}
+
+#[test]
+fn a_server_without_peers_refuses_to_start_without_any_index() {
+    let (_, rig) = killed(30);
+    let files = without(&rig.volume.files(), &[index::NAME, index::BACKUP, &segment::name(1)]);
+    assert!(matches!(Rig::alone(files), Err(DiskError::IndexLost { .. })));
+}
+
+#[test]
+fn a_server_without_peers_keeps_what_follows_a_bad_sector_and_names_the_rest() {
+    let (workload, rig) = killed(30);
+    let (whole, name) = (rig.volume.files().clone(), segment::name(2));
+    for at in (0..3500).step_by(250) {
+        let mut bytes = file(&whole, &name);
+        bytes[at..][..512].fill(0);
+        let mut rig = Rig::alone(with(&whole, &name, bytes)).unwrap();
+        let mut lost = 0;
+        for (found, expected) in rig.contents().iter().zip(workload.result()) {
+            assert_eq!(found.opened.store, expected.opened.store, "at {at}");
+            assert_eq!(found.opened.log, expected.opened.log, "at {at}");
+            assert!(matches!(found.opened.damage[..], [Damaged::Vote(_)]), "at {at}");
+            assert!(found.messages.iter().all(|(at, one)| expected.messages.get(at) == Some(one)));
+            let missing = expected.messages.len() - found.messages.len();
+            let named = found.faults.iter().any(|fault| fault.contains("block at sequence"));
+            assert_eq!(missing > 0, named, "at {at}");
+            lost += missing;
+        }
+        assert!((1..=6).contains(&lost), "at {at}: {lost} messages are lost");
+    }
+}
+
+#[test]
+fn a_segment_with_unreadable_bytes_outlives_its_groups() {
+    let (mut workload, rig) = killed(30);
+    let (whole, name) = (rig.volume.files().clone(), segment::name(1));
+    let (mut zeroed, mut flipped) = (file(&whole, &name), file(&whole, &name));
+    zeroed[1000..1512].fill(0);
+    let message = workload.store(0).messages.pop_first().unwrap().1;
+    let at = memchr::memmem::find(&flipped, &message).unwrap();
+    flipped[at] ^= 1;
+    let before = workload.steps.len();
+    (0..GROUPS).for_each(|group| workload.erase(group));
+    for (bytes, alone) in [(&zeroed, false), (&zeroed, true), (&flipped, true)] {
+        let files = with(&whole, &name, bytes.clone());
+        let mut rig = if alone { Rig::alone(files).unwrap() } else { Rig::start(files) };
+        rig.contents();
+        run(&mut rig, &workload, before);
+        rig.settle();
+        let mut rig = Rig::start(cut_power(&rig));
+        rig.settle();
+        assert!(file(&rig.volume.files(), &name) == *bytes);
+    }
+}
+
+#[test]
+fn a_read_waits_for_a_file_descriptor() {
+    let (workload, mut rig) = killed(6);
+    rig.volume.files().without_descriptor = 3;
+    assert!(rig.contents() == workload.result());
+    assert_eq!(rig.volume.files().without_descriptor, 0);
+}

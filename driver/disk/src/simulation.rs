@@ -1,0 +1,106 @@
+//! The engine on a simulated volume and without threads, for the nodes of `jetwake sim`.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+
+use jetwake::command::Command;
+use jetwake::event::{Event, Opened};
+use jetwake::ids::{GroupId, GroupName};
+use jetwake::random::Random;
+use rustix::io::Errno;
+
+use crate::DiskError;
+use crate::engine::{Engine, Outputs, Sizes};
+use crate::reader::{Job, Reader};
+use crate::simulated::{Files, Simulated};
+
+/// A running engine. The same calls produce the same events and files.
+pub struct SimulatedDisk {
+    volume: Simulated,
+    engine: Engine,
+    reader: Reader,
+    jobs: Receiver<Job>,
+    events: Receiver<Event>,
+}
+
+impl SimulatedDisk {
+    /// The free bytes below which the engine reports a full disk.
+    pub const HEADROOM: u64 = 64 << 10;
+
+    /// Like [`Disk::open`](crate::Disk::open), for these files and a segment length in bytes.
+    ///
+    /// # Errors
+    /// The engine does not start on these files.
+    pub fn start(
+        contents: &BTreeMap<String, Vec<u8>>,
+        segment: u64,
+        seed: u64,
+        groups: &[GroupName],
+    ) -> Result<(Self, Vec<Opened>), DiskError> {
+        let mut files = Files::default();
+        contents.iter().for_each(|(name, bytes)| files.put(name, bytes.clone()));
+        files.random = seed;
+        let volume = Simulated::new(files);
+        let ((job, jobs), (event, events)) = (channel(), channel());
+        let out = Outputs {
+            report: Arc::new(move |one| drop(event.send(one))),
+            jobs: Box::new(move |one| drop(job.send(one))),
+            ..Outputs::discarded()
+        };
+        let sizes = Sizes { segment, block: 2048, reserve: 512, headroom: Self::HEADROOM };
+        let mut engine = Engine::start(Arc::new(volume.clone()), sizes, groups, out)?;
+        let open = |(id, name)| engine.open_group(GroupId(id), name, false);
+        let opened = (0..).zip(groups).map(open).collect();
+        Ok((Self { volume, reader: engine.new_reader(), engine, jobs, events }, opened))
+    }
+
+    /// Performs a disk command. Writes wait for [`commit`](Self::commit).
+    pub fn execute(&mut self, command: Command) {
+        self.engine.execute(command);
+    }
+
+    /// Ends one iteration of the write thread. Returns whether background work remains.
+    pub fn commit(&mut self) -> bool {
+        self.engine.commit();
+        self.engine.work();
+        self.engine.has_work()
+    }
+
+    /// Does the periodic work of the write thread.
+    pub fn tick(&mut self) {
+        self.engine.tick();
+        self.engine.verify();
+    }
+
+    /// Does the work of the read thread, and returns the events of both threads.
+    pub fn events(&mut self) -> Vec<Event> {
+        let read = self.jobs.try_iter().filter_map(|job| self.reader.perform(job));
+        self.events.try_iter().chain(read).collect()
+    }
+
+    /// Limits the volume to its present contents and this many bytes, or lifts the limit.
+    pub fn leave_free(&mut self, bytes: Option<u64>) {
+        let mut files = self.volume.files();
+        files.capacity = bytes.map(|bytes| files.used() + bytes);
+    }
+
+    /// Fails one change of the volume, after this many more have succeeded.
+    pub fn fail_after(&mut self, operations: usize) {
+        let mut files = self.volume.files();
+        files.fault = Some((files.operations + operations, Errno::IO));
+    }
+
+    /// Cuts the power before, during or after a commit, and returns the files that are left.
+    pub fn cut_power(mut self, seed: u64) -> BTreeMap<String, Vec<u8>> {
+        let mut random = Random::new(seed);
+        self.volume.files().history = Some(Vec::new());
+        self.commit();
+        let mut files = self.volume.files();
+        let history = files.history.take().unwrap_or_default();
+        let files = history.get(random.below(history.len() + 1)).unwrap_or(&files);
+        let eighths = random.below(9);
+        let left = files.after_power_cut(&mut random, eighths);
+        left.contents().map(|(name, bytes)| (name.into(), bytes.into())).collect()
+    }
+}

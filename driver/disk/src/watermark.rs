@@ -1,0 +1,124 @@
+//! The file `synced`: the position up to which the segments were fsynced.
+//!
+//! A segment that has lost its end also loses the headers that show how much of it was durable, so
+//! the evidence must be in another file. The position is written after the fsync that it describes,
+//! and is therefore true whenever it reaches the disk. No write waits for it to be durable.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut};
+use jetwake::event::Failure;
+
+use crate::failure::{from_io, is_full, unless_corrupt};
+use crate::segment::{Position, Seed};
+use crate::volume::{File, Volume};
+
+pub(crate) const NAME: &str = "synced";
+const MAGIC: &[u8; 4] = b"jws3";
+/// The size of each of the file's two copies, in bytes.
+const COPY: usize = 32;
+
+/// The contents of the file.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Watermark {
+    pub(crate) position: Position,
+    /// The directory's seed, without which a lost index could not be rebuilt.
+    pub(crate) seed: Seed,
+}
+
+impl Watermark {
+    /// Reads the file. Returns `None` if it is missing, or both copies are corrupt.
+    ///
+    /// # Errors
+    /// An error that does not indicate corruption.
+    pub(crate) fn read(volume: &dyn Volume) -> io::Result<Option<Self>> {
+        let file = match volume.open_to_read(NAME) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut copies = Vec::new();
+        for offset in [0, COPY as u64] {
+            copies.extend(unless_corrupt(file.read(offset, COPY))?.and_then(Self::decode));
+        }
+        Ok(copies.into_iter().max_by_key(|copy| copy.position))
+    }
+
+    fn encode(self) -> [u8; COPY] {
+        let mut copy = [0; COPY];
+        let (fields, sum) = copy.split_at_mut(COPY - 8);
+        let mut out = &mut fields[..];
+        out.put_slice(MAGIC);
+        out.put_u32_le(self.position.segment);
+        out.put_u64_le(self.position.offset);
+        out.put_u64_le(self.seed.0);
+        sum.copy_from_slice(&Seed(0).sum(fields).to_le_bytes());
+        copy
+    }
+
+    fn decode(copy: Vec<u8>) -> Option<Self> {
+        let mut fields = copy.first_chunk::<COPY>()?.strip_prefix(MAGIC)?;
+        let position = Position { segment: fields.get_u32_le(), offset: fields.get_u64_le() };
+        let this = Self { position, seed: Seed(fields.get_u64_le()) };
+        (this.encode()[..] == copy).then_some(this)
+    }
+}
+
+/// Keeps the file up to date. Without room for it, the file lags behind, and writes go on.
+pub(crate) struct WatermarkFile {
+    volume: Arc<dyn Volume>,
+    mark: Watermark,
+    /// Set once the file exists durably.
+    file: Option<Box<dyn File>>,
+    /// Whether `mark` is durable.
+    durable: bool,
+}
+
+impl WatermarkFile {
+    /// Durably replaces the contents of the file, which is created if necessary.
+    pub(crate) fn open(volume: Arc<dyn Volume>, mark: Watermark) -> Result<Self, Failure> {
+        let mut this = Self { volume, mark, file: None, durable: false };
+        this.sync().map(|()| this)
+    }
+
+    /// Records that the segments are durable up to `position`. That survives the end of the process
+    /// at once, and a power failure after the next [`sync`](Self::sync).
+    pub(crate) fn advance(&mut self, position: Position) -> Result<(), Failure> {
+        (self.mark.position, self.durable) = (position, false);
+        let result = self.write();
+        self.unless_full(result)
+    }
+
+    pub(crate) fn sync(&mut self) -> Result<(), Failure> {
+        if self.durable {
+            return Ok(());
+        }
+        let result = self.write().and_then(|()| self.file.iter().try_for_each(|file| file.sync()));
+        self.durable = result.is_ok();
+        self.unless_full(result)
+    }
+
+    fn write(&mut self) -> io::Result<()> {
+        let copy = self.mark.encode();
+        if let Some(file) = &self.file {
+            return file.write(0, &[&copy, &copy]);
+        }
+        // Emptying an existing file would lose its evidence in a crash.
+        let file = match self.volume.open(NAME) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => self.volume.create(NAME)?,
+            file => file?,
+        };
+        file.write(0, &[&copy, &copy])?;
+        file.sync()?;
+        self.volume.sync()?;
+        self.file = Some(file);
+        Ok(())
+    }
+
+    fn unless_full(&self, result: io::Result<()>) -> Result<(), Failure> {
+        match result {
+            Err(error) if !is_full(&error) => Err(from_io(&self.volume.path().join(NAME), &error)),
+            _ => Ok(()),
+        }
+    }
+}
