@@ -38,8 +38,8 @@ pub use steps::{Rules, StepError};
 /// Maximum inboxes of pull requests that a replica remembers.
 pub(crate) const MAX_INBOXES: usize = 4096;
 
-/// One replica of a consumer. Memory is proportional to the pending messages, plus about 10,000
-/// messages that have exhausted their deliveries.
+/// One replica of a consumer. Memory is proportional to the pending messages, plus those that
+/// have exhausted their deliveries: about 10,000 with limits retention, otherwise all that are stored.
 #[derive(Debug)]
 pub struct Consumer {
     config: ConsumerConfig,

@@ -6,10 +6,10 @@
 use crate::ids::Sequence;
 use crate::wire::{AckPolicy, ConsumerConfig, ConsumerOp, ConsumerState, Pending, SequencePair};
 
-/// The state has space for at least this many messages that have exhausted their deliveries. Each
-/// is remembered until it is acknowledged or the ack floor passes it. Further ones are forgotten,
-/// because their number is unlimited if clients never acknowledge. Not configurable: all replicas
-/// must forget the same messages.
+/// With limits retention, the state has space for at least this many messages that have exhausted
+/// their deliveries, and forgets further ones. Not configurable: all replicas must forget the same
+/// messages. The other policies decide removals by this state, so it keeps every such message for
+/// as long as the stream does.
 const MAX_EXHAUSTED_DELIVERIES: usize = 10_000;
 
 /// The parts of a consumer's configuration that affect its state.
@@ -72,7 +72,10 @@ pub(super) fn apply(
     match step {
         ConsumerOp::Delivered { consumer, stream, count, timestamp } => {
             let at = SequencePair { consumer: *consumer, stream: *stream };
-            return delivered(state, rules, at, *count, *timestamp);
+            delivered(state, rules, at, *count, *timestamp)?;
+            if *count > 1 && !keeps_exhausted {
+                limit_exhausted(state, *stream);
+            }
         }
         ConsumerOp::Acks { consumer, stream } => {
             let floor = state.ack_floor;
@@ -130,16 +133,14 @@ fn delivered(
         if exhausted {
             state.pending.remove(&at.stream);
         }
-        note_redelivery(state, at.stream, count - 1);
+        let again = state.redelivered.entry(at.stream).or_default();
+        *again = (*again).max(count - 1);
     }
     Ok(())
 }
 
-/// Records a message's redelivery count, unless the message is no longer pending and the limit on
-/// exhausted messages is reached.
-fn note_redelivery(state: &mut ConsumerState, stream: Sequence, times: u64) {
-    let again = state.redelivered.entry(stream).or_default();
-    *again = (*again).max(times);
+/// Forgets a message that is no longer pending, if the limit on exhausted messages is exceeded.
+fn limit_exhausted(state: &mut ConsumerState, stream: Sequence) {
     let max = state.pending.len() + MAX_EXHAUSTED_DELIVERIES;
     if state.redelivered.len() > max && !state.pending.contains_key(&stream) {
         state.redelivered.remove(&stream);

@@ -243,7 +243,8 @@ impl Acks {
     /// Releases the pending and exhausted messages that the stream no longer has.
     pub(super) fn drop_removed(&mut self, turn: &mut Turn<'_>) {
         let state = turn.consumer.projected();
-        let pause = REMOVAL_CHECK.max(Duration::from_micros(state.pending.len() as u64));
+        let tracked = state.pending.len() + state.redelivered.len();
+        let pause = REMOVAL_CHECK.max(Duration::from_micros(tracked as u64));
         self.compare_at = (!state.pending.is_empty()).then(|| turn.context.now + pause);
         let Some(index) = turn.source.map(|source| source.index) else { return };
         if self.removals == Some(index.removals()) {
