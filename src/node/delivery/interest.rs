@@ -46,6 +46,11 @@ impl Interest {
 
     /// Whether any subscription receives messages to this subject.
     pub(super) fn hears(&self, subject: &[u8]) -> bool {
+        // A server with gateways reports `_GR_.>` whoever is behind them, and also their own
+        // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
+        let routed = subject.strip_prefix(b"_GR_.");
+        let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));
+        let subject = inbox.unwrap_or(subject);
         let mut found = self.incomplete;
         self.subjects.matching(subject, &mut |_| found = true);
         found
@@ -55,5 +60,20 @@ impl Interest {
     /// nats-server, a wildcard subscription does not start a push consumer.
     pub(super) fn has(&self, subject: &[u8], queue: &[u8]) -> bool {
         self.incomplete || self.subjects.get(subject).is_some_and(|queues| queues.contains(queue))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inbox_behind_a_gateway_needs_its_own_subscriber() {
+        let mut interest = Interest::default();
+        interest.set(b"_GR_.>", Bytes::new(), true);
+        for present in [true, false] {
+            interest.set(b"_INBOX.a.*", Bytes::new(), present);
+            assert_eq!(interest.hears(b"_GR_.abcdef.ghijkl._INBOX.a.1"), present);
+        }
     }
 }
