@@ -280,6 +280,7 @@ fn check_namespaces(subject: &[u8]) -> Result<(), ApiError> {
 }
 
 /// Validates an update of an existing stream, and adjusts the configuration if it is sealed.
+/// `first_seq` has had its effect, and keeps its value.
 ///
 /// # Errors
 /// The error that nats-server returns, or [`ApiError::STREAM_INVALID_CONFIG`] for a field that
@@ -317,6 +318,7 @@ pub fn check_update(old: &StreamConfig, new: &mut StreamConfig) -> Result<(), Ap
         (new.max_age, new.discard) = (0, DiscardPolicy::New);
         (new.deny_delete, new.deny_purge, new.allow_rollup_hdrs) = (true, true, false);
     }
+    new.first_seq = old.first_seq;
     check_supported(new)?;
     match fixed(old, new) {
         Some(field) => Err(invalid(&format!("{field}: can not be changed yet"))),

@@ -323,11 +323,7 @@ fn consumer_state(u: &mut Unstructured<'_>) -> Result<ConsumerState> {
 }
 
 fn stream_assignment(u: &mut Unstructured<'_>) -> Result<StreamAssignment> {
-    let mut config: StreamConfig = any(u)?;
-    if config.mirror.is_some() {
-        // Decoders drop a mirror's duplicate window.
-        config.duplicate_window = 0;
-    }
+    let config: StreamConfig = any(u)?;
     Ok(StreamAssignment {
         client: any(u)?,
         created: any(u)?,

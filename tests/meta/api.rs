@@ -238,8 +238,42 @@ fn what_a_leader_checks_is_changed_while_a_stream_runs() {
     assert_eq!(servers.publish("S", "T.a", "two")["seq"], 2);
     servers.restart();
     assert_eq!(servers.publish("S", "T.a", "three")["seq"], 3);
-    let refused = servers.api("STREAM.UPDATE.S", &stream("S", r#","first_seq":5"#));
-    assert_eq!(refused["error"]["description"], "first_seq: can not be changed yet");
+}
+
+#[test]
+fn an_update_keeps_the_first_sequence() {
+    let mut servers = Servers::led(3);
+    servers.api("STREAM.CREATE.S", &stream("S", r#","first_seq":22"#));
+    for more in ["", r#","first_seq":5"#] {
+        let updated = servers.api("STREAM.UPDATE.S", &stream("S", more));
+        assert_eq!(updated["config"]["first_seq"], 22, "{updated}");
+    }
+    servers.wait(Duration::from_secs(2));
+    assert_eq!(servers.publish("S", "S.a", "one")["seq"], 22);
+}
+
+#[test]
+fn a_transform_may_omit_its_source_or_its_destination() {
+    let mut servers = Servers::led(1);
+    for (name, config) in [
+        ("A", r#""subject_transform":{"dest":"to.>"}"#),
+        ("B", r#""sources":[{"name":"A","subject_transforms":[{"src":"to.>"}]}]"#),
+        ("C", r#""mirror":{"name":"A","subject_transforms":[{"dest":"copy.>"}]}"#),
+    ] {
+        let request = format!(r#"{{"name":"{name}",{config}}}"#);
+        let created = servers.api(&format!("STREAM.CREATE.{name}"), &request);
+        assert_eq!(created["config"]["name"], name, "{created}");
+    }
+}
+
+#[test]
+fn the_creation_of_a_mirror_with_a_duplicate_window_can_be_repeated() {
+    let mut servers = Servers::led(1);
+    let request = r#"{"name":"M","mirror":{"name":"O"},"duplicate_window":1000000000}"#;
+    for _ in 0..2 {
+        let created = servers.api("STREAM.CREATE.M", request);
+        assert_eq!(created["config"]["duplicate_window"], 1_000_000_000, "{created}");
+    }
 }
 
 /// Red when the log of a stream that is led does not say at once how the stream is.

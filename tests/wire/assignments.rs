@@ -287,18 +287,17 @@ fn what_is_no_assignment_is_refused() {
 }
 
 #[test]
-fn a_mirror_has_no_duplicate_window() {
+fn a_mirror_keeps_its_duplicate_window() {
     let bytes = with_config(r#","duplicate_window":120000000000,"mirror":{"name":"M"}"#);
     let assignment = StreamAssignment::decode(&bytes, &Limits::default()).expect("supported");
-    assert_eq!(assignment.config.duplicate_window, 0);
-    // Nor does it have one in a snapshot.
+    assert_eq!(assignment.config.duplicate_window, 120_000_000_000);
     let mirror = Some(StreamSource { name: "M".to_owned(), ..StreamSource::default() });
     let config = StreamConfig { duplicate_window: 120_000_000_000, mirror, ..assignment.config };
     let stream = StreamAssignment { config, ..stream_assignment() };
     let snapshot = MetaSnapshot { streams: vec![MetaStream { stream, consumers: Vec::new() }] };
     let bytes = snapshot.encode().expect("it fits");
     let read = MetaSnapshot::decode(&bytes, &Limits::default()).expect("a snapshot");
-    assert_eq!(read.streams[0].stream.config.duplicate_window, 0);
+    assert_eq!(read.streams[0].stream.config.duplicate_window, 120_000_000_000);
 }
 
 /// Red when the snapshot has both lists, and nobody can read it.

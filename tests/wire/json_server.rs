@@ -94,24 +94,10 @@ fn every_field_goes_both_ways() {
         let rewritten = rewrite(&vector.kind, &vector.bytes, &Limits::default())
             .unwrap_or_else(|error| panic!("{} {}: {error}", vector.kind, vector.name));
         let (ours, theirs) = (contents(&rewritten), contents(&vector.bytes));
-        // A duplicate window beside a mirror is taken for a mistake of old servers.
-        let (ours, theirs) = match vector.kind.as_str() {
-            "assign_stream" => (without_window(&ours), without_window(&theirs)),
-            _ => (ours, theirs),
-        };
         assert_eq!(ours, theirs, "{} {}", vector.kind, vector.name);
         cases += 1;
     }
     assert!(cases > 120, "{cases} cases");
-}
-
-fn without_window(bytes: &Bytes) -> Bytes {
-    let text = std::str::from_utf8(bytes).expect("JSON");
-    let Some((before, after)) = text.split_once("\"duplicate_window\":") else {
-        return bytes.clone();
-    };
-    let rest = after.trim_start_matches(|digit: char| digit == '-' || digit.is_ascii_digit());
-    format!("{before}{}", rest.trim_start_matches(',')).into()
 }
 
 #[test]

@@ -256,7 +256,7 @@ pub struct Placement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSource {
     /// The origin stream's name.
-    #[serde(deserialize_with = "null_as_default")]
+    #[serde(default, deserialize_with = "null_as_default")]
     pub name: String,
     /// The sequence to start at.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
@@ -289,11 +289,12 @@ pub struct ExternalStream {
 
 /// A mapping from source subjects to destination subjects.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct SubjectTransform {
-    /// The source filter.
+    /// The source filter; empty matches all subjects.
     #[serde(deserialize_with = "null_as_default")]
     pub src: String,
-    /// The destination pattern.
+    /// The destination pattern; empty changes nothing.
     #[serde(deserialize_with = "null_as_default")]
     pub dest: String,
 }

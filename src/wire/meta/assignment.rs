@@ -485,14 +485,10 @@ pub(super) fn raw_config<C: Serialize>(
 type Read<C> = (C, Option<Unsupported>);
 type ReadConfig<C> = fn(&RawValue) -> Result<Read<C>, serde_json::Error>;
 
-/// Decodes an assigned stream's configuration. A mirror's duplicate window is reset to zero,
-/// because old servers set one by mistake. Upstream: `decodeStreamAssignmentConfig`.
+/// Decodes an assigned stream's configuration. Upstream: `decodeStreamAssignmentConfig`, which also
+/// drops a mirror's duplicate window.
 pub(super) fn read_stream_config(json: &RawValue) -> Result<Read<StreamConfig>, serde_json::Error> {
-    let (mut config, unsupported): Read<StreamConfig> = api_level::read(json)?;
-    if config.mirror.is_some() {
-        config.duplicate_window = 0;
-    }
-    Ok((config, unsupported))
+    api_level::read(json)
 }
 
 /// Converts an error in a configuration borrowed from `document` to a [`WireError`].
