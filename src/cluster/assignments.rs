@@ -162,6 +162,11 @@ impl Assignments {
         self.index.any_overlapping(account, filter, counts)
     }
 
+    /// A number that changes whenever the subjects of the streams do.
+    pub(crate) const fn subjects_digest(&self) -> u64 {
+        self.index.digest
+    }
+
     /// Assigns a stream. An existing stream of the same name keeps its consumers.
     #[doc(hidden)]
     pub fn assign_stream(&mut self, assignment: StreamAssignment) -> Change {

@@ -21,6 +21,8 @@ const DEFAULT_ACK_WAIT: i64 = 30 * SECOND;
 const DEFAULT_MAX_ACK_PENDING: i64 = 1000;
 /// The default limit on waiting pull requests.
 const DEFAULT_MAX_WAITING: i64 = 512;
+/// Maximum waiting pull requests of any consumer.
+pub(crate) const MAX_WAITING: usize = 65_536;
 /// The default time for which a client stays pinned, in nanoseconds.
 const DEFAULT_PINNED_TTL: i64 = 120 * SECOND;
 const MAX_DESCRIPTION_LEN: usize = 4 * 1024;
@@ -92,6 +94,29 @@ pub fn set_defaults(
     }
     if config.priority_policy == PriorityPolicy::PinnedClient && config.priority_timeout == 0 {
         config.priority_timeout = DEFAULT_PINNED_TTL;
+    }
+    Ok(())
+}
+
+/// Lowers the limits that exceed the node's, so that the configuration states what takes effect. A
+/// value that the `existing` consumer has stays, so that the request that created it can be repeated.
+pub(super) fn lower_limits(
+    config: &mut ConsumerConfig,
+    existing: Option<&ConsumerConfig>,
+    max_pending: usize,
+    pedantic: bool,
+) -> Result<(), ApiError> {
+    let (waiting, pending) = existing.map_or((0, 0), |old| (old.max_waiting, old.max_ack_pending));
+    for (value, before, max, name) in [
+        (&mut config.max_waiting, waiting, MAX_WAITING, "max_waiting"),
+        (&mut config.max_ack_pending, pending, max_pending, "max_ack_pending"),
+    ] {
+        let max = i64::try_from(max).unwrap_or(i64::MAX);
+        if *value > max && *value != before {
+            let why = format!("{name} must not exceed {max}");
+            ensure(!pedantic, &ApiError::PEDANTIC.with(&[("err", &why)]))?;
+            *value = max;
+        }
     }
     Ok(())
 }

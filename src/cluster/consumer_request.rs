@@ -84,6 +84,16 @@ pub fn decide(
     grounds: Grounds<'_>,
     random: &mut Random,
 ) -> Result<ConsumerAssignment, ApiError> {
+    decide_within(request, grounds, usize::MAX, random)
+}
+
+/// Like [`decide`], for nodes that allow a consumer `max_pending` unacknowledged messages.
+pub(super) fn decide_within(
+    request: ConsumerRequest,
+    grounds: Grounds<'_>,
+    max_pending: usize,
+    random: &mut Random,
+) -> Result<ConsumerAssignment, ApiError> {
     let key = request.stream.clone();
     let stream = grounds.foresight.stream(&key).ok_or(ApiError::STREAM_NOT_FOUND)?;
     let mut config = request.config.clone();
@@ -98,6 +108,8 @@ pub fn decide(
         true => None,
         false => grounds.foresight.consumer(&key, &named),
     };
+    let before = existing.map(|existing| &existing.config);
+    consumer_check::lower_limits(&mut config, before, max_pending, request.pedantic)?;
     if request.action != Action::Update && existing.is_none() {
         check_count(&key, &stream.config, grounds)?;
     }

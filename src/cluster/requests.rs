@@ -99,6 +99,15 @@ pub struct Asked<'a> {
     pub now: GoTime,
 }
 
+/// What the meta leader's node knows about delivery.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DeliveryFacts {
+    /// Whether the deliver subject of the consumer that the request is about has a subscriber.
+    pub(crate) bound: bool,
+    /// Maximum unacknowledged messages of any consumer.
+    pub(crate) max_pending: usize,
+}
+
 impl Meta {
     /// The assignments as they will be once all proposals are committed.
     pub(crate) const fn foresight(&self) -> Foresight<'_> {
@@ -113,6 +122,18 @@ impl Meta {
         &self,
         request: ApiRequest,
         context: Asked<'_>,
+        random: &mut Random,
+    ) -> Result<(Decided, Waiting), ApiError> {
+        let delivery = DeliveryFacts { bound: false, max_pending: usize::MAX };
+        self.decide_with(request, context, delivery, random)
+    }
+
+    /// Like [`decide`](Self::decide), on a node that may deliver to NATS clients.
+    pub(crate) fn decide_with(
+        &self,
+        request: ApiRequest,
+        context: Asked<'_>,
+        DeliveryFacts { bound, max_pending }: DeliveryFacts,
         random: &mut Random,
     ) -> Result<(Decided, Waiting), ApiError> {
         let kind = request.response_type();
@@ -186,8 +207,9 @@ impl Meta {
                     subject,
                     reply: String::new(),
                 };
-                let grounds = self.grounds_for_consumers(foresight, context);
-                let consumer = consumer_request::decide(request, grounds, random)?;
+                let grounds = self.grounds_for_consumers(foresight, context, bound);
+                let consumer =
+                    consumer_request::decide_within(request, grounds, max_pending, random)?;
                 let waits = waiting(stream, Some(consumer.name.clone()));
                 Ok((Decided::Consumer(ConsumerChange::Assign, Box::new(consumer)), waits))
             }
@@ -244,6 +266,7 @@ impl Meta {
         &self,
         foresight: Foresight<'a>,
         context: Asked<'a>,
+        bound: bool,
     ) -> consumer_request::Grounds<'a> {
         consumer_request::Grounds {
             foresight,
@@ -251,8 +274,7 @@ impl Meta {
             bounds: self.config.consumers,
             most_replicated_assets: self.config.most_replicated_assets,
             leader: context.leader,
-            // jetwake consumers do not push to a deliver subject yet.
-            bound: false,
+            bound,
             now: context.now,
         }
     }

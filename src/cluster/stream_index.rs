@@ -2,6 +2,7 @@
 //! all others.
 
 use alloc::collections::BTreeMap;
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -16,10 +17,19 @@ pub(super) struct StreamIndex {
     subjects: BTreeMap<String, FilterTree<Vec<String>>>,
     /// The number of each server's streams that are not offline, and of the replicated among them.
     load: BTreeMap<PeerId, (u64, u64)>,
+    /// The sum of [`digest`] over all streams.
+    pub(super) digest: u64,
+}
+
+/// A hash of a stream's name and subjects.
+fn digest(key: &StreamKey, stream: &Assigned) -> u64 {
+    let text = format!("{} {}", key.name, stream.assignment.config.subjects.join(" "));
+    u64::from_le_bytes(*PeerId::from_name(&text).as_bytes())
 }
 
 impl StreamIndex {
     pub(super) fn add(&mut self, key: &StreamKey, stream: &Assigned) {
+        self.digest = self.digest.wrapping_add(digest(key, stream));
         let tree = self.subjects.entry(key.account.clone()).or_default();
         for subject in &stream.assignment.config.subjects {
             let mut names = tree.remove(subject.as_bytes()).unwrap_or_default();
@@ -39,6 +49,7 @@ impl StreamIndex {
 
     /// Removes a stream that is unchanged since it was added.
     pub(super) fn remove(&mut self, key: &StreamKey, stream: &Assigned) {
+        self.digest = self.digest.wrapping_sub(digest(key, stream));
         let tree = self.subjects.entry(key.account.clone()).or_default();
         for subject in &stream.assignment.config.subjects {
             let mut names = tree.remove(subject.as_bytes()).unwrap_or_default();

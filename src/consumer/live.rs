@@ -4,6 +4,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::Consumer;
+use crate::ids::Sequence;
 use crate::time::Time;
 use crate::wire::{ConsumerInfo, GoTime, PriorityGroupState, SequenceActivity, SequencePair};
 
@@ -12,6 +13,8 @@ use crate::wire::{ConsumerInfo, GoTime, PriorityGroupState, SequenceActivity, Se
 pub(crate) struct LiveInfo {
     /// Messages not yet delivered.
     pub(crate) undelivered: u64,
+    /// The stream has removed all messages through this one.
+    pub(crate) removed: Sequence,
     /// Waiting pull requests.
     pub(crate) waiting: usize,
     /// Whether a client is subscribed to the deliver subject.
@@ -29,9 +32,13 @@ impl Consumer {
         let Some(live) = &self.live else { return };
         let state = self.projected();
         let count = |length: usize| i64::try_from(length).unwrap_or(i64::MAX);
+        // No step moves the ack floor without a delivery, so the state lags behind a purge.
+        let first_pending = state.pending.keys().next();
+        let removed =
+            first_pending.map_or(live.removed, |first| live.removed.min(first.previous()));
         let at = |pair: SequencePair, time: Option<Time>| SequenceActivity {
             consumer_seq: pair.consumer.get(),
-            stream_seq: pair.stream.get(),
+            stream_seq: pair.stream.max(removed).get(),
             last_active: time.map(GoTime::from_time),
         };
         info.delivered = at(state.delivered, live.last_delivery);

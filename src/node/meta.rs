@@ -15,7 +15,7 @@ use crate::cluster::assignments::StreamKey;
 use crate::cluster::info::assigned_cluster_info;
 use crate::cluster::levels::add_version;
 use crate::cluster::meta::{Changes, Meta, decode};
-use crate::cluster::requests::{Asked, Waiting};
+use crate::cluster::requests::{Asked, DeliveryFacts, Waiting};
 use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
 use crate::context::Context;
@@ -39,6 +39,8 @@ struct Requester<'a> {
     reply: String,
     /// The leader of the consumer that the request concerns.
     leader: Option<PeerId>,
+    /// Whether that consumer's deliver subject has a subscriber.
+    bound: bool,
 }
 
 impl Node {
@@ -62,12 +64,29 @@ impl Node {
         };
         let leader = self.leader_of_consumer(client.as_ref(), &api_request);
         let reply = self.reply_in_assignment(request);
-        let requester = Requester { request, client, subject, reply, leader };
+        let bound = self.changes_bound_consumer(client.as_ref(), &api_request) == Some(true);
+        let requester = Requester { request, client, subject, reply, leader, bound };
         self.with(meta, |group, cx| {
             if let Err(error) = group.decide(cx, requester, api_request) {
                 cx.out.answer(request, refused(error));
             }
         });
+    }
+
+    /// Whether the consumer to be changed has a subscriber; `None` unless it is a push consumer. Its
+    /// creation may still be in flight, when workers start together.
+    fn changes_bound_consumer(
+        &self,
+        client: Option<&ClientInfo>,
+        api_request: &ApiRequest,
+    ) -> Option<bool> {
+        let ApiRequest::CreateConsumer { stream, config, .. } = api_request else { return None };
+        let key =
+            StreamKey { account: ClientInfo::account_of(client).into(), name: stream.clone() };
+        let name = if config.name.is_empty() { &config.durable_name } else { &config.name };
+        let existing = self.group_at(self.meta?)?.meta()?.foresight().consumer(&key, name)?;
+        let subject = existing.config.deliver_subject.as_bytes();
+        (!subject.is_empty()).then(|| self.is_heard(&key, subject))
     }
 
     /// The leader of the consumer to be changed, or of the stream of one that will deliver to NATS
@@ -288,7 +307,10 @@ impl Group {
             leader: requester.leader,
             now: GoTime::from_time(context.wall_time()),
         };
-        let (mut decided, waiting) = meta.decide(api_request, input, context.random)?;
+        let max_pending = context.limits.consumer_pending;
+        let delivery = DeliveryFacts { bound: requester.bound, max_pending };
+        let (mut decided, waiting) =
+            meta.decide_with(api_request, input, delivery, context.random)?;
         decided.set_requester(input.subject, requester.reply);
         let entry = decided.to_bytes();
         if !decided.is_removal() {

@@ -97,7 +97,8 @@ pub(super) struct Dispatcher {
     /// The wall-clock times of the last delivery and the last acknowledgement.
     pub(super) last_delivery: Option<Time>,
     pub(super) last_ack: Option<Time>,
-    ack_prefix: Bytes,
+    /// The start of the reply subjects of deliveries.
+    pub(super) ack_prefix: Bytes,
     serving: bool,
     /// The stream's record that a new consumer waits for, and the end of that wait.
     start_after: Option<(Index, Time)>,
@@ -109,7 +110,7 @@ impl Dispatcher {
     pub(super) fn new(now: Time, term: Term, key: StreamKey, name: String) -> Self {
         let names = format!("{}.{name}", key.name);
         Self {
-            ack_prefix: format!("$JS.ACK.{names}").into(),
+            ack_prefix: Bytes::new(),
             term,
             key,
             name,
@@ -373,6 +374,9 @@ impl Dispatcher {
         if not_before > now {
             return Err(Stop::Paced(not_before));
         }
+        if let Some(push) = &mut self.push {
+            push.capture.check_credit(turn).map_err(Stop::Paced)?;
+        }
         let at = SequencePair { consumer: self.delivered.consumer.next(), stream: sequence };
         let ack = AckSubject {
             deliveries: count,
@@ -476,9 +480,11 @@ impl Dispatcher {
             push.check_interest(turn);
         }
         let reader = self.reader.as_mut().zip(turn.source);
-        let before = turn.consumer.live.as_ref().map_or(0, |live| live.undelivered);
+        let before = turn.consumer.live.take().unwrap_or_default();
         turn.consumer.live = Some(LiveInfo {
-            undelivered: reader.map_or(before, |(reader, source)| reader.undelivered(source.index)),
+            undelivered: reader
+                .map_or(before.undelivered, |(reader, source)| reader.undelivered(source.index)),
+            removed: turn.source.map_or(before.removed, |source| source.index.first().previous()),
             waiting: self.pulls.len(),
             bound: self.push.as_ref().is_some_and(|push| push.bound),
             last_delivery: self.last_delivery,

@@ -7,6 +7,7 @@
 use alloc::vec::Vec;
 
 use super::dispatcher::Dispatcher;
+use super::requests::is_own_message;
 use super::turn::Turn;
 use crate::event::ClientMessage;
 use crate::ids::Sequence;
@@ -20,7 +21,7 @@ const MAX_DELAY: Duration = Duration::from_millis(25);
 
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    sequences: Vec<Sequence>,
+    acks: Vec<AckSubject>,
     /// The number of acks that may be held.
     limit: usize,
     pub(super) until: Option<Time>,
@@ -30,13 +31,13 @@ impl Dispatcher {
     /// Holds a message back if it is a plain ack that can wait. Returns whether it did.
     pub(super) fn hold(&mut self, now: Time, message: &ClientMessage) -> bool {
         let held = &mut self.held;
-        if held.sequences.len() < held.limit
+        if held.acks.len() < held.limit
             && message.reply.is_empty()
             && Ack::parse(&message.payload) == Some(Ack::Done)
             && let Some(ack) = AckSubject::parse(&message.subject)
             && (Sequence::new(1)..=self.delivered.stream).contains(&ack.stream)
         {
-            held.sequences.push(ack.stream);
+            held.acks.push(ack);
             held.until.get_or_insert(now + MAX_DELAY);
             return true;
         }
@@ -57,9 +58,9 @@ impl Dispatcher {
 
     /// Applies the held acks, and holds no more until the next run.
     pub(super) fn apply_held(&mut self, turn: &mut Turn<'_>) {
-        for sequence in core::mem::take(&mut self.held).sequences {
-            if turn.has_room() {
-                self.acks.acknowledge(turn, sequence);
+        for ack in core::mem::take(&mut self.held).acks {
+            if turn.has_room() && is_own_message(turn, &ack) {
+                self.acks.acknowledge(turn, ack.stream);
                 self.last_ack = Some(turn.context.wall_time());
             } else {
                 turn.context.out.clients.counters.ignored_acks += 1;

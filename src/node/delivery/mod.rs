@@ -6,8 +6,9 @@
 
 // `dispatcher` decides what to send next. `requests` takes the messages of clients, `pulls` and
 // `push` hold the recipients, `reader` the messages, `acks` the unacknowledged ones, and `outgoing`
-// those that wait for a commit.
+// those that wait for a commit. `capture` paces deliveries into another stream.
 mod acks;
+mod capture;
 mod dispatcher;
 mod held;
 mod inboxes;
@@ -26,9 +27,11 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::RangeInclusive;
 
 use bytes::Bytes;
 
+use self::capture::Captured;
 use self::dispatcher::Dispatcher;
 use self::inboxes::LEADERSHIP_CHANGE;
 use self::outgoing::send_status;
@@ -38,6 +41,7 @@ use self::watch::Watch;
 use super::group::{Group, StateMachine};
 use super::timers::Timers;
 use super::{Node, Wake, borrow_context};
+use crate::cluster::assignments::{Assignments, StreamKey};
 use crate::cluster::consumer_check::filters;
 use crate::event::ClientMessage;
 use crate::ids::GroupId;
@@ -59,6 +63,8 @@ pub(super) struct Delivery {
     watches: BTreeMap<GroupId, Watch>,
     /// The push consumers, by deliver subject.
     pushing: BTreeSet<(Bytes, GroupId)>,
+    /// The digest of the streams' subjects, when the deliver subjects were last looked up in them.
+    subjects_digest: u64,
     /// The consumers that ran while the connection was congested.
     stalled: BTreeSet<GroupId>,
 }
@@ -93,6 +99,11 @@ impl Delivery {
             }
         }
     }
+}
+
+/// The entries of a deliver subject in [`Delivery::pushing`].
+fn consumers_of(subject: &Bytes) -> RangeInclusive<(Bytes, GroupId)> {
+    (subject.clone(), GroupId(0))..=(subject.clone(), GroupId(u32::MAX))
 }
 
 impl Group {
@@ -131,13 +142,45 @@ impl Node {
     pub(super) fn delivery_interest(&mut self, subject: &Bytes, queue: Bytes, present: bool) {
         let Delivery { shared, pushing, due, .. } = &mut self.delivery;
         shared.interest.set(subject, queue, present);
-        let consumers = (subject.clone(), GroupId(0))..=(subject.clone(), GroupId(u32::MAX));
-        due.extend(pushing.range(consumers).map(|(_, id)| *id));
+        due.extend(pushing.range(consumers_of(subject)).map(|(_, id)| *id));
     }
 
     /// Whether a client subscribes to exactly this subject.
     pub(super) fn has_subscriber(&self, subject: &[u8]) -> bool {
         self.delivery.shared.interest.has(subject, b"")
+    }
+
+    /// Whether any client or another stream receives what a consumer of `stream` sends to a subject.
+    pub(super) fn is_heard(&self, stream: &StreamKey, subject: &[u8]) -> bool {
+        self.delivery.shared.interest.hears(subject)
+            || self.captured(stream, subject) != Captured::No
+    }
+
+    fn captured(&self, stream: &StreamKey, subject: &[u8]) -> Captured {
+        Captured::find((self.assignments(), self.service.configured_streams()), stream, subject)
+    }
+
+    /// Lets the push consumers of a deliver subject send more to the stream that captures it.
+    pub(super) fn delivery_credit(&mut self, subject: &Bytes) {
+        let Delivery { dispatchers, pushing, due, .. } = &mut self.delivery;
+        for (_, id) in pushing.range(consumers_of(subject)) {
+            if let Some(push) = dispatchers.get_mut(id).and_then(|it| it.push.as_mut()) {
+                push.capture.grant(self.now);
+                due.insert(*id);
+            }
+        }
+    }
+
+    /// Looks up whether a stream captures a push consumer's deliver subject.
+    fn review_capture(&mut self, id: GroupId) {
+        let Some(dispatcher) = self.delivery.dispatchers.get(&id) else { return };
+        let Some(push) = &dispatcher.push else { return };
+        let kind = self.captured(&dispatcher.key, &push.subject);
+        if let Some(push) = self.delivery.dispatchers.get_mut(&id).and_then(|it| it.push.as_mut())
+            && core::mem::replace(&mut push.capture.kind, kind) != kind
+        {
+            self.delivery.due.insert(id);
+        }
     }
 
     /// Handles the loss or the establishment of the connection.
@@ -189,6 +232,12 @@ impl Node {
 
     /// Runs the dispatchers that are due.
     pub(super) fn run_delivery(&mut self) {
+        let digest = self.assignments().map_or(0, Assignments::subjects_digest);
+        if core::mem::replace(&mut self.delivery.subjects_digest, digest) != digest {
+            for id in self.delivery.pushing.iter().map(|(_, id)| *id).collect::<Vec<_>>() {
+                self.review_capture(id);
+            }
+        }
         while let Some(id) = self.delivery.changed.pop_first() {
             if let Some(watch) = self.delivery.watches.get_mut(&id) {
                 let group = self.groups.get(id.0 as usize).and_then(Option::as_deref);
@@ -273,12 +322,13 @@ impl Node {
         if let Some(push) = &dispatcher.push {
             self.delivery.pushing.insert((push.subject.clone(), id));
         }
-        let subscriptions = requests::subscriptions(&config, &dispatcher.names);
+        let subscriptions = dispatcher.subscribe(&config, &self.config.domain);
         self.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
         (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);
         dispatcher.active = self.now;
         dispatcher.acks.review(self.now);
         self.delivery.dispatchers.insert(id, dispatcher);
+        self.review_capture(id);
     }
 
     /// Drops a dispatcher, and tells the clients that wait for it.

@@ -6,7 +6,7 @@ use alloc::format;
 
 use bytes::Bytes;
 
-use super::turn::Turn;
+use super::turn::{Task, Turn};
 use crate::event::ClientMessage;
 use crate::outbox::Outbox;
 use crate::wire::SequencePair;
@@ -25,6 +25,8 @@ struct Queued {
     /// The inbox and queue group of a delivery; `None` for a message that is published on its own
     /// subject.
     to: Option<(Bytes, Bytes)>,
+    /// Whether a stream captures the delivery.
+    captured: bool,
     message: ClientMessage,
 }
 
@@ -46,13 +48,20 @@ impl Outgoing {
 
     pub(super) fn deliver(&mut self, step: u64, to: (Bytes, Bytes), message: ClientMessage) {
         self.bytes += message.size();
-        self.queue.push_back(Queued { step, to: Some(to), message });
+        self.queue.push_back(Queued { step, to: Some(to), captured: false, message });
+    }
+
+    /// Passes the delivery that was queued last to the stream that captures it, too.
+    pub(super) fn capture_last(&mut self) {
+        if let Some(last) = self.queue.back_mut() {
+            last.captured = true;
+        }
     }
 
     pub(super) fn publish(&mut self, step: u64, message: ClientMessage) {
         if self.queue.len() < MAX_MESSAGES {
             self.bytes += message.size();
-            self.queue.push_back(Queued { step, to: None, message });
+            self.queue.push_back(Queued { step, to: None, captured: false, message });
         }
     }
 
@@ -66,6 +75,9 @@ impl Outgoing {
         let committed = turn.consumer.steps_committed();
         while let Some(queued) = self.queue.pop_front_if(|queued| queued.step <= committed) {
             self.bytes -= queued.message.size();
+            if let Some((to, _)) = queued.to.as_ref().filter(|_| queued.captured) {
+                turn.shared.tasks.push(Task::Capture(to.clone(), queued.message.clone()));
+            }
             // The outbox counts a failure. To the consumer it is a message lost on the way.
             let _ = match queued.to {
                 Some(to) => turn.context.out.deliver_to_client(to, queued.message),

@@ -12,14 +12,13 @@ use serde_json::json;
 use super::interest::Interest;
 use super::outgoing::{Outgoing, heartbeat, with_field};
 use super::turn::{Advisory, Turn, positive};
+use crate::cluster::consumer_check::MAX_WAITING;
 use crate::event::ClientMessage;
 use crate::ids::Index;
 use crate::stream::duration;
 use crate::time::{Duration, Time};
 use crate::wire::{ConsumerConfig, PriorityPolicy, PullRequest, SequencePair};
 
-/// Maximum waiting requests, whatever `max_waiting` says.
-const MAX_WAITING: usize = 65_536;
 /// The time for which a request is served although the server has not reported a subscriber to its
 /// inbox. In a NATS cluster the subscription may arrive after the request.
 const INTEREST_GRACE: Duration = Duration::from_secs(2);

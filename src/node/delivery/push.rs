@@ -8,6 +8,7 @@ use alloc::string::String;
 
 use bytes::Bytes;
 
+use super::capture::{Capture, Captured};
 use super::outgoing::{Outgoing, heartbeat, status};
 use super::turn::{Turn, positive};
 use crate::event::ClientMessage;
@@ -23,8 +24,11 @@ const MAX_WINDOW: u64 = 32 << 20;
 pub(super) struct Push {
     pub(super) subject: Bytes,
     queue: Bytes,
-    /// Whether a client is subscribed.
+    /// Whether a client or a stream is subscribed.
     pub(super) bound: bool,
+    /// Whether a client is. Only a client gets heartbeats and flow control requests.
+    has_client: bool,
+    pub(super) capture: Capture,
     heartbeat: Option<Duration>,
     /// When the subscriber was last sent anything, or appeared.
     last_sent: Time,
@@ -55,6 +59,8 @@ impl Push {
             subject: config.deliver_subject.clone().into(),
             queue: config.deliver_group.clone().into(),
             bound: false,
+            has_client: false,
+            capture: Capture::default(),
             heartbeat: positive(config.idle_heartbeat),
             last_sent: Time::ZERO,
             flow: config.flow_control.then(flow),
@@ -73,19 +79,21 @@ impl Push {
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {
-        self.heartbeat.filter(|_| self.bound).map(|interval| self.last_sent + interval)
+        self.heartbeat.filter(|_| self.has_client).map(|interval| self.last_sent + interval)
     }
 
     pub(super) fn check_interest(&mut self, turn: &Turn<'_>) {
-        let bound = turn.shared.interest.has(&self.subject, &self.queue);
-        if bound && !self.bound {
+        let has_client = turn.shared.interest.has(&self.subject, &self.queue);
+        if has_client != self.has_client {
             self.last_sent = turn.context.now;
             // A new subscriber never saw the open request.
             if let Some(flow) = &mut self.flow {
                 (flow.unconfirmed, flow.request) = (0, None);
             }
         }
-        self.bound = bound;
+        self.has_client = has_client;
+        self.bound =
+            has_client || self.capture.kind == Captured::Literally && self.queue.is_empty();
     }
 
     /// Sends a message once `step` is committed.
@@ -99,7 +107,11 @@ impl Push {
         self.last_sent = turn.context.now;
         let size = message.size() + (self.subject.len() + message.reply.len()) as u64;
         outgoing.deliver(step, (self.subject.clone(), self.queue.clone()), message);
-        if let Some(flow) = &mut self.flow {
+        if self.capture.kind != Captured::No {
+            self.capture.spend(size);
+            outgoing.capture_last();
+        }
+        if let Some(flow) = self.flow.as_mut().filter(|_| self.has_client) {
             flow.unconfirmed += size;
         }
         self.request_flow(turn, outgoing);

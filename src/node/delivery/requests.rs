@@ -17,7 +17,7 @@ use super::reader::first_at_start_time;
 use super::turn::{Advisory, Task, Turn};
 use crate::canary::inject_bug;
 use crate::event::{ClientMessage, ConsumerAction};
-use crate::ids::Sequence;
+use crate::ids::{PeerId, Sequence};
 use crate::node::service::check_api_level;
 use crate::outbox::Outbox;
 use crate::wire::{
@@ -32,21 +32,45 @@ const UNPIN: &str = "$JS.API.CONSUMER.UNPIN.";
 /// Maximum resets that wait for their commit.
 const MAX_RESETS: usize = 64;
 
-/// The subscriptions of a consumer's leader. `names` is `<stream>.<consumer>`.
-pub(super) fn subscriptions(config: &ConsumerConfig, names: &str) -> Vec<(Bytes, Bytes)> {
-    let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
-    subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
-    if config.ack_policy != AckPolicy::None {
-        subjects.push(format!("$JS.ACK.*.*.{names}.*.*.*.*.>"));
-    }
-    if config.flow_control {
-        subjects.push(format!("$JS.FC.{names}.*"));
-    }
-    subjects.into_iter().map(|subject| (subject.into(), Bytes::new())).collect()
+/// Whether the stream's message is the one that an ack means, as far as their timestamps show. The
+/// ack may be for a stream of the same name in another system, or for a deleted one.
+pub(super) fn is_own_message(turn: &Turn<'_>, ack: &AckSubject) -> bool {
+    let stored = turn.source.and_then(|source| source.index.get(ack.stream));
+    ack.timestamp == 0
+        || stored.is_none_or(|stored| stored.timestamp.cast_unsigned() == ack.timestamp)
 }
 
 impl Dispatcher {
-    /// Handles a message to one of the [`subscriptions`].
+    /// Chooses the form of the ack subjects, and returns the subscriptions of the consumer's leader.
+    ///
+    /// Acks cross domains, so in a domain they name it. The exception is a direct consumer: it
+    /// serves a mirror, and those of nats-server 2.10 parse only the short form.
+    pub(super) fn subscribe(
+        &mut self,
+        config: &ConsumerConfig,
+        domain: &str,
+    ) -> Vec<(Bytes, Bytes)> {
+        let names = &self.names;
+        let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
+        let prefix = if domain.is_empty() || config.direct {
+            subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
+            if domain.is_empty() && config.ack_policy != AckPolicy::None {
+                subjects.push(format!("$JS.ACK._.*.{names}.*.*.*.*.>"));
+            }
+            format!("$JS.ACK.{names}")
+        } else {
+            subjects.push(format!("$JS.ACK.{domain}.*.{names}.*.*.*.*.>"));
+            // An account's hash is computed like a server's id.
+            format!("$JS.ACK.{domain}.{}.{names}", PeerId::from_name(&self.key.account))
+        };
+        self.ack_prefix = prefix.into();
+        if config.flow_control {
+            subjects.push(format!("$JS.FC.{names}.*"));
+        }
+        subjects.into_iter().map(|subject| (subject.into(), Bytes::new())).collect()
+    }
+
+    /// Handles a message to one of the subscriptions.
     pub(super) fn handle(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) {
         let ClientMessage { subject, reply, header, payload } = message;
         self.apply_held(turn);
@@ -130,6 +154,9 @@ impl Dispatcher {
     fn acknowledge(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) -> Option<()> {
         let ClientMessage { subject, reply, payload, .. } = message;
         let (ack, kind) = (AckSubject::parse(subject)?, Ack::parse(payload)?);
+        if !is_own_message(turn, &ack) {
+            return None;
+        }
         let last = turn.consumer.projected().delivered.stream;
         let accepted = ack.stream > Sequence::ZERO && ack.stream <= last && turn.has_room();
         self.active = turn.context.now;

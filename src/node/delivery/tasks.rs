@@ -36,6 +36,12 @@ impl Node {
                 }
                 self.advise_of_delivery(kind, dispatcher.names.clone(), fields);
             }
+            Task::Capture(to, message) => self.deliver_to_stream(to, message),
+            Task::AskForCredit => {
+                if let Some(subject) = dispatcher.push.as_ref().map(|push| push.subject.clone()) {
+                    self.ask_for_credit(subject);
+                }
+            }
             Task::Delete => {
                 let removal = self.assignment_of(dispatcher).map(|assignment| {
                     // No client waits for a response.

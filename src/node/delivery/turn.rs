@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::interest::Interest;
 use crate::consumer::Consumer;
 use crate::context::Context;
+use crate::event::ClientMessage;
 use crate::ids::{Index, Sequence};
 use crate::raft::Raft;
 use crate::stream::index::StreamIndex;
@@ -38,6 +39,10 @@ pub(super) enum Task {
     Advise(Advisory, Value),
     /// Respond to a request that reset the consumer to this sequence.
     Reset(Bytes, Sequence),
+    /// Pass a delivery to the stream that captures this deliver subject.
+    Capture(Bytes, ClientMessage),
+    /// Ask that stream's leader for credit.
+    AskForCredit,
     /// Ask the meta group to delete the consumer.
     Delete,
     /// Let another replica lead.

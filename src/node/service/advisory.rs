@@ -6,10 +6,12 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::notices::Notice;
 use crate::event::ClientMessage;
+use crate::ids::GroupId;
 use crate::internal::client_link::Route;
 use crate::node::Node;
 use crate::subject::matches;
@@ -86,7 +88,7 @@ impl Node {
     /// its subject. A NATS server does not pass a leaf's messages to the leaves of the same cluster.
     pub(in crate::node) fn publish_everywhere(&mut self, message: ClientMessage) {
         let _ = self.out.publish_to_clients(message.clone());
-        if !self.service.options.leaf || self.store_locally(&message) {
+        if !self.service.options.leaf || self.store_locally(&message.subject, &message) {
             return;
         }
         let (account, subject) = (ClientInfo::GLOBAL_ACCOUNT, &message.subject[..]);
@@ -100,16 +102,26 @@ impl Node {
         }
     }
 
-    /// Passes a message to the streams that capture it and that this node leads. Returns whether
-    /// there is one.
-    pub(super) fn store_locally(&mut self, message: &ClientMessage) -> bool {
-        let (mut routes, mut stored) = (Vec::new(), false);
-        self.out.clients.routes(&message.subject, &mut routes);
-        for route in routes {
-            if let Route::Publish(group) = route {
-                self.handle_client_publish(group, message.clone());
-                stored = true;
-            }
+    /// The streams that capture a subject and that this node leads.
+    pub(super) fn capturing(&self, subject: &[u8]) -> impl Iterator<Item = GroupId> + use<> {
+        let mut routes = Vec::new();
+        self.out.clients.routes(subject, &mut routes);
+        routes.into_iter().filter_map(|route| match route {
+            Route::Publish(group) => Some(group),
+            _ => None,
+        })
+    }
+
+    /// Passes a message, without its reply subject, to the streams that capture the subject `to` and
+    /// that this node leads. Returns whether there is one.
+    pub(super) fn store_locally(&mut self, to: &[u8], message: &ClientMessage) -> bool {
+        let mut stored = false;
+        for group in self.capturing(to) {
+            self.handle_client_publish(
+                group,
+                ClientMessage { reply: Bytes::new(), ..message.clone() },
+            );
+            stored = true;
         }
         stored
     }

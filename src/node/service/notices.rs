@@ -29,6 +29,12 @@ pub(super) enum Notice {
     Connected,
     /// The sender published this message, which a stream captures.
     Publish(ClientMessage),
+    /// A consumer of the sender delivered this message to a subject that a stream captures.
+    Deliver(Bytes, ClientMessage),
+    /// A consumer of the sender has messages for the stream that captures this subject.
+    AskForCredit(Bytes),
+    /// The reply to that: the sender leads the stream, and has room.
+    Credit(Bytes),
 }
 
 impl Node {
@@ -82,8 +88,35 @@ impl Node {
             Notice::Connected if !connected => self.hand_over(sender),
             Notice::Connected => {}
             Notice::Publish(message) => {
-                self.store_locally(&ClientMessage { reply: Bytes::new(), ..message });
+                self.store_locally(&message.subject, &message);
             }
+            Notice::Deliver(to, message) => _ = self.store_locally(&to, &message),
+            Notice::AskForCredit(subject) => {
+                if self.has_room_for_deliveries(&subject) {
+                    self.send_notice(Notice::Credit(subject));
+                }
+            }
+            Notice::Credit(subject) => self.delivery_credit(&subject),
         }
+    }
+
+    /// Passes a consumer's delivery to the leader of the stream that captures the subject `to`.
+    pub(in crate::node) fn deliver_to_stream(&mut self, to: Bytes, message: ClientMessage) {
+        if !self.store_locally(&to, &message) {
+            self.send_notice(Notice::Deliver(to, message));
+        }
+    }
+
+    /// Asks the leader of the stream that captures a subject whether it has room for deliveries.
+    pub(in crate::node) fn ask_for_credit(&mut self, subject: Bytes) {
+        match self.has_room_for_deliveries(&subject) {
+            true => self.delivery_credit(&subject),
+            false => self.send_notice(Notice::AskForCredit(subject)),
+        }
+    }
+
+    fn has_room_for_deliveries(&self, subject: &[u8]) -> bool {
+        self.client_backlog() <= self.service.options.backlog.get() / 4
+            && self.capturing(subject).next().is_some()
     }
 }

@@ -4,6 +4,7 @@ use jetwake::event::ConsumerAction;
 use jetwake::ids::Sequence;
 
 use super::{Client, run};
+use crate::rig::Servers;
 
 #[test]
 fn each_kind_of_ack_has_its_effect() {
@@ -148,6 +149,81 @@ fn a_malformed_ack_is_counted_and_changes_nothing() {
         info => {"num_ack_pending":1,"num_pending":1}"#,
     );
     assert_eq!(client.servers.node(client.leader()).client_counters().ignored_acks, 5);
+}
+
+#[test]
+fn an_ack_for_a_message_with_another_timestamp_is_ignored() {
+    let mut client = Client::new();
+    client.script(
+        r#"consumer {}
+        publish a
+        pull a => a:1 #1 +0
+        send $JS.ACK.S.C.1.1.1.1700000000000000000.0
+        send $JS.ACK.S.C.1.1.1.1700000000000000000.0 +TERM
+        info => {"num_ack_pending":1}
+        ask 1 => a:confirmed"#,
+    );
+}
+
+#[test]
+fn a_consumer_in_a_domain_shares_no_ack_subject_with_another_system() {
+    let mut servers =
+        Servers::serving_with(1, |config, _| config.domain = "edge".into()).once_led();
+    servers.js_publish("$JS.edge.API.STREAM.CREATE.S", r#"{"name":"S"}"#);
+    servers.js_publish("S", "");
+    let mut deliver = |name: &str, more: &str| {
+        let inbox = format!("in.{name}");
+        servers.listen(&inbox, "");
+        let request =
+            format!(r#"{{"stream_name":"S","config":{{"deliver_subject":"{inbox}",{more}}}}}"#);
+        servers.js_publish(&format!("$JS.edge.API.CONSUMER.CREATE.S.{name}"), &request);
+        super::text(&servers.received(&inbox)[0].reply).to_owned()
+    };
+    let ack = deliver("C", r#""ack_policy":"explicit""#);
+    // The mirrors of nats-server 2.10 parse only the short form.
+    assert!(deliver("M", r#""direct":true"#).starts_with("$JS.ACK.S.M.1.1.1."));
+    let rest = ack.strip_prefix("$JS.ACK.edge.").expect("the subject names the domain");
+    let (_, short) = rest.split_once('.').expect("an account hash follows");
+    for foreign in
+        [format!("$JS.ACK.hub.{rest}"), format!("$JS.ACK._.{rest}"), format!("$JS.ACK.{short}")]
+    {
+        assert_eq!(servers.client_send(&foreign, "", "", ""), 0, "{foreign}");
+    }
+    assert_eq!(servers.request(&ack, "", "").expect("it has a subscriber").size(), 0);
+    assert_eq!(servers.js_publish("$JS.edge.API.CONSUMER.INFO.S.C", "")["num_ack_pending"], 0);
+}
+
+#[test]
+fn a_purge_moves_the_position_of_a_consumer() {
+    run(&[(
+        "with and without pending messages",
+        r#"consumer {}
+        publish a a a a a a
+        pull a => a:1 #1 +5
+        ask 1 => a:confirmed
+        api STREAM.PURGE.S {"seq":3}
+        info => {"delivered":{"consumer_seq":1,"stream_seq":2},"ack_floor":{"consumer_seq":1,"stream_seq":2}}
+        pull a 2 => a:3 #2 +3, a:4 #3 +2
+        api STREAM.PURGE.S {"keep":3}
+        info => {"delivered":{"stream_seq":4},"ack_floor":{"stream_seq":3},"num_ack_pending":1}
+        api STREAM.PURGE.S
+        api CONSUMER.LEADER.STEPDOWN.S.C
+        wait 1000 => a:409 Leadership Change
+        info => {"delivered":{"consumer_seq":3,"stream_seq":6},"ack_floor":{"consumer_seq":3,"stream_seq":6}}"#,
+    )]);
+}
+
+#[test]
+fn limits_above_those_of_the_node_read_back_lowered() {
+    let config = r#"{"durable_name":"D","ack_policy":"explicit","max_waiting":70000}"#;
+    run(&[(
+        "also when the request is repeated",
+        &format!(
+            r#"consumer {{"max_waiting":70000,"max_ack_pending":2000000}} => {{"config":{{"max_waiting":65536,"max_ack_pending":1000000}}}}
+            consumer {{"max_ack_pending":-1}} => {{"config":{{"max_waiting":65536,"max_ack_pending":-1}}}}
+            api CONSUMER.CREATE.S.D {{"stream_name":"S","config":{config},"pedantic":true}} => {{"error":{{"err_code":10157}}}}"#
+        ),
+    )]);
 }
 
 #[test]

@@ -21,6 +21,7 @@ fn a_push_consumer_sends_only_while_a_client_subscribes() {
             unlisten in.a
             publish a
             wait 3000
+            unlisten in.*
             consumer {"deliver_subject":"in.b"}
             listen in.b => b:2 #2 +0"#,
         ),
@@ -33,6 +34,18 @@ fn a_push_consumer_sends_only_while_a_client_subscribes() {
             listen in.a q => a:1 #1 +0"#,
         ),
         (
+            "a second worker cannot take the deliveries from the first",
+            r#"unlisten in.*
+            listen in.a q
+            listen in.b q
+            consumer {"deliver_subject":"in.a","deliver_group":"q"}
+            consumer {"deliver_subject":"in.b"} => {"error":{"err_code":10013}}
+            publish a => a:1 #1 +0
+            unlisten in.a q
+            consumer {}
+            publish a => b:2 #2 +0"#,
+        ),
+        (
             "the response to a create counts the messages before any is sent",
             r#"publish a a
             listen in.a
@@ -40,6 +53,64 @@ fn a_push_consumer_sends_only_while_a_client_subscribes() {
             nothing => a:1 #1 +1, a:2 #2 +0"#,
         ),
     ]);
+}
+
+#[test]
+fn a_push_consumer_delivers_into_the_stream_that_captures_its_subject() {
+    run(&[
+        (
+            "a stream that is created later starts the consumer, and its deletion stops it",
+            r#"publish a b
+            consumer {"deliver_subject":"copy","ack_policy":"none"}
+            api STREAM.CREATE.T {"name":"T","subjects":["copy"],"num_replicas":3}
+            wait 200
+            publish c
+            info => {"push_bound":true,"num_pending":0}
+            api STREAM.INFO.T => {"state":{"messages":3}}
+            api STREAM.MSG.GET.T {"seq":2} => {"message":{"subject":"s.b"}}
+            consumer {"deliver_subject":"other"} => {"error":{"err_code":10013}}
+            api STREAM.DELETE.T
+            publish d
+            info => {"push_bound":null,"num_pending":1}"#,
+        ),
+        (
+            "a wildcard does not start the consumer, but receives what a client does",
+            r#"api STREAM.CREATE.T {"name":"T","subjects":["in.*"]}
+            publish a
+            consumer {"deliver_subject":"in.a"} => {"push_bound":null}
+            listen in.a => a:1 #1 +0
+            api STREAM.INFO.T => {"state":{"messages":1}}"#,
+        ),
+        (
+            "a stream does not capture the deliveries of its own consumer",
+            r#"consumer {"deliver_subject":"in.a"}
+            api STREAM.UPDATE.S {"name":"S","subjects":["s.>","in.a"],"num_replicas":3}
+            listen in.a
+            publish a => a:1 #1 +0
+            api STREAM.INFO.S => {"state":{"messages":1}}"#,
+        ),
+    ]);
+}
+
+#[test]
+fn deliveries_into_a_stream_wait_for_its_leader_and_need_no_flow_control() {
+    let mut client = Client::new();
+    client.script(r#"api STREAM.CREATE.T {"name":"T","subjects":["copy"]}"#);
+    let holder = (0..3).find(|at| client.servers.group(*at, "T").is_some()).expect("it is placed");
+    publish_large(&mut client, 12);
+    client.servers.stop(holder);
+    client.script(
+        r#"wait 20000
+        consumer {"deliver_subject":"copy","ack_policy":"none","flow_control":true,"idle_heartbeat":1000000000}
+        wait 2000
+        info => {"num_pending":12}"#,
+    );
+    assert_ne!(client.leader(), holder);
+    client.servers.start(holder);
+    client.script(
+        r#"wait 20000
+        api STREAM.INFO.T => {"state":{"messages":12}}"#,
+    );
 }
 
 #[test]

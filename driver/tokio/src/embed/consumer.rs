@@ -152,8 +152,12 @@ impl ConsumerHandle {
     /// Sends an acknowledgement of any kind, and waits for its confirmation.
     pub(super) async fn reply(&self, subject: Bytes, body: Bytes) -> Result<(), HandleError> {
         // Any other subject would reach another consumer, or a stream.
-        let prefix = format!("$JS.ACK.{}.", self.name);
-        if !subject.starts_with(prefix.as_bytes()) || AckSubject::parse(&subject).is_none() {
+        let tokens = || subject.split(|byte| *byte == b'.');
+        // The long form has a domain and an account hash before the names.
+        let names = tokens().skip(if tokens().count() > 9 { 4 } else { 2 }).take(2);
+        if !names.eq(self.name.split('.').map(str::as_bytes))
+            || AckSubject::parse(&subject).is_none()
+        {
             return Err(HandleError::bad_request("the delivery is not one of this consumer"));
         }
         let mut replies = self.exchange(Some(subject), body).await?;
