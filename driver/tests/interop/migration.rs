@@ -81,6 +81,8 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
         "nats() {{ {tool:?} --timeout 30s \"$@\"; }}
         nats consumer add ORDERS SHIPPING --pull --defaults
         nats consumer next ORDERS SHIPPING --ack
+        nats kv add CONFIG --history 5
+        nats kv put CONFIG key value
         {}",
         blocks("sh\n").collect::<String>()
     );
@@ -116,6 +118,16 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
     }
     let consumer = moved.consumer_info("SHIPPING").await.expect("the consumer");
     assert_eq!(consumer.delivered.stream_sequence, 1);
+    let old =
+        hub.get_stream("KV_CONFIG").await.expect("the old bucket").cached_info().config.clone();
+    let new = edge.get_stream("KV_CONFIG").await.expect("the bucket").cached_info().config.clone();
+    let options = |config: stream::Config| {
+        (config.allow_rollup, config.deny_delete, config.discard, config.max_messages_per_subject)
+    };
+    assert_eq!(options(new), options(old));
+    let bucket = edge.get_key_value("CONFIG").await.expect("the bucket");
+    assert_eq!(bucket.get("key").await.expect("a get"), Some("value".into()));
+    bucket.purge("key").await.expect("a purge");
 }
 
 #[tokio::test]
