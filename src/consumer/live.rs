@@ -36,6 +36,10 @@ impl Consumer {
         let first_pending = state.pending.keys().next();
         let removed =
             first_pending.map_or(live.removed, |first| live.removed.min(first.previous()));
+        // As in nats-server, a replicated consumer that starts after a purge has no floor yet.
+        let is_unmoved =
+            state.ack_floor == SequencePair::default() && removed <= state.delivered.stream;
+        let removed = if is_unmoved { Sequence::ZERO } else { removed };
         let at = |pair: SequencePair, time: Option<Time>| SequenceActivity {
             consumer_seq: pair.consumer.get(),
             stream_seq: pair.stream.max(removed).get(),

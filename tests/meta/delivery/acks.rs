@@ -195,9 +195,10 @@ fn a_consumer_in_a_domain_shares_no_ack_subject_with_another_system() {
 
 #[test]
 fn a_purge_moves_the_position_of_a_consumer() {
-    run(&[(
-        "with and without pending messages",
-        r#"consumer {}
+    run(&[
+        (
+            "with and without pending messages",
+            r#"consumer {}
         publish a a a a a a
         pull a => a:1 #1 +5
         ask 1 => a:confirmed
@@ -210,7 +211,17 @@ fn a_purge_moves_the_position_of_a_consumer() {
         api CONSUMER.LEADER.STEPDOWN.S.C
         wait 1000 => a:409 Leadership Change
         info => {"delivered":{"consumer_seq":3,"stream_seq":6},"ack_floor":{"consumer_seq":3,"stream_seq":6}}"#,
-    )]);
+        ),
+        (
+            "only if the consumer existed",
+            r#"publish a a
+        api STREAM.PURGE.S
+        consumer {} => {"delivered":{"stream_seq":2},"ack_floor":{"stream_seq":0}}
+        publish a
+        api STREAM.PURGE.S
+        info => {"delivered":{"stream_seq":3},"ack_floor":{"stream_seq":3}}"#,
+        ),
+    ]);
 }
 
 #[test]
