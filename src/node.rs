@@ -467,7 +467,7 @@ impl Node {
     /// there is no such group. A `now` before the last event counts as that event's time.
     pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
         let (group, now) = (self.group_at(group)?, now.max(self.now));
-        Some(self.unless_overdue(group, now, group.health(now, &self.config.timers)))
+        Some(self.unless_overdue(group, now, group.reported_health(now, &self.config.timers)))
     }
 
     /// Returns a consumer's replica; `None` if the group is not a consumer's.

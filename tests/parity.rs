@@ -15,8 +15,7 @@ const STATUSES: [&str; 3] = ["works", "partly", "not yet"];
 const OUTCOMES: [&str; 2] = ["same", "differs"];
 
 /// The ports that contradict an assertion of the nats-server test.
-const DIFFERING: [u16; 13] =
-    [2643, 2646, 2648, 2658, 2660, 2662, 2665, 2666, 2669, 2676, 2678, 2681, 2688];
+const DIFFERING: [u16; 11] = [2643, 2646, 2648, 2660, 2662, 2666, 2669, 2676, 2678, 2681, 2688];
 
 /// The id and nats-server name of each feature.
 const FEATURES: [(u16, &str); 57] = [
@@ -355,8 +354,8 @@ fn check_test(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
     {
         faults.push(format!("row {}: expected test {name}, found {port}", row.id));
     }
-    if !sources.test(port, &["tests"]) {
-        faults.push(format!("row {}: test {port} is not in tests/", row.id));
+    if !sources.test(port, &["tests", "driver"]) {
+        faults.push(format!("row {}: test {port} is not in tests/ or driver/", row.id));
     }
 }
 
@@ -517,7 +516,7 @@ mod spoilt {
             let blank = format!("| {known} | `{upstream}` | `{port}` | {outcome} |");
             page += &format!("{}\n", if own(known) { row } else { &blank });
         }
-        page += "Ported: 36 same, 13 differs, of 49.\n";
+        page += "Ported: 38 same, 11 differs, of 49.\n";
         let own_page = super::page();
         let (_, others) = own_page.split_once(other_tests::HEADING).expect("the heading is there");
         page += &format!("{}{others}", other_tests::HEADING);

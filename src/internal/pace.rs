@@ -26,6 +26,11 @@ pub struct Pace {
 }
 
 impl Pace {
+    /// Sets the options, for a test that runs a group without a node.
+    pub fn set_options(&mut self, options: Options) {
+        self.options = options;
+    }
+
     /// Replaces one stream's share of `stored`.
     pub(crate) fn count_stored(&mut self, before: [u64; 2], after: [u64; 2]) {
         self.stored = [0, 1].map(|at| (self.stored[at] + after[at]).saturating_sub(before[at]));

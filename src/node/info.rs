@@ -85,6 +85,16 @@ impl Group {
         }
     }
 
+    /// The health that operators see. Replicas that differ need their attention, but go on serving.
+    pub(super) fn reported_health(&self, now: Time, timers: &Timers) -> Health {
+        match (&self.machine, self.health(now, timers)) {
+            (StateMachine::Stream(stream), Health::Healthy) => stream
+                .unresolved_difference()
+                .map_or(Health::Healthy, |(first, last)| Health::Differs { first, last }),
+            (_, health) => health,
+        }
+    }
+
     /// Encodes nats-server's stream or consumer info, or only the cluster info for other groups,
     /// and adds the field `jetwake`.
     pub(super) fn describe(&self, context: &Context<'_>, names: Names<'_>) -> Bytes {
@@ -179,7 +189,7 @@ impl Group {
 
     /// The fields of `jetwake` that every group has.
     fn group_info(&self, context: &Context<'_>, names: Names<'_>, status: &Status) -> Value {
-        let health = self.health(context.now, context.timers);
+        let health = self.reported_health(context.now, context.timers);
         let ago = |time| milliseconds(context.now.since(time));
         let name = |peer| names.name(peer);
         json!({

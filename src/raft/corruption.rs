@@ -40,7 +40,6 @@ impl Raft {
             }
             _ => {}
         }
-        self.found.retain(|found| found != damaged.damage());
         self.note_damage(context, damaged);
     }
 
@@ -86,6 +85,7 @@ impl Raft {
 
     /// Ends the log at the last dispatched record. The later ones may have been acknowledged.
     fn discard_unapplied(&mut self, context: &mut Context<'_>, damage: Damage) {
+        self.discard_tail(context);
         self.transfer_before_halt(context);
         self.deferred_sends.clear();
         self.loads.retain(|_, load| !matches!(load, Load::Catchup(_)));

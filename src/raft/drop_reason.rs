@@ -21,7 +21,7 @@ pub(super) enum DropReason {
     FarTerm { term: Term, current: Term },
     #[error("the log term {log} is higher than the sender's term {term}")]
     NewerLog { log: Term, term: Term },
-    #[error("{0} claims to be the leader of a term in which this node is the leader")]
+    #[error("{0} is a second leader of this term, so this node steps down")]
     SecondLeader(PeerId),
     #[error("the message acknowledges record {index}, but the log ends at {last}")]
     NeverSent { index: Index, last: Index },

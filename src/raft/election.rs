@@ -11,9 +11,10 @@ use bytes::Bytes;
 
 use super::catchup::follower::Cancelled;
 use super::follower::Follower;
+use super::recovery::RecoveryState;
 use super::{Context, DropReason, Raft, State, check_identity, send_to};
 use crate::canary::inject_bug;
-use crate::command::{Command, Destination, Role};
+use crate::command::{Command, Destination, Report, Role};
 use crate::event::TermAndVote;
 use crate::ids::{PeerId, Term, WriteId};
 use crate::subject::Subject;
@@ -133,7 +134,8 @@ impl Raft {
             return Ok(());
         }
         let candidate = self.check_candidate(from, &request)?;
-        if !self.is_intact() {
+        // A member that is repairing its log still knows where it ends.
+        if !matches!(self.recovery, RecoveryState::Intact) {
             self.refuse_vote(context, candidate, reply);
             return Ok(());
         }
@@ -169,7 +171,7 @@ impl Raft {
             term: self.hard_state.term,
             peer: self.me,
             granted,
-            empty: self.log.last().index.get() == 0 && !initial_member,
+            empty: self.voting_end().index.get() == 0 && !initial_member,
         };
         if let Some(reply) = reply {
             let command = send_to(candidate, reply, None, response.to_bytes());
@@ -212,6 +214,18 @@ impl Raft {
         self.term = term;
         self.become_follower(context, None);
         true
+    }
+
+    /// Steps down for another leader of the same term, which only a forgotten vote can have
+    /// elected. The two logs may have different records with equal terms and indexes, which log
+    /// matching cannot detect, so this member discards its own uncommitted ones.
+    pub(super) fn yield_to_second_leader(&mut self, context: &mut Context<'_>, other: PeerId) {
+        let State::Leader(leader) = &self.state else { return };
+        let keep = leader.first_index.previous().max(self.commit);
+        let why = alloc::format!("{}", DropReason::SecondLeader(other));
+        context.out.report(self.group, Report::Refused { from: Some(other), why });
+        self.become_follower(context, Some(other));
+        self.truncate(context, keep);
     }
 
     /// Campaigns now, as if the election timeout had expired, and returns whether it did. A member
@@ -257,7 +271,8 @@ impl Raft {
     /// Decides on a vote request for this member's current term. The caller persists the vote.
     fn grant(&mut self, context: &mut Context<'_>, request: &VoteRequest) -> bool {
         let free = self.hard_state.vote.is_none_or(|vote| vote == request.candidate);
-        let last = self.log.last();
+        let last = self.voting_end();
+        inject_bug!(context.limits, VotesByReadableLog, last = self.log.last());
         // A candidate cannot have a record from the term it campaigns in, or from a later one.
         let current = request.last_term < request.term
             && (request.last_term, request.last_index) >= (last.term, last.index);

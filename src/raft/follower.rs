@@ -151,11 +151,13 @@ impl Raft {
             self.reject(context, leader, reply);
             return Ok(());
         }
+        self.discard_tail(context);
         if term > self.term {
             self.adopt_term(context, term);
             self.become_follower(context, Some(leader));
         } else if matches!(self.state, State::Leader(_)) {
-            return Err(DropReason::SecondLeader(leader));
+            self.check_sender(from, Some(leader))?;
+            self.yield_to_second_leader(context, leader);
         } else if matches!(self.state, State::Candidate(_)) {
             self.become_follower(context, Some(leader));
         }
@@ -681,6 +683,7 @@ impl Raft {
         if self.recovery.deadline().is_some_and(|again| context.now >= again) {
             self.probe_terms(context);
         }
+        self.request_record(context);
         let intact = self.is_intact();
         let State::Follower(follower) = &mut self.state else { return };
         if context.now >= follower.last_contact + follower.timeout {

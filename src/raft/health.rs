@@ -12,7 +12,7 @@ use super::leader::Leader;
 use super::quorum::Members;
 use super::{AwaitedCommand, Raft, State};
 use crate::context::Context;
-use crate::ids::{Index, PeerId};
+use crate::ids::{Index, PeerId, Sequence};
 use crate::time::{Duration, Time};
 
 /// The health of a member.
@@ -85,6 +85,14 @@ pub enum Health {
         /// The time since the driver polled it.
         waited: Duration,
     },
+    /// The leader's scrub found messages that differ between the replicas, and that no repair has
+    /// made identical.
+    Differs {
+        /// The first sequence of the last such range.
+        first: Sequence,
+        /// Its last sequence.
+        last: Sequence,
+    },
 }
 
 /// The kind of data that a member is catching up on.
@@ -130,6 +138,9 @@ impl fmt::Display for Health {
             }
             Self::Paused { waiting } => write!(f, "paused: {} waiting", Count(*waiting)),
             Self::Applying { left } => write!(f, "applying: {} left", Count(*left)),
+            Self::Differs { first, last } => {
+                write!(f, "the replicas differ in messages {first} to {last}")
+            }
             Self::Overdue { command, waited } => {
                 let event = command.completed_by();
                 write!(f, "overdue: {command} has waited {} for the event {event}", Span(*waited))

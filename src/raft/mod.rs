@@ -10,7 +10,8 @@
 //! * Roles: `election`, `first_election`, `term`, `leader`, `follower`, `forward`, `read_index`.
 //! * Replication: `log`, `catchup`, `snapshot`, `apply_progress`, `deferred_sends`.
 //! * Members: `membership`, `quorum`, `removed_replicas`.
-//! * Startup and failures: `startup`, `recovery`, `corruption`, `room`, `fail_stop`, `drop_reason`.
+//! * Startup and failures: `startup`, `recovery`, `log_repair`, `sole_recovery`, `corruption`,
+//!   `room`, `fail_stop`, `drop_reason`.
 //! * Inspection: `status`, `health`, `idle`, `awaited`, `invariants`.
 
 mod apply_progress;
@@ -31,6 +32,7 @@ mod injected;
 pub(crate) mod invariants;
 mod leader;
 mod log;
+mod log_repair;
 mod membership;
 mod quorum;
 mod read_index;
@@ -38,6 +40,7 @@ mod recovery;
 mod removed_replicas;
 mod room;
 mod snapshot;
+mod sole_recovery;
 mod startup;
 mod status;
 mod term;
@@ -59,7 +62,7 @@ use crate::random::Random;
 use crate::subject::{self, Subject};
 use crate::time::Time;
 use crate::wake::Wake;
-use crate::wire::{AppendEntry, WireError};
+use crate::wire::{AppendEntry, RecordRequest, WireError};
 
 use apply_progress::ApplyProgress;
 use deferred_sends::DeferredSends;
@@ -68,6 +71,7 @@ use election::Candidate;
 use follower::Follower;
 use leader::Leader;
 use log::Log;
+use log_repair::{RecordInboxes, UnreadTail};
 use read_index::Rounds;
 use recovery::{IntactSince, RecoveryState};
 use snapshot::SnapshotState;
@@ -156,6 +160,15 @@ pub struct Raft {
     initial_members: Option<Membership>,
     /// Whether this member may vote and acknowledge.
     recovery: RecoveryState,
+    /// The records from a corrupt one on, while they are being repaired.
+    tail: Option<UnreadTail>,
+    record_inboxes: RecordInboxes,
+    /// Whether this is the only member that the group was opened with.
+    configured_alone: bool,
+    /// See [`lost_only_log_end`](Self::lost_only_log_end).
+    lost_only_log_end: bool,
+    /// See [`take_started_empty`](Self::take_started_empty).
+    started_empty: bool,
     /// The point since which this member has been intact without interruption.
     intact_since: Option<IntactSince>,
     /// The damage found at startup.
@@ -221,6 +234,7 @@ impl Raft {
         form: StateForm,
         context: &mut Context<'_>,
     ) -> Self {
+        let configured_alone = members == [me];
         let members = Members::new(members.iter().copied());
         let subjects = Subjects::new(name, context.random);
         let mut raft = Self {
@@ -256,6 +270,11 @@ impl Raft {
             founding: Founding::Unknown,
             initial_members: None,
             recovery: RecoveryState::Intact,
+            tail: None,
+            record_inboxes: RecordInboxes::new(),
+            configured_alone,
+            lost_only_log_end: false,
+            started_empty: false,
             intact_since: None,
             found: Vec::new(),
             corrupt_through: None,
@@ -288,6 +307,10 @@ impl Raft {
             self.handle_append_response(context, from, reply, payload, round)
         } else if *subject == self.subjects.catchup_progress {
             self.handle_catchup_progress(context, from, payload)
+        } else if *subject == self.subjects.votes && RecordRequest::is_one(payload) {
+            self.handle_record_request(context, from, reply, payload)
+        } else if self.tail.as_ref().is_some_and(|tail| tail.listens_at(subject)) {
+            self.handle_record_response(context, from, payload)
         } else if *subject == self.subjects.votes {
             self.handle_vote_request(context, from, reply, payload)
         } else if *subject == self.subjects.vote_replies {
@@ -336,8 +359,9 @@ impl Raft {
         match &self.state {
             State::Startup(_) | State::Halted(_) => None,
             State::Follower(follower) => {
-                let probe = self.recovery.deadline().map(|time| (time, Wake::Repair));
-                probe.into_iter().chain([follower.deadline()]).min()
+                let request = self.tail.as_ref().and_then(UnreadTail::deadline);
+                let repair = self.recovery.deadline().into_iter().chain(request);
+                repair.map(|time| (time, Wake::Repair)).chain([follower.deadline()]).min()
             }
             State::Candidate(candidate) => Some((candidate.until, Wake::Election)),
             State::Leader(leader) => leader.deadline(),

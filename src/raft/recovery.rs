@@ -9,6 +9,9 @@
 //!    acknowledged, or the entire log of a leader whose term is at least that high, as of a time
 //!    after this member started.
 //!
+//! A member that knows which records are corrupt first tries `log_repair`, and a group's only member
+//! follows `sole_recovery`.
+//!
 //! In a self-managed group, a server that the leader's whole log does not name as a member needs
 //! the terms of a majority only, so that it can replace a member that is down.
 //!
@@ -144,7 +147,12 @@ pub(super) enum LostState {
 impl Raft {
     /// Whether this member may vote, campaign and acknowledge.
     pub(super) const fn is_intact(&self) -> bool {
-        matches!(self.recovery, RecoveryState::Intact)
+        matches!(self.recovery, RecoveryState::Intact) && self.tail.is_none()
+    }
+
+    /// The end of the log that a candidate's must reach to get this member's vote.
+    pub(super) fn voting_end(&self) -> Position {
+        self.tail.as_ref().map_or(self.log.last(), |tail| tail.end())
     }
 
     /// Whether this node has never been a member, as far as it knows, and is missing only data that
@@ -215,7 +223,7 @@ impl Raft {
 
     /// Reports damage to data on which no vote or ack depends.
     pub fn note_damage(&mut self, context: &mut Context<'_>, damaged: Damaged) {
-        if self.found.len() < Impairment::DAMAGES {
+        if self.found.len() < Impairment::DAMAGES && !self.found.contains(damaged.damage()) {
             self.found.push(damaged.damage().clone());
         }
         context.out.report(self.group, Report::Damaged(damaged));
@@ -326,6 +334,8 @@ impl Raft {
             }
             // The group is new, or no records were lost.
             _ => {
+                let blank = matches!(self.recovery, RecoveryState::Blank(_));
+                self.started_empty = blank && self.assigned && self.others.is_empty();
                 if let (RecoveryState::Blank(_), Some(initial_members)) =
                     (&self.recovery, self.initial_members.take())
                 {
@@ -358,7 +368,7 @@ impl Raft {
         reply: Option<Subject>,
     ) {
         let empty = match self.recovery {
-            RecoveryState::Intact => self.log.last().index == Index::ZERO,
+            RecoveryState::Intact => self.voting_end().index == Index::ZERO,
             RecoveryState::Blank(_) => true,
             RecoveryState::Impaired(..) => false,
         };
@@ -408,7 +418,8 @@ impl Raft {
         else {
             return;
         };
-        if self.receiving_snapshot() || matches!(self.state, State::Startup(_) | State::Halted(_)) {
+        let waits = self.receiving_snapshot() || self.tail.is_some();
+        if waits || matches!(self.state, State::Startup(_) | State::Halted(_)) {
             return;
         }
         let durable = self.log.durable();
@@ -420,10 +431,15 @@ impl Raft {
     }
 
     fn finish_recovery(&mut self, context: &mut Context<'_>) {
-        if matches!(core::mem::take(&mut self.recovery), RecoveryState::Impaired(..)) {
+        if matches!(self.recovery, RecoveryState::Impaired(..)) && !self.others.is_empty() {
             let last = self.log.durable();
             context.out.report(self.group, Report::Repaired { last });
         }
+        self.become_intact(context);
+    }
+
+    pub(super) fn become_intact(&mut self, context: &mut Context<'_>) {
+        self.recovery = RecoveryState::Intact;
         self.intact_since = Some(IntactSince::Repair(self.log.durable()));
         self.mark_intact(context.out);
         self.campaign_if_alone();
@@ -448,7 +464,9 @@ impl Raft {
     /// The recovery state in its persisted form.
     pub(super) fn standing(&self) -> RecoveryStatus {
         match &self.recovery {
-            RecoveryState::Intact => RecoveryStatus::Whole,
+            RecoveryState::Intact => self.tail.as_ref().map_or(RecoveryStatus::Whole, |tail| {
+                RecoveryStatus::Impaired(tail.impairment(self.hard_state.term))
+            }),
             RecoveryState::Blank(_) => RecoveryStatus::Unknown,
             RecoveryState::Impaired(impairment, _) => RecoveryStatus::Impaired(impairment.clone()),
         }
@@ -456,6 +474,9 @@ impl Raft {
 
     /// Describes what a recovering member is waiting for.
     pub(super) fn repair(&self) -> Option<String> {
+        if self.tail.is_some() {
+            return self.describe_log_repair();
+        }
         if let Some(probe) = self.recovery.probe() {
             let (responded, others) = (probe.responses.len(), self.others.len());
             let silent = self.others.iter().find(|peer| !probe.responses.contains_key(*peer))?;

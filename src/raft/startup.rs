@@ -104,6 +104,7 @@ impl Raft {
         let vote = disk.vote.unwrap_or_default();
         (self.term, self.hard_state) = (vote.term, vote);
         let first = self.is_new_to(&disk);
+        self.lost_only_log_end = disk.standing == RecoveryStatus::Whole;
         self.init_recovery(disk.standing, empty && !first);
         let (mut votes, mut records, mut snapshot) = (Vec::new(), Vec::new(), None);
         for damaged in disk.damage {
@@ -318,6 +319,7 @@ impl Raft {
         startup.last = last;
         let missing = !joins || log.is_none() && unreadable.is_some();
         if missing {
+            self.lost_only_log_end = false;
             let what = format!(
                 "the log begins at {first}, but the snapshot ends at {}: records are missing",
                 covered.index
@@ -368,6 +370,15 @@ impl Raft {
         for record in records {
             let index = self.log.last().index.next();
             match AppendEntry::decode(record) {
+                // A disk that lost changes may have lost a truncation between the two records.
+                Ok(entry)
+                    if !self.is_intact()
+                        && index > covered.next()
+                        && entry.previous_term != self.log.last().term =>
+                {
+                    let what = format!("record {index} does not follow the one before it");
+                    return self.end_log_at_damage(context, found("log", what));
+                }
                 Ok(entry) if entry.previous_index.next() == index => {
                     if index > covered
                         && let Err(error) = self.replay_change(index, &entry, context.limits)
@@ -398,8 +409,24 @@ impl Raft {
         }
     }
 
+    /// Handles a corrupt record found during startup. It is repaired in place, unless the member
+    /// needs a leader for another loss anyway.
+    pub(super) fn startup_load_failed(&mut self, context: &mut Context<'_>, damage: Damage) {
+        let State::Startup(Startup { last, machine, .. }) = self.state else { return };
+        let after_snapshot = self.snapshots.current.as_ref().is_none_or(|snapshot| {
+            self.log.term(snapshot.position.index) == Some(snapshot.position.term)
+        });
+        let needs_leader = !self.is_intact() && !self.others.is_empty();
+        if !context.pace.options.repair_logs || !after_snapshot || needs_leader {
+            return self.end_log_at_damage(context, damage);
+        }
+        self.begin_log_repair(context, damage, last, machine);
+        self.opened(context);
+    }
+
     /// Ends the log before a corrupt record found during startup.
-    pub(super) fn end_log_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
+    fn end_log_at_damage(&mut self, context: &mut Context<'_>, damage: Damage) {
+        self.lost_only_log_end = false;
         if !matches!(&self.state, State::Startup(startup) if startup.damaged) {
             self.impair(context, LostState::Records, vec![damage]);
         }

@@ -578,6 +578,9 @@ impl Stream {
         load: LoadId,
         lost: LostMessages,
     ) {
+        if self.pass_over_lost(context, load, &lost) {
+            return;
+        }
         if matches!(&self.phase, Phase::Restoring(restore) if restore.reads(load)) {
             return self.begin_repair(context, lost);
         }
@@ -626,8 +629,8 @@ impl Stream {
             Some(of) => of == self.me,
             None => from.is_some() || self.leadership.is_some(),
         };
-        // Only a current replica can serve. The requester will retry.
-        if meant && self.is_current() {
+        // Otherwise the requester retries, or asks another member.
+        if meant && (self.is_current() || self.serves_while_repairing(&request)) {
             if request.term > Term::ZERO && request.min_applied > self.contents.applied.index {
                 let position = Position { index: request.min_applied, term: request.term };
                 self.notices.push_back(Notice::Committed(position));
@@ -707,7 +710,11 @@ impl Stream {
 
     fn reach(&self) -> Reach {
         let applied = self.contents.applied.index;
-        Reach { log: applied, applied, last: self.contents.index.last() }
+        let last = match &self.phase {
+            Phase::Restoring(restore) => restore.mark().last,
+            _ => self.contents.index.last(),
+        };
+        Reach { log: applied, applied, last }
     }
 
     fn judge(&mut self, verdict: Verdict) {

@@ -18,7 +18,7 @@ use crate::event::{StoreMark, StoredMessage, StoredSummary};
 use crate::ids::{LoadId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
-use crate::wire::{CatchupState, StreamMessageView, SummaryReader};
+use crate::wire::{CatchupState, StreamMessageView, StreamState, SummaryReader};
 
 use super::index::StreamIndex;
 use super::publish::header::Fields;
@@ -46,6 +46,12 @@ pub(super) struct Restore {
     /// Lost messages at the front of the stream that were deleted elsewhere. The store change waits
     /// until the restore has found the new first sequence.
     gone: Option<(Sequence, Sequence)>,
+    /// Whether lost messages were left out of the index, because no other replica has them.
+    pub(super) passed_over: bool,
+    /// Whether any range was suspect.
+    replaces: bool,
+    /// The stream's state at the mark, if the store has been read before.
+    pub(super) state: Option<StreamState>,
 }
 
 impl Restore {
@@ -56,7 +62,27 @@ impl Restore {
         suspect: SuspectRanges,
     ) -> Self {
         let (first, load) = (mark.first, LoadId::default());
-        Self { mark, first, load, repair: None, held: None, until, suspect, gone: None }
+        let replaces = suspect.next().is_some();
+        Self {
+            replaces,
+            mark,
+            first,
+            load,
+            repair: None,
+            held: None,
+            until,
+            suspect,
+            gone: None,
+            passed_over: false,
+            state: None,
+        }
+    }
+
+    /// Whether the store's readable messages are exactly those of the mark, so that they can repair
+    /// another replica.
+    pub(super) fn can_serve(&self) -> bool {
+        let exact = !self.marking().only_added && self.mark.entries == 0;
+        exact && self.gone.is_none() && !self.replaces
     }
 
     /// Whether `load` is the restore's current read.
@@ -204,7 +230,7 @@ impl Stream {
     /// Continues the restore after everything before `next` is indexed.
     pub(super) fn restore_on(&mut self, context: &mut Context<'_>, next: Option<Sequence>) {
         let Phase::Restoring(restore) = &mut self.phase else { return };
-        let (mark, first) = (restore.mark, restore.first);
+        let (mut mark, first) = (restore.mark, restore.first);
         // A read stops before a suspect range.
         let next = next.or_else(|| restore.suspect.next().map(|run| run.first));
         match next.filter(|next| *next <= mark.last) {
@@ -220,6 +246,10 @@ impl Stream {
             }
             None => {
                 let (until, gone) = (restore.until.take(), restore.gone);
+                if restore.passed_over {
+                    self.contents.skip_to(mark.last);
+                    mark.first = self.contents.index.first();
+                }
                 self.all_restored(context, mark, until, gone);
             }
         }

@@ -113,6 +113,7 @@ pub use ext::comparison::ComparisonMessage as ComparisonSays;
 pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
 pub use ext::range_digest::RangeDigest;
+pub(crate) use ext::record_request::RecordRequest;
 #[doc(hidden)]
 pub use ext::snapshot_transfer::TransferMessage as TransferSays;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};

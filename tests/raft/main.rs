@@ -8,6 +8,7 @@ mod golden;
 mod group;
 mod known_bugs;
 mod large_snapshots;
+mod log_repair;
 mod many_groups;
 mod model;
 mod nrg;

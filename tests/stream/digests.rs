@@ -223,8 +223,46 @@ fn without_a_majority_nothing_is_changed() {
     let before = all.each_ref().map(|replica| replica.store.messages.clone());
     compare(&mut all);
     assert_eq!(all[0].differences, [(50, 50, vec![])]);
+    assert_eq!(all[0].stream.unresolved_difference(), Some((Sequence::new(50), Sequence::new(50))));
     assert_eq!(all.each_ref().map(|replica| replica.store.messages.clone()), before);
     assert!(all.iter().all(|replica| replica.notices.is_empty()));
+}
+
+#[test]
+fn a_difference_is_unresolved_from_a_failed_repair_until_a_clean_round() {
+    let (mut all, _) = three(100);
+    let sequence = Sequence::new(50);
+    for unresolved in [None, Some((sequence, sequence))] {
+        let wrong = spoilt(&all[0].store.messages[&sequence]);
+        all[1].store.messages.insert(sequence, wrong);
+        compare(&mut all);
+        assert_eq!(all[0].stream.unresolved_difference(), unresolved);
+    }
+    compare(&mut all);
+    assert_eq!(all[0].stream.unresolved_difference(), None);
+}
+
+#[test]
+fn replicas_that_are_all_damaged_repair_each_other() {
+    for restarted in [false, true] {
+        let (mut all, _) = three(100);
+        let ([intact, ..], _) = three(100);
+        for (replica, first) in all.iter_mut().zip([14, 44, 74]) {
+            (replica.store.lost, replica.store.lost_count) = (Some((first, first + 4)), Some(5));
+            if !restarted {
+                let (id, range) = (RequestId::new(1 << 40), (1, ByteCount::new(1 << 20)));
+                replica.with_stream(|stream, cx| stream.read(cx, id, Sequence::new(first), range));
+            }
+        }
+        let mut all = if restarted { all.map(Replica::restart) } else { all };
+        assert!(all.iter().all(|replica| !replica.stream.is_current()));
+        carry_all(&mut all);
+        for replica in &all {
+            assert!(replica.stream.is_current(), "{:?}", replica.reports);
+            assert_eq!(replica.store.lost, None);
+            assert_same(replica, &intact);
+        }
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Messages that a replica's store lost come from another member.
 
 use bytes::Bytes;
-use jetwake::ids::PeerId;
+use jetwake::ids::{ByteCount, PeerId, RequestId, Sequence};
 use jetwake::stream::Notice;
 
 use crate::catchup::{carry, install, snapshot};
@@ -243,4 +243,24 @@ fn as_many_messages_as_were_lost_may_be_others() {
     }
     log.feed(&mut three);
     assert_same(&one, &three);
+}
+
+#[test]
+fn a_sole_replica_serves_around_unreadable_messages_and_keeps_their_bytes() {
+    for (restarted, lost) in [(false, 41..=50), (true, 41..=50), (true, 1..=10), (true, 91..=100)] {
+        let (first, last) = (*lost.start(), *lost.end());
+        let (mut one, _, _) = two_of_a_hundred();
+        one.store.lost = Some((first, last));
+        let mut one = if restarted { one.restart_alone() } else { one };
+        one.enable_repairs();
+        let (id, range) = (RequestId::new(1 << 40), (1, ByteCount::new(1 << 20)));
+        one.with_stream(|stream, cx| stream.read(cx, id, Sequence::new(first), range));
+        assert!(one.answer(1 << 40).starts_with("Messages"), "{}", one.answer(1 << 40));
+        let index = one.stream.index();
+        assert!((1..=100).all(|at| index.get(Sequence::new(at)).is_none() == lost.contains(&at)));
+        assert_eq!((index.last().get(), one.kept().len()), (100, 100));
+        let named = format!("messages {first} to {last} are not served");
+        let names = |notice: &&Notice| matches!(notice, Notice::StoreDamaged(it) if it.what.contains(&named));
+        assert_eq!(one.notices.iter().filter(names).count(), 1, "{:?}", one.notices);
+    }
 }

@@ -13,6 +13,7 @@ use jetwake::ids::{
 };
 use jetwake::limits::{Limits, Timers};
 use jetwake::memory;
+use jetwake::options::Options;
 use jetwake::outbox::Outbox;
 use jetwake::pace::Pace;
 use jetwake::random::Random;
@@ -336,6 +337,24 @@ impl Replica {
         let name = ["n1", "n2", "n3"].into_iter().find(|name| PeerId::from_name(name) == self.me);
         let (name, now) = (name.expect("one of the three"), self.now);
         Self::at(name, self.store, self.config, self.limits, now)
+    }
+
+    pub(crate) fn enable_repairs(&mut self) {
+        let mut options = Options::default();
+        options.repair_logs = true;
+        self.pace.set_options(options);
+    }
+
+    /// Restarts as the only member, with the option to repair.
+    pub(crate) fn restart_alone(mut self) -> Self {
+        let group = GroupName::new("S-R1F-abcdefgh").expect("valid");
+        let (me, config, mark) = (self.me, self.config.clone(), self.store.mark);
+        self.enable_repairs();
+        self.with_stream(|stream, cx| {
+            *stream = Stream::new(GROUP, &group, me, config, cx);
+            stream.open(cx, mark, None, false);
+        });
+        self
     }
 
     /// The numbers of the messages that the store has.

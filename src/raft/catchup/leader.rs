@@ -13,7 +13,7 @@ use alloc::format;
 use bytes::Bytes;
 
 use crate::command::SnapshotFile;
-use crate::event::Failure;
+use crate::event::{Damaged, Failure};
 use crate::ids::{ByteCount, CheckpointId, Index, LoadId, PeerId, Term};
 use crate::limits::Limits;
 use crate::raft::leader::{Leader, append_entry_of};
@@ -33,6 +33,12 @@ pub(in crate::raft) enum Load {
     Machine(Index),
     /// Records that a follower is missing.
     Catchup(PeerId),
+    /// A record that is corrupt on another member.
+    Record(PeerId),
+    /// Records from this one on, which a corrupt record keeps out of the log.
+    Tail(Index),
+    /// The last of those records.
+    TailEnd,
     /// Records from which a checkpoint is built.
     Checkpoint {
         /// The checkpoint.
@@ -451,13 +457,15 @@ impl Raft {
             Some(Load::Checkpoint { id, first }) => {
                 self.checkpoint_loaded(context, (id, first), records);
             }
+            Some(Load::Record(peer)) => self.send_loaded_record(context, peer, records),
+            Some(Load::Tail(first)) => self.tail_loaded(context, first, records),
+            Some(Load::TailEnd) => self.tail_end_loaded(records),
             _ => {}
         }
     }
 
-    /// Handles a failed load, which may mean that acknowledged records are lost. During startup, a
-    /// damaged record ends the log. Later, the member repairs it if it can, or else halts and
-    /// recovers when its server restarts.
+    /// Handles a failed load, which may mean that acknowledged records are lost. The member repairs
+    /// the damage if it can, or else halts and recovers when its server restarts.
     pub fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,
@@ -467,8 +475,22 @@ impl Raft {
         if let (State::Startup(startup), Failure::Damaged(damage)) = (&self.state, failure) {
             return match startup.reads_snapshot() {
                 true => self.end_snapshot_at_damage(context, damage.clone()),
-                false => self.end_log_at_damage(context, damage.clone()),
+                false => self.startup_load_failed(context, damage.clone()),
             };
+        }
+        if let Some(&Load::Record(peer)) = self.loads.get(&load) {
+            // Another member may have the record.
+            self.loads.remove(&load);
+            self.record_inboxes.remove(&peer);
+            if let Failure::Damaged(damage) = failure {
+                self.handle_corruption(context, Damaged::Log(damage.clone()));
+            }
+            return;
+        }
+        if let Failure::Damaged(damage) = failure
+            && self.tail_load_failed(context, load, damage)
+        {
+            return;
         }
         if self.loads.get(&load) == Some(&Load::Readback) {
             self.loads.remove(&load);

@@ -6,7 +6,7 @@
 
 mod size;
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 
 use bytes::Bytes;
@@ -49,6 +49,8 @@ pub(crate) struct Log {
     cache: Cache,
     /// Older records that were read back for the state machine.
     loaded: Cache,
+    /// Records that are corrupt on disk, as other members have supplied them.
+    replaced: BTreeMap<Index, Bytes>,
     sizes: Sizes,
 }
 
@@ -64,6 +66,7 @@ impl Log {
             durable: base.index,
             cache: Cache::new(cache_bytes),
             loaded: Cache::new(u64::MAX),
+            replaced: BTreeMap::new(),
             sizes: Sizes::new(),
         }
     }
@@ -144,6 +147,16 @@ impl Log {
         self.durable = self.last;
     }
 
+    /// Keeps the last record in memory until it is compacted, because its copy on disk is corrupt.
+    pub(crate) fn replace_last(&mut self, record: Bytes) {
+        self.replaced.insert(self.last, record);
+    }
+
+    /// Returns a record whose copy on disk is corrupt.
+    pub(crate) fn replaced(&self, index: Index) -> Option<&Bytes> {
+        self.replaced.get(&index)
+    }
+
     fn note(&mut self, term: Term, record: &Bytes) {
         let index = self.last.next();
         if self.last().term != term || self.terms.is_empty() {
@@ -171,6 +184,7 @@ impl Log {
             self.writing.pop_back();
         }
         self.sizes.truncate(last);
+        self.replaced.retain(|index, _| *index <= last);
         self.last = last;
         self.durable = self.durable.min(last);
         inject_bug!(out, CacheOutlivesTruncation, { return });
@@ -198,6 +212,7 @@ impl Log {
             self.terms.clear();
         }
         self.sizes.compact(through);
+        self.replaced.retain(|index, _| *index > through);
         self.cache.compact(through);
     }
 
@@ -221,7 +236,7 @@ impl Log {
 
     /// Returns a cached record, or `None` if it must be loaded from disk.
     pub(crate) fn record(&self, index: Index) -> Option<&Bytes> {
-        self.cache.get(index).or_else(|| self.loaded.get(index))
+        self.cache.get(index).or_else(|| self.loaded.get(index)).or_else(|| self.replaced(index))
     }
 
     /// Returns a description of the first violated invariant, if any.

@@ -173,6 +173,9 @@ impl Raft {
             let news = CheckpointUpdate::Records { id, records: Vec::new(), next: None };
             return self.send_checkpoint_update(context.out, news);
         }
+        if let Some(record) = self.log.replaced(first).cloned() {
+            return self.checkpoint_loaded(context, (id, first), &[record]);
+        }
         let load = context.out.load(self.group, first, last, context.limits.load);
         self.loads.insert(load, Load::Checkpoint { id, first });
     }

@@ -306,6 +306,21 @@ impl Stream {
         self.repair_range(context, lost);
     }
 
+    /// Whether this replica serves a request although its own repair is waiting. Otherwise replicas
+    /// that are all damaged would wait for each other.
+    ///
+    /// A replica that is ahead of the requester must send its state, which it knows only if it has
+    /// read its store before.
+    pub(in crate::stream) fn serves_while_repairing(&self, request: &SyncRequest) -> bool {
+        let Phase::Restoring(restore) = &self.phase else { return false };
+        let applied = restore.mark().applied;
+        let ahead = applied > request.min_applied && restore.state.is_some();
+        restore.repair.is_some()
+            && restore.can_serve()
+            && request.state
+            && (applied == request.min_applied || ahead)
+    }
+
     /// Requests replacements for a range of lost or suspect messages.
     pub(in crate::stream) fn repair_range(
         &mut self,

@@ -35,10 +35,10 @@ use crate::event::StoreMark;
 use crate::ids::{Index, Sequence, Term};
 use crate::limits::Limits;
 use crate::outbox::Outbox;
-use crate::stream::Stream;
 use crate::stream::contents::{Applied, Contents};
 use crate::stream::index::{Bits, Ranges, StreamIndex};
 use crate::stream::state::{Snapshot, remove_deleted};
+use crate::stream::{Phase, Stream};
 use crate::time::Time;
 use crate::wire::{CatchupState, ConfigureStream, DeleteBlock, StreamState};
 
@@ -259,6 +259,13 @@ impl Stream {
     /// one with all messages, and no member could lead before others have them.
     pub(in crate::stream) fn end_served(&mut self, context: &mut Context<'_>) {
         while let Some(served) = self.server.next_ending() {
+            if let Phase::Restoring(restore) = &self.phase {
+                let applied = restore.mark().applied;
+                let state = served.zip(restore.state.clone());
+                let state = state.map(|(served, state)| CatchupState { applied, served, state });
+                self.server.finish(context, state.map(|state| state.to_bytes()));
+                continue;
+            }
             let state = match (served, &self.contents.until) {
                 (None, _) => None,
                 (Some(served), Some(until)) => Some(CatchupState { served, ..until.clone() }),

@@ -3,3 +3,4 @@
 pub(super) mod fetch;
 pub(super) mod incomplete;
 pub(super) mod rescan;
+mod sole_replica;

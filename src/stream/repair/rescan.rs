@@ -143,6 +143,7 @@ impl Stream {
         let first = suspect.next().map_or(mark.first, |run| run.first.min(mark.first));
         let mut restore = Restore::new(mark, contents.until.take(), suspect);
         restore.held = Some(contents.index.bytes());
+        restore.state = Some(contents.state());
         contents.forget_messages();
         contents.skip_to(first.previous());
         if self.leadership.is_some() {

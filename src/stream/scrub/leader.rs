@@ -45,6 +45,10 @@ pub(super) struct LeaderScrub {
     began: Option<Fingerprint>,
     /// Whether that round left anything unresolved.
     open: bool,
+    /// Whether a replica was told to repair a difference, and no complete round has verified that.
+    repairing: bool,
+    /// A range that has no majority, or that differs although a repair was requested.
+    unresolved: Option<(Sequence, Sequence)>,
 }
 
 /// A stream's last sequence and message count, which show whether it has changed.
@@ -119,6 +123,8 @@ impl LeaderScrub {
             late: None,
             began: None,
             open: true,
+            repairing: false,
+            unresolved: None,
         }
     }
 
@@ -211,6 +217,11 @@ impl Stream {
         self.stop_scrub(context);
         let until = context.now + context.timers.comparison_rest;
         self.scrub.leading = Some(LeaderScrub { jetwake_peers, ..LeaderScrub::new(until) });
+    }
+
+    /// A range in which this leader knows the replicas to differ, with no repair in sight.
+    pub fn unresolved_difference(&self) -> Option<(Sequence, Sequence)> {
+        self.scrub.leading.as_ref()?.unresolved
     }
 
     /// The scrub's next deadline.
@@ -403,6 +414,12 @@ impl Stream {
         leading.step = Step::Idle { until };
         let differences = core::mem::take(&mut leading.differences);
         let wrong: BTreeSet<_> = differences.iter().flat_map(|run| &run.wrong).copied().collect();
+        let complete = leading.next > leading.through && !leading.open;
+        if complete || !differences.is_empty() {
+            let remains = |run: &&Difference| run.wrong.is_empty() || leading.repairing;
+            leading.unresolved = differences.iter().rfind(remains).map(|run| (run.first, run.last));
+            leading.repairing = !wrong.is_empty();
+        }
         // Another round verifies the repair.
         leading.open |= !differences.is_empty();
         for Difference { first, last, wrong } in differences.iter().cloned() {

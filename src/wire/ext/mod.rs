@@ -5,5 +5,6 @@ pub(super) mod comparison;
 pub(super) mod configure_stream;
 mod envelope;
 pub(super) mod range_digest;
+pub(super) mod record_request;
 pub(super) mod snapshot_transfer;
 pub(super) mod summary;

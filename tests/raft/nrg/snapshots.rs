@@ -156,11 +156,10 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
 /// A member that restarts without its log and snapshot gets its state from the leader, and
 /// acknowledges nothing until it has recovered.
 ///
-/// nats-server asserts that it deletes the snapshots of an in-memory log, so that the member
-/// inherits the leader's state. The core has no in-memory log, so this test covers the inheriting.
+/// A group in memory restarts like this; the driver's tests check that it keeps no snapshot.
 /// Seen red with `Raft::init_recovery` treating an empty disk as intact.
 #[test]
-fn nrg_memory_wal_empties_snapshots_dir() {
+fn a_member_that_restarts_empty_gets_its_state_from_the_leader() {
     let mut node = member();
     node.hear(&entry(0, (0, 0), "a"));
     node.hear(&heartbeat(1, 1));

@@ -48,6 +48,8 @@ impl Message {
         const READS: &str = "what the node sends can be read";
         match Kind::borrowed(subject) {
             Some(Kind::AppendEntry(_)) => Self::Append(AppendEntry::decode(payload).expect(READS)),
+            // A request for a corrupt log record shares the subject.
+            Some(Kind::Vote(_)) if payload.starts_with(b"\xfdjtr") => Self::Other(payload.clone()),
             Some(Kind::Vote(_)) => Self::VoteRequest(VoteRequest::decode(payload).expect(READS)),
             Some(Kind::RaftReply(_) | Kind::CatchupProgress(_))
                 if payload.len() == AppendResponse::LEN =>

@@ -1,0 +1,193 @@
+//! Corrupt records that a start finds: repair without a leader, and a group's only member.
+
+use bytes::Bytes;
+use jetwake::command::{Answer, Role};
+use jetwake::config::{GroupKind, MetaConfig};
+use jetwake::event::{Damage, Damaged, Event, RecoveryStatus, Request};
+use jetwake::ids::{ByteCount, Index};
+use jetwake::options::Options;
+use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::setup::stream;
+
+const TEXTS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
+
+/// Restarts with the option to repair, after `alter` has damaged the disk.
+fn restart(node: &mut Lone, alter: impl FnOnce(&mut LoneDisk)) {
+    node.restart_after(|disk| {
+        alter(disk);
+        disk.hold_loads = true;
+    });
+    let mut options = Options::default();
+    options.repair_logs = true;
+    node.handle(Event::Options(Box::new(options)));
+    node.disk.hold_loads = false;
+    node.disk.answer_loads();
+    node.settle();
+}
+
+fn record(at: u64, term: u64) -> Append {
+    let previous = if at > 0 { term } else { 0 };
+    Append::by("n3", term).after(previous, at).commit(at).entry(TEXTS[at as usize])
+}
+
+/// A member with six records of `term`, restarted after the `corrupt` ones went bad.
+fn member(names: [&str; 3], term: u64, corrupt: &[u64]) -> Lone {
+    let mut config = config(&names, GroupKind::Plain);
+    // Only the newest records are served from memory.
+    config.limits.log_cache = ByteCount::new(200);
+    let mut node = Lone::start(config, LoneDisk::default());
+    (0..6).for_each(|at| node.hear(&record(at, term)));
+    assert_eq!(node.acks().last(), Some(&(term, 6)));
+    restart(&mut node, |disk| corrupt.iter().for_each(|index| disk.spoil_record(*index)));
+    node
+}
+
+fn first(corrupt: &[u64]) -> Lone {
+    member(["n1", "n2", "n3"], 4, corrupt)
+}
+
+/// Lets two members exchange record requests and responses, for less than an election timeout.
+fn exchange(one: &mut Lone, two: &mut Lone) {
+    let carry = |from: &mut Lone, to: &mut Lone| {
+        let sent = from.sent();
+        let any = !sent.is_empty();
+        for sent in sent {
+            let payload = match sent.message {
+                Message::Other(payload) => payload,
+                Message::Append(entry) => entry.to_bytes(),
+                other => panic!("unexpected {other:?}"),
+            };
+            if to.listens(&sent.subject) {
+                to.receive(Some(from.me()), sent.subject, sent.reply, payload);
+            }
+        }
+        any
+    };
+    for _ in 0..3 {
+        while carry(one, two) | carry(two, one) {}
+        one.wait(one.config().timers.heartbeat);
+        two.wait(two.config().timers.heartbeat);
+    }
+}
+
+fn is_intact(node: &Lone) -> bool {
+    node.status().standing == RecoveryStatus::Whole
+}
+
+#[test]
+fn two_members_with_different_corrupt_records_repair_each_other() {
+    let cases: [(&[u64], &[u64]); 3] = [(&[2], &[5]), (&[1, 2], &[3, 4]), (&[1, 5], &[3])];
+    for (of_one, of_two) in cases {
+        let (mut one, mut two) = (first(of_one), member(["n2", "n1", "n3"], 4, of_two));
+        assert!(!is_intact(&one) && !is_intact(&two));
+        exchange(&mut one, &mut two);
+        for node in [&mut one, &mut two] {
+            assert!(is_intact(node), "{of_one:?}, {of_two:?}: {:?}", node.status().repair);
+            assert_eq!(node.applied_texts(), TEXTS[..5]);
+            node.node().check_invariants().unwrap();
+        }
+        one.elect(&["n2"]);
+    }
+}
+
+#[test]
+fn a_record_of_another_log_repairs_nothing() {
+    let (mut one, mut two) = (first(&[1]), member(["n2", "n1", "n3"], 3, &[]));
+    exchange(&mut one, &mut two);
+    assert!(!is_intact(&one));
+}
+
+#[test]
+fn a_member_with_a_corrupt_record_votes_by_the_end_of_its_log() {
+    for corrupt in [2, 6] {
+        let mut node = first(&[corrupt]);
+        // The records after the corrupt one outlast a restart.
+        restart(&mut node, |_| {});
+        node.ask_vote("n2", 5, 4, 5);
+        assert_eq!(node.votes().pop().map(|vote| vote.granted), Some(false));
+        node.ask_vote("n2", 6, 4, 6);
+        assert_eq!(node.votes().pop().map(|vote| (vote.granted, vote.empty)), Some((true, false)));
+        node.wait(node.config().timers.election_max * 3);
+        assert_eq!(node.status().role, Some(Role::Follower), "it must not campaign");
+    }
+}
+
+#[test]
+fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
+    let mut node = first(&[5]);
+    let heartbeat = Append::by("n3", 4).after(4, 6).commit(6);
+    node.hear(&heartbeat);
+    assert!(node.disk.durable_log().is_impaired());
+    assert_eq!((node.disk.durable_log().last(), node.acks()), (Index::new(4), vec![]));
+    (4..6).for_each(|at| node.feed(&record(at, 4).led_in(4)));
+    node.feed(&heartbeat.led_in(4));
+    assert!(is_intact(&node));
+    assert_eq!(node.applied_texts(), TEXTS);
+}
+
+/// Publishes a message, and returns its sequence.
+fn publish(node: &mut Lone) -> u64 {
+    let [subject, header, payload] = ["s.a", "", "x"].map(Bytes::from);
+    let id = node.request(Request::Publish { subject, header, payload });
+    let Some(Answer::Json(ack)) = node.answer_to(id) else { panic!("no ack") };
+    let ack: serde_json::Value = serde_json::from_slice(ack).unwrap();
+    ack["seq"].as_u64().unwrap_or_else(|| panic!("{ack}"))
+}
+
+/// The only member of a stream with five messages.
+fn sole_stream() -> Lone {
+    let mut node = Lone::start(config(&["n1"], stream("S")), LoneDisk::default());
+    node.elect(&[]);
+    (1..=5).for_each(|sequence| assert_eq!(publish(&mut node), sequence));
+    node
+}
+
+fn lose_changes(disk: &mut LoneDisk) {
+    let damage = Damage { file: "1.seg".into(), offset: Some(7), what: "truncated".into() };
+    disk.damage = vec![Damaged::Vote(damage.clone()), Damaged::Log(damage)];
+}
+
+#[test]
+fn a_sole_member_keeps_the_records_after_a_corrupt_one() {
+    for corrupt in [&[1][..], &[3, 4], &[6]] {
+        let mut node = sole_stream();
+        restart(&mut node, |disk| corrupt.iter().for_each(|index| disk.spoil_record(*index)));
+        node.elect(&[]);
+        assert_eq!((publish(&mut node), node.disk.store().messages().len()), (6, 6));
+        assert!(!node.status().found.is_empty());
+        assert!(node.status().first.get() > corrupt[0], "a snapshot replaces the corrupt record");
+        node.node().check_invariants().unwrap();
+    }
+}
+
+#[test]
+fn a_sole_member_that_may_have_lost_the_end_of_its_log_reuses_no_sequence() {
+    // The store may have applied records that the log has lost.
+    for last in [6, 4] {
+        let mut node = sole_stream();
+        restart(&mut node, |disk| {
+            disk.remove_behind(last);
+            lose_changes(disk);
+        });
+        node.elect(&[]);
+        assert_eq!(publish(&mut node), 1_000_006);
+        restart(&mut node, |disk| disk.damage.clear());
+        node.elect(&[]);
+        assert_eq!((publish(&mut node), node.disk.store().messages().len()), (1_000_007, 7));
+        node.node().check_invariants().unwrap();
+    }
+}
+
+#[test]
+fn a_sole_member_of_the_meta_group_skips_no_record() {
+    let meta = GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() });
+    let mut node = Lone::start(config(&["n1"], meta), LoneDisk::default());
+    node.elect(&[]);
+    restart(&mut node, lose_changes);
+    node.elect(&[]);
+    let last = node.disk.durable_log().last();
+    restart(&mut node, |disk| disk.spoil_record(1));
+    node.wait(node.config().timers.election_max * 3);
+    assert!(!is_intact(&node));
+    assert_eq!(node.disk.durable_log().last(), last);
+}
