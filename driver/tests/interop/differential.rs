@@ -68,8 +68,8 @@ impl Pair {
     /// Runs a scenario on both sides, and describes each unexpected difference.
     ///
     /// Some responses of a JetStream cluster depend on races between its servers. The scenario
-    /// therefore runs there up to four times, and a difference counts if every run shows it. It runs
-    /// on jetwake only once.
+    /// therefore runs there up to four times, and a difference counts unless a run has jetwake's value
+    /// in that field. It runs on jetwake only once.
     async fn differences(
         &self,
         scenario: impl AsyncFn(&Client, &str) -> Transcript,
@@ -84,7 +84,10 @@ impl Pair {
             println!("JetStream runs again because of {found:#?}");
             self.delete_real_streams().await;
             let again = unexpected(&run(0).await, &ours);
-            found.retain(|field, _| again.contains_key(field));
+            // A run that failed differs in an enclosing field instead.
+            found.retain(|field, _| {
+                again.keys().any(|other| is_within(field, other) || is_within(other, field))
+            });
         }
         found.iter().map(|(field, values)| format!("{field}: {values}")).collect()
     }
@@ -102,6 +105,11 @@ impl Pair {
 /// Each request of a scenario, with its normalized response.
 type Transcript = Vec<(String, Value)>;
 
+/// Whether a JSON pointer is `outer`, or points into it.
+fn is_within(path: &str, outer: &str) -> bool {
+    path.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// The fields that differ although their request has no mark for them, or the reverse.
 fn unexpected(real: &Transcript, ours: &Transcript) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
@@ -112,8 +120,7 @@ fn unexpected(real: &Transcript, ours: &Transcript) -> BTreeMap<String, String> 
         // Either system may or may not have reached its origins when it responds to a change.
         found.retain(|path, _| !path.ends_with("/lag") || request.contains("STREAM.INFO"));
         for field in intended.split_whitespace() {
-            let within = |path: &String| format!("{path}/").starts_with(&format!("{field}/"));
-            if found.extract_if(.., |path, _| within(path)).count() == 0 {
+            if found.extract_if(.., |path, _| is_within(path, field)).count() == 0 {
                 found.insert(field.into(), "does not differ".into());
             }
         }
@@ -373,11 +380,13 @@ async fn run_for_json(program: &Path, arguments: &[&str]) -> Result<Value, Strin
 async fn manage_with_async_nats(client: Client) -> Vec<String> {
     use async_nats::jetstream::{self, consumer::pull, stream};
     use futures_util::TryStreamExt;
+    let is_real = client.server_info().jetstream;
     let js = jetstream::new(client);
     let (name, subjects) = ("R".into(), vec!["r.>".into()]);
     let mut config = stream::Config { name, subjects, num_replicas: 3, ..Default::default() };
     let mut stream = js.get_or_create_stream(&config).await.expect("a stream");
     let ack = js.publish("r.a", "one".into()).await.expect("sent").await;
+    assert!(ack.is_ok() || is_real, "a publish directly after the create: {ack:?}");
     config.max_messages = 10;
     let updated = js.update_stream(&config).await.expect("an update").config.max_messages;
     let durable = pull::Config { durable_name: Some("C".into()), ..Default::default() };

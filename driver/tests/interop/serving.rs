@@ -153,6 +153,33 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
     }
 }
 
+#[tokio::test]
+async fn a_flood_causes_no_election_with_the_default_timers() {
+    let Some(mut rig) = stopped(true, 1) else { return };
+    let timers = ["election_min=4s", "election_max=9s", "heartbeat=1s", "lost_quorum=10s"];
+    rig.run_server(0);
+    for node in 0..3 {
+        let mut command = rig.command(node);
+        command.args(timers.into_iter().flat_map(|timer| ["--timer", timer]));
+        rig.run_command(node, command);
+    }
+    let observer = rig.client(0).await;
+    store(&observer).await;
+    let leader = async || {
+        let info = async || api(&observer, "STREAM.INFO.S", &json!({})).await;
+        let info = eventually("the stream's info", info).await;
+        info["cluster"]["leader"].as_str().expect("a leader").to_owned()
+    };
+    let before = leader().await;
+    let mut client = Raw::connect(&rig.server_address(0));
+    let mut random = jetwake::random::Random::new(1);
+    let payload: Vec<u8> = (0..900_000).map(|_| random.bits() as u8).collect();
+    (0..12_000).for_each(|_| client.request(b"s.a", b"", &[0; 32]));
+    (0..24).for_each(|_| client.request(b"s.a", b"", &payload));
+    assert!(client.answers().iter().all(|it| it["seq"].is_u64() || it["error"]["code"] == 429));
+    assert_eq!(leader().await, before);
+}
+
 /// Relays connections to an address until it is aborted.
 async fn relay(listener: TcpListener, to: String) {
     let mut connections = JoinSet::new();
