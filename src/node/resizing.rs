@@ -208,7 +208,13 @@ impl Group {
             self.raft.stop_adding();
         }
         let now = context.now;
+        let (members, me) = (self.raft.members(), self.raft.me());
+        let keeps_up = |peer| self.raft.keeps_up(context, peer);
+        let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
+        let is_blocked =
+            || members.iter().any(|peer| wanted.can_go_first(peer, members, keeps_others_out));
         match wanted.step {
+            Step::Change(Change::Add(_), _) if is_blocked() => {}
             Step::Change(change, retry_at) => match self.raft.state_of(change) {
                 ChangeState::Committed => {}
                 // The change is in progress, or failed only recently.
@@ -222,9 +228,6 @@ impl Group {
             Step::Wait(retry_at) | Step::Report(retry_at) if now < retry_at => return false,
             _ => {}
         }
-        let (members, me) = (self.raft.members(), self.raft.me());
-        let keeps_up = |peer| self.raft.keeps_up(context, peer);
-        let keeps_others_out = |peer| self.raft.keeps_others_out(context, peer);
         let change = wanted.next_change(members, me, keeps_up, keeps_others_out);
         if change.is_none() && !wanted.must_report(&self.raft) {
             wanted.step = Step::None;
@@ -258,6 +261,10 @@ impl Group {
         };
         if let (Change::Add(peer), StateMachine::Stream(stream)) = (change, &mut self.machine) {
             stream.forget_of(context, peer);
+        }
+        if matches!(change, Change::Remove(_)) {
+            // The addition that this member blocks begins again after its removal.
+            self.raft.stop_adding();
         }
         // A change that is rejected because another is in progress is retried later.
         let _ = self.raft.change_members(context, change);

@@ -653,7 +653,9 @@ impl Raft {
         let last_contact =
             leader.peers.get(&peer).and_then(Progress::last_contact).unwrap_or(leader.since);
         let silent = context.now.since(last_contact) >= context.timers.lost_quorum;
-        leader.join_blocked && peer != self.me && silent
+        let joining = leader.joining.and_then(|joining| leader.peers.get(&joining.peer));
+        let waits = leader.join_blocked || joining.and_then(Progress::last_contact).is_some();
+        waits && peer != self.me && silent
     }
 
     /// Whether a peer has the record of the last membership change, and therefore everything that

@@ -161,6 +161,15 @@ fn a_server_that_is_gone_for_good_keeps_nobody_from_taking_its_place() {
     servers.wait(Duration::from_secs(12));
     let told = place(&mut servers, 3, "high");
     assert_eq!(told["error"], Value::Null, "{told}");
+    let members = |servers: &mut Servers| {
+        let info = servers.stream_info(servers.stream_leader("S").expect("a leader"), "S");
+        info["jetwake"]["members"].as_array().expect("the members").clone()
+    };
+    let before = members(&mut servers);
+    // The leader removes the dead member without first waiting for the addition to time out.
+    servers.wait(Duration::from_secs(8));
+    let after = members(&mut servers);
+    assert!(before.iter().any(|member| !after.contains(member)), "{before:?}, {after:?}");
     servers.wait_for("the stream's new places", |servers| {
         servers.members_of_stream("S") == Some(3)
             && servers.stream_leader("S").is_some_and(|at| at >= 3)
