@@ -36,6 +36,8 @@ type node struct {
 	name, data, url, health string
 	arguments               []string
 	process                 *exec.Cmd
+	// The file behind the data directory, if that is a volume.
+	image string
 }
 
 // A cluster is three nodes that store streams, and a client.
@@ -76,6 +78,9 @@ func (c *cluster) start() {
 	for i := range 3 {
 		n := &node{name: fmt.Sprint("n", i+1), health: "http://" + monitors[i] + "/healthz"}
 		n.data = filepath.Join(c.dir, n.name)
+		if *countLosses {
+			n.createVolume()
+		}
 		if c.system == jetwake {
 			n.url = hub
 			n.arguments = []string{*jetwakeProgram, "node", "--name", n.name, "--listen", peers[i], "--http", monitors[i],
@@ -131,6 +136,7 @@ func (c *cluster) close() {
 	c.hub.stop(syscall.SIGKILL)
 	for _, n := range c.nodes {
 		n.stop(syscall.SIGKILL)
+		n.removeVolume()
 		_ = os.RemoveAll(n.data)
 	}
 }

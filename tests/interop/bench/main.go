@@ -27,6 +27,7 @@ var (
 	parent         = flag.String("dir", os.TempDir(), "a directory on the disk to measure")
 	timeout        = flag.Duration("timeout", 15*time.Minute, "the time limit of one run")
 	list           = flag.Bool("list", false, "list the workloads and exit")
+	countLosses    = flag.Bool("jepsen", false, "count lost messages under faults instead of measuring speed")
 )
 
 // A workload produces one figure for each of its rows.
@@ -41,6 +42,10 @@ type row struct{ what, target string }
 func main() {
 	log.SetFlags(log.Ltime)
 	flag.Parse()
+	if *countLosses {
+		jepsen()
+		return
+	}
 	chosen := slices.DeleteFunc(workloads, func(w workload) bool { return !matches(*filter, w.name) })
 	if len(chosen) == 0 || flag.NArg() > 0 || *runs < 1 || !(*scale > 0) {
 		log.Fatal("expected only flags, a -run that matches a workload of -list, and positive -runs and -scale")
@@ -63,7 +68,7 @@ func main() {
 				if !matches(*systemFilter, string(s)) {
 					continue
 				}
-				figures, err := measure(s, w)
+				figures, err := measure(s, w.run)
 				if err != nil {
 					log.Printf("%s on %s FAILED: %v", w.name, s, err)
 					failed = true
@@ -94,7 +99,7 @@ func matches(pattern, name string) bool {
 }
 
 // measure runs a workload once. After a failure it keeps the logs, and names their directory.
-func measure(s system, w workload) (figures []float64, err error) {
+func measure(s system, run func(*cluster) []float64) (figures []float64, err error) {
 	dir, err := os.MkdirTemp(*parent, "jetwake-bench-")
 	if err != nil {
 		return nil, err
@@ -111,7 +116,7 @@ func measure(s system, w workload) (figures []float64, err error) {
 		}
 	}()
 	c.start()
-	return w.run(c), nil
+	return run(c), nil
 }
 
 func median(results [][]float64, place int) float64 {
