@@ -115,6 +115,32 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
 }
 
 #[test]
+fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
+    for retention in ["workqueue", "interest"] {
+        let mut servers = Servers::serving(1);
+        configure(&mut servers, "CREATE", retention, 1);
+        servers.listen("_PULL", "");
+        let config = json!({"max_deliver": 1, "ack_wait": 1_000_000_000, "max_ack_pending": -1});
+        consumer(&mut servers, "A", config);
+        let mut last = Vec::new();
+        for _ in 0..11 {
+            for _ in 0..999 {
+                servers.client_queue("s.a", "", "", "x");
+            }
+            publish(&mut servers, "a");
+            last = pull(&mut servers, "A", 1000);
+        }
+        servers.wait(Duration::from_secs(5));
+        servers.snapshot_consumer(0, "S", "A");
+        servers.restart();
+        servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+        ack(&mut servers, &last[999], "");
+        servers.wait(Duration::from_secs(3));
+        assert_eq!(servers.stored(0, "S"), Some(10_999), "{retention}");
+    }
+}
+
+#[test]
 fn a_message_that_is_about_to_be_removed_does_not_make_a_publish_fail() {
     for retention in ["workqueue", "interest"] {
         let mut servers = Servers::serving(3);
