@@ -524,3 +524,16 @@ fn a_node_that_dies_at_any_point_leaves_the_whole_stream_or_none() {
     }
     assert!(outcomes.iter().all(|count| *count > 0), "{outcomes:?}");
 }
+
+#[test]
+fn a_restore_does_not_apply_the_rollups_that_an_archive_only_stored() {
+    let mut servers = with_stream(json!({"sources": [{"name": "O"}]}));
+    ok(&mut servers, "STREAM.CREATE.O", json!({"name": "O", "allow_rollup_hdrs": true}));
+    servers.js_publish("s.a", "x");
+    servers.request("O", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
+    servers.wait(3 * SECOND);
+    let (config, archive) = backup(&mut servers);
+    servers.js("STREAM.DELETE.S", "");
+    assert_eq!(restore(&mut servers, &config, &archive)["error"], Value::Null);
+    assert_eq!(sequences(&backup(&mut servers).1), [1, 2]);
+}

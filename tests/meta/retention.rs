@@ -179,15 +179,16 @@ fn a_message_without_interest_evicts_no_other() {
         for subject in ["s.a", "s.b", "s.a", "s.b", "s.b"] {
             servers.client_queue(subject, "_STORED", "", "x");
         }
-        servers.client_queue("s.b", "_STORED", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
         expect(&mut servers, &[1, 3]);
         let acks: Vec<_> =
             servers.received("_STORED").iter().map(|it| json(it)["seq"].clone()).collect();
-        assert_eq!(acks, [1, 2, 3, 4, 5, 6], "{limit}");
+        assert_eq!(acks, [1, 2, 3, 4, 5], "{limit}");
         servers.restart();
         servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
         publish(&mut servers, "a");
-        expect(&mut servers, &[3, 7]);
+        expect(&mut servers, &[3, 6]);
+        servers.request("s.b", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
+        expect(&mut servers, &[]);
     }
 }
 

@@ -117,3 +117,15 @@ fn what_another_stream_has_is_stored_although_it_was_only_to_be_traced() {
     assert_eq!(header(&two, 1), format!("NATS/1.0\r\n{fields}\r\n\r\n"));
     assert!(one.traces.is_empty());
 }
+
+#[test]
+fn a_sourced_rollup_removes_nothing_from_a_stream_that_forbids_rollups() {
+    let (mut one, mut two, mut log) = two(&config());
+    log.source(&mut one, "t.a", ORIGIN, "first");
+    for fields in ["Nats-Rollup: all", "Nats-Schedule-Next: purge\r\nNats-Scheduler: t.a"] {
+        log.source(&mut one, "t.b", fields, "x");
+    }
+    log.commit_to(&mut [&mut one, &mut two]);
+    assert_eq!([1, 2, 3].map(|at| payload(&two, at)), ["first", "x", "x"]);
+    assert_same(&one, &two);
+}

@@ -226,8 +226,11 @@ impl Stream {
             limits.messages.is_some_and(|max| index.messages() + leadership.messages() >= max)
                 || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + size > max);
         if !deferred.wants(&subject) {
-            let removes = full || header::field(header, header::ROLLUP).is_some();
-            return Some((true, if removes { Reason::Barrier } else { Reason::Room }));
+            // A rollup of the whole stream takes effect whoever has an interest in it.
+            let rollup = header::field(header, header::ROLLUP);
+            let skips =
+                full && !rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));
+            return Some((true, if skips { Reason::Barrier } else { Reason::Room }));
         }
         let takes_room = |at: Sequence| {
             at > index.last() && leadership.messages() > 0
