@@ -60,6 +60,20 @@ fn sound_runs_end_with_what_was_covered() {
 }
 
 #[test]
+fn nodes_on_the_storage_engine_recover_from_damaged_files() {
+    let run = ["--disk", "engine", "--faults", "rot", "--groups", "stream", "--nodes", "3"];
+    let output = sim(&[&run[..], &["--seeds", "8", "--minutes", "0.1"]].concat());
+    let (printed, logged) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{printed}{logged}");
+    let (reached, missing) = printed.split_once("states not reached").expect("a short run");
+    for state in ["files deleted", "files truncated", "files with a flipped bit", "summaries read"]
+    {
+        assert!(reached.contains(state) && !missing.contains(state), "{state}: {printed}");
+    }
+    assert!(!logged.contains("simulated/"), "the engine logs its faults: {logged}");
+}
+
+#[test]
 fn the_same_seeds_give_the_same_result_as_json_on_one_line() {
     let play = || {
         let output = sim(&["--seed", "5", "--seeds", "2", "--minutes", "0.1", "--json"]);

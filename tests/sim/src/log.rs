@@ -92,6 +92,12 @@ impl Log {
         !(votes || snapshot || missing) && self.standing() == Some(&Standing::Whole)
     }
 
+    /// The changes that appended the records from this one on.
+    pub(crate) fn appends_from(&self, first: Index) -> impl Iterator<Item = LogChange> {
+        let append = |index| Some(LogChange::Append { index, record: self.record(index)?.clone() });
+        (first.get()..=self.last().get()).map(Index::new).filter_map(append)
+    }
+
     /// The first record that cannot be read.
     pub(crate) fn first_corrupt(&self) -> Option<Index> {
         self.rot.records.first().copied()

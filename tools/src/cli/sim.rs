@@ -16,16 +16,22 @@ use clap::{Args, ValueEnum};
 use indicatif::{HumanCount, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use jetwake::time::Time;
 use jetwake_sim::coverage::{Coverage, STATES};
+use jetwake_sim::engine::StartEngine;
 use jetwake_sim::faults::{self, Fault};
 use jetwake_sim::jetstream;
 use jetwake_sim::report::Report;
 use jetwake_sim::shrink::shrink_with;
 use jetwake_sim::story::Detail;
-use jetwake_sim::workload::{Groups, Options, Outcome, attempt};
+use jetwake_sim::workload::{Groups, Options, Outcome, attempt_jetstream_on, attempt_on};
+use tracing::subscriber::NoSubscriber;
 
 use super::node::stop_signal;
 use super::{Failure, print_stderr};
 
+mod engine;
+
+/// With `--disk mixed`, the seeds that are a multiple of this run on the storage engine.
+const ENGINE_EVERY: u64 = 5;
 /// Default number of seeds.
 const DEFAULT_SEEDS: u64 = 64;
 /// Maximum number of runs spent on shrinking a failing run.
@@ -72,6 +78,10 @@ pub(super) struct SimArguments {
     #[arg(long, value_name = "KIND", default_value = "mixed")]
     groups: Kind,
 
+    /// The disk under each node.
+    #[arg(long, value_name = "KIND", default_value = "mixed")]
+    disk: Disk,
+
     /// Inject only the faults with these numbers, to reproduce a shrunk run [default: all]
     #[arg(long, value_name = "LIST", value_delimiter = ',', num_args = 0..)]
     strikes: Option<Vec<usize>>,
@@ -116,7 +126,7 @@ enum Kind {
     /// One stream.
     Stream,
     /// One to four plain groups or streams, chosen by the seed; one cluster in twenty has a meta
-    /// group.
+    /// group, and one in five has JetStream clients.
     Mixed,
     /// A meta group that creates and deletes streams and consumers.
     Meta,
@@ -155,17 +165,53 @@ impl Kind {
             Self::Jetstream => "jetstream",
         }
     }
+}
+
+/// The disk under each node.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Disk {
+    /// A model in memory.
+    Model,
+    /// The program's storage engine, on simulated files.
+    Engine,
+    /// The engine for every fifth seed, and the model for the others.
+    Mixed,
+}
+
+/// The groups and the disk of each cluster.
+#[derive(Clone, Copy)]
+struct Shape {
+    groups: Kind,
+    disk: Disk,
+}
+
+impl Shape {
+    fn has_engine(self, seed: u64) -> bool {
+        self.disk == Disk::Engine || self.disk == Disk::Mixed && seed.is_multiple_of(ENGINE_EVERY)
+    }
 
     fn attempt(self, seed: u64, options: &Options, detail: Detail) -> Outcome {
-        match self {
-            Self::Jetstream => jetstream::attempt(seed, options, detail),
-            _ => attempt(seed, options, detail),
-        }
+        let engine = self.has_engine(seed).then_some::<StartEngine>(engine::start);
+        // The engine would log every injected fault.
+        tracing::subscriber::with_default(NoSubscriber::new(), || match self.groups {
+            Kind::Jetstream => attempt_jetstream_on(seed, options, detail, engine),
+            _ => attempt_on(seed, options, detail, engine),
+        })
     }
 
     /// The states that the summary lists.
-    const fn states(self) -> &'static [&'static str] {
-        if matches!(self, Self::Jetstream) { jetstream::STATES } else { STATES }
+    fn states(self) -> Vec<&'static str> {
+        let mut states = match self.groups {
+            Kind::Jetstream => jetstream::STATES.to_vec(),
+            Kind::Mixed => [STATES, jetstream::STATES].concat(),
+            _ => STATES.to_vec(),
+        };
+        if self.disk != Disk::Model {
+            states.extend(jetwake_sim::engine::STATES);
+        }
+        states.sort_unstable();
+        states.dedup();
+        states
     }
 }
 
@@ -196,7 +242,7 @@ fn minutes(text: &str) -> Result<Duration, String> {
 /// The combined results of all runs.
 #[derive(Default)]
 struct Total {
-    states: &'static [&'static str],
+    states: Vec<&'static str>,
     seeds: u64,
     violations: usize,
     simulated: Duration,
@@ -239,7 +285,8 @@ impl Total {
 
 /// Runs the command.
 pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
-    let SimArguments { seed, seeds, json, groups: kind, .. } = arguments;
+    let SimArguments { seed, seeds, json, groups, disk, .. } = arguments;
+    let shape = Shape { groups, disk };
     let options = arguments.options();
     let first = seed.unwrap_or(1);
     if let Some(numbers) = &arguments.canaries {
@@ -257,20 +304,20 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
     let started = clock.now();
-    let total = run_seeds(first, count, (kind, &options), clock, &interrupt);
+    let total = run_seeds(first, count, (shape, &options), clock, &interrupt);
     let _ = std::panic::take_hook();
     print(&total, clock.now().since(started), json)?;
     let last = first.saturating_add(count - 1);
     if arguments.story {
         let detail = Detail::from_environment(Detail::Events);
-        print_text(json, &kind.attempt(last, &options, detail).record)?;
+        print_text(json, &shape.attempt(last, &options, detail).record)?;
     }
     let (report_seed, report_options) = match total.failing.first() {
-        Some(outcome) => (outcome.seed, explain(outcome, kind, &options, json)?),
+        Some(outcome) => (outcome.seed, explain(outcome, shape, &options, json)?),
         None => (last, options),
     };
     if let Some(file) = &arguments.report {
-        write_report(report_seed, kind, &report_options, file)?;
+        write_report(report_seed, shape, &report_options, file)?;
     }
     if json {
         writeln!(std::io::stdout(), "{}", total.json())?;
@@ -285,11 +332,11 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
 }
 
 /// Repeats a run with every message recorded, and writes its HTML report.
-fn write_report(seed: u64, kind: Kind, options: &Options, file: &Path) -> Result<(), Failure> {
+fn write_report(seed: u64, shape: Shape, options: &Options, file: &Path) -> Result<(), Failure> {
     std::panic::set_hook(Box::new(|_| {}));
-    let outcome = kind.attempt(seed, options, Detail::Messages);
+    let outcome = shape.attempt(seed, options, Detail::Messages);
     let _ = std::panic::take_hook();
-    let rerun = command(seed, outcome.machines, kind, options);
+    let rerun = command(seed, outcome.machines, shape, options);
     let title = format!("jetwake sim, seed {seed}");
     let report = Report { title: &title, command: &rerun, record: &outcome.record };
     std::fs::write(file, report.to_html()).with_context(|| file.display().to_string())?;
@@ -329,13 +376,13 @@ impl Interrupt {
 fn run_seeds(
     first: u64,
     count: u64,
-    (kind, options): (Kind, &Options),
+    (shape, options): (Shape, &Options),
     clock: Clock,
     interrupt: &Interrupt,
 ) -> Total {
     let threads = thread::available_parallelism().map_or(1, usize::from);
     let next = AtomicU64::new(0);
-    let mut total = Total { states: kind.states(), ..Total::default() };
+    let mut total = Total { states: shape.states(), ..Total::default() };
     let mut progress = Progress::new(count, clock);
     thread::scope(|scope| {
         let (sender, outcomes) = mpsc::channel();
@@ -348,7 +395,7 @@ fn run_seeds(
                     let Some(seed) = first.checked_add(offset).filter(|_| more) else {
                         return;
                     };
-                    let outcome = kind.attempt(seed, options, Detail::None);
+                    let outcome = shape.attempt(seed, options, Detail::None);
                     if sender.send(outcome).is_err() {
                         return;
                     }
@@ -358,7 +405,7 @@ fn run_seeds(
         drop(sender);
         for outcome in outcomes {
             if let Some(violation) = outcome.violations.first() {
-                let command = command(outcome.seed, outcome.machines, kind, options);
+                let command = command(outcome.seed, outcome.machines, shape, options);
                 progress.println(&format!(
                     "seed {} violates an invariant: {violation}\n  reproduce: {command}",
                     outcome.seed
@@ -487,11 +534,14 @@ fn columns(counts: Vec<(&str, u64)>) -> String {
 }
 
 /// Returns the command that reproduces a run.
-fn command(seed: u64, machines: usize, kind: Kind, options: &Options) -> String {
+fn command(seed: u64, machines: usize, shape: Shape, options: &Options) -> String {
     let mut command = format!("jetwake sim --seed {seed} --nodes {machines}");
     let minutes = options.time.as_secs_f64() / 60.0;
-    let groups = kind.narrowed(options).name();
+    let groups = shape.groups.narrowed(options).name();
     let _ = write!(command, " --minutes {minutes} --groups {groups}");
+    if shape.disk != Disk::Mixed {
+        command += if shape.has_engine(seed) { " --disk engine" } else { " --disk model" };
+    }
     if options.faults.len() < faults::ALL.len() {
         let names: Vec<_> = options.faults.iter().map(|fault| fault.name()).collect();
         let _ = write!(command, " --faults {}", names.join(","));
@@ -506,14 +556,14 @@ fn command(seed: u64, machines: usize, kind: Kind, options: &Options) -> String 
 /// Shrinks a failing run and prints its event log. Returns the options of the shrunk run.
 fn explain(
     outcome: &Outcome,
-    kind: Kind,
+    shape: Shape,
     options: &Options,
     json: bool,
 ) -> std::io::Result<Options> {
     std::panic::set_hook(Box::new(|_| {}));
     // A run with --strikes has been shrunk already.
     let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
-    let attempt = |options: &Options, detail| kind.attempt(outcome.seed, options, detail);
+    let attempt = |options: &Options, detail| shape.attempt(outcome.seed, options, detail);
     let shrunk = shrink_with(outcome, options, tries, &attempt);
     let _ = std::panic::take_hook();
     let mut text = String::new();
@@ -523,10 +573,10 @@ fn explain(
         outcome.seed, shrunk.tries
     );
     let _ = writeln!(text, "{}", shrunk.outcome.story);
-    let rerun = command(outcome.seed, shrunk.options.machines, kind, &shrunk.options);
+    let rerun = command(outcome.seed, shrunk.options.machines, shape, &shrunk.options);
     let _ = writeln!(text, "shrunk run:   {rerun}");
     let _ =
-        writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, kind, options));
+        writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, shape, options));
     print_text(json, &text)?;
     Ok(shrunk.options)
 }

@@ -1,6 +1,7 @@
 //! What the program's driver adds to a node: its options, and the events that its disk and its
 //! clock report on their own. A scripted cluster has no driver, and its nodes get none of these.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
 use jetwake::config::GroupKind;
@@ -24,7 +25,7 @@ const SMALL_LIMITS: PerMillion = 250_000;
 /// The interval at which a disk reports corrupt data, until it is repaired.
 const VERIFY: Duration = Duration::from_millis(500);
 /// The longest time until a disk asks to compact a log that holds an erased message.
-const SURVEY: Duration = Duration::from_millis(250);
+const SURVEY: Duration = Duration::from_millis(500);
 
 /// The drivers of all machines.
 #[derive(Debug)]
@@ -32,6 +33,8 @@ pub(crate) struct Driver {
     options: Options,
     self_managed: bool,
     hosts: Vec<Host>,
+    /// The logs whose compaction a disk is about to request.
+    surveyed: BTreeSet<(Machine, GroupId)>,
     pub(super) dice: Dice,
     /// The storage engines, if the run uses them instead of the disk model.
     pub(super) engines: Option<Engines>,
@@ -62,6 +65,8 @@ pub(super) enum Step {
     Exhaust,
     /// The disk reports the corrupt data of a group.
     Verify(GroupId),
+    /// The disk requests the compaction of a log.
+    Compact(GroupId),
 }
 
 impl Driver {
@@ -85,7 +90,7 @@ impl Driver {
         }
         let engines = engine.map(|start| Engines::new(start, setup, dice.fork()));
         let hosts = vec![Host::default(); setup.machines];
-        Self { options, self_managed, hosts, dice, engines }
+        Self { options, self_managed, hosts, surveyed: BTreeSet::new(), dice, engines }
     }
 
     /// Makes the nodes serve NATS clients, as `jetwake node --jetstream --nats-leaf` does.
@@ -206,9 +211,10 @@ impl Cluster {
     /// Makes the disk model ask for the compaction of a stream's log soon.
     pub(super) fn request_compaction(&mut self, machine: Machine, group: GroupId) {
         let Some(driver) = self.driver.as_mut().filter(|it| it.engines.is_none()) else { return };
-        let at = self.now + driver.dice.duration(&(Duration::ZERO..SURVEY));
-        let (incarnation, event) = (self.incarnations[machine.0], Event::CompactLog(group));
-        self.agenda.put(at, Due::Event { machine, incarnation, event: Box::new(event) });
+        if driver.surveyed.insert((machine, group)) {
+            let at = self.now + driver.dice.duration(&(Duration::ZERO..SURVEY));
+            self.agenda.put(at, Due::Driver(machine, Step::Compact(group)));
+        }
     }
 
     /// Corrupts a record or messages under a running process, if the group can repair them.
@@ -226,12 +232,16 @@ impl Cluster {
     }
 
     pub(super) fn step_driver(&mut self, machine: Machine, step: Step) {
-        let Some(driver) = &self.driver else { return };
+        let Some(driver) = &mut self.driver else { return };
         match step {
             Step::Exhaust if driver.hosts[machine.0].room == Room::Low => {
                 self.set_room(machine, Room::Exhausted);
             }
             Step::Exhaust => {}
+            Step::Compact(group) => {
+                driver.surveyed.remove(&(machine, group));
+                self.deliver(machine, Event::CompactLog(group));
+            }
             Step::Verify(group) => {
                 let Some(damaged) = self.disks[machine.0].verify(group) else { return };
                 self.deliver(machine, Event::Corrupt { group, damaged });

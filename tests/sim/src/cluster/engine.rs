@@ -26,7 +26,7 @@ const RECOVERS: &str = "the engine recovers what it reported as durable";
 const STARTS: &str = "the engine starts on its files";
 const TICK: Duration = Duration::from_millis(250);
 /// The number of damages that one fault draws, until all groups can survive one.
-const ATTEMPTS: usize = 3;
+const ATTEMPTS: usize = 8;
 
 /// The engines of all machines.
 #[derive(Debug)]
@@ -260,11 +260,7 @@ impl Cluster {
             let (index, term, file) = (snapshot.index, snapshot.term, snapshot.file.clone());
             self.ledger.durable(machine, group, &LogChange::Snapshot { index, term, file });
         }
-        let indexes = (log.base().get() + 1..=log.last().get()).map(Index::new);
-        for index in indexes.take_while(|index| log.is_readable(*index)) {
-            let record = log.record(index).cloned().unwrap_or_default();
-            self.ledger.durable(machine, group, &LogChange::Append { index, record });
-        }
+        log.appends_from(log.base().next()).for_each(|it| self.ledger.durable(machine, group, &it));
         if self.assigned.meta == Some(group) {
             self.assigned.forgetful.insert(machine);
         }
@@ -324,16 +320,19 @@ impl Cluster {
             engine.tick();
             self.crash(machine);
             self.restart_after(machine, downtime);
+            // Most bytes are redundant or garbage.
+            let must_harm = dice.chance(600_000);
             for _ in 0..ATTEMPTS {
-                if self.try_damage(machine, &mut dice) {
+                if self.try_damage(machine, must_harm, &mut dice) {
                     break;
                 }
             }
         }
     }
 
-    /// Draws one damage, and applies it unless a group could not survive it.
-    fn try_damage(&mut self, machine: Machine, dice: &mut Dice) -> bool {
+    /// Draws one damage, and applies it unless a group could not survive it, or it must harm one
+    /// and does not.
+    fn try_damage(&mut self, machine: Machine, must_harm: bool, dice: &mut Dice) -> bool {
         let Some((volume, _)) = self.volume(machine) else { return false };
         let mut files = volume.files.clone();
         let Some((state, what)) = damage(&mut files, dice) else { return false };
@@ -349,7 +348,9 @@ impl Cluster {
             disk.writes_to(*group, recovered).is_err()
                 || !recovered.log.is_sound() && disk.log(*group).is_some()
         });
-        if !groups.iter().all(|(group, left)| self.survives(machine, *group, &left.log)) {
+        if must_harm && groups.is_empty()
+            || !groups.iter().all(|(group, left)| self.survives(machine, *group, &left.log))
+        {
             return false;
         }
         self.coverage.count(state);

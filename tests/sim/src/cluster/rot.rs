@@ -90,13 +90,15 @@ impl Cluster {
         sound > members.len() / 2 && !self.members_change(group)
     }
 
-    /// Tells the ledger of the records that were corrupted under a running process, which is about
-    /// to discard them or has died.
+    /// Tells the ledger that a member with a corrupt record may discard it and those after it. They
+    /// stay on its disk until it does, because it may also repair the record.
     pub(super) fn note_corrupt_records(&mut self, machine: Machine) {
         let disk = &self.disks[machine.0];
         for group in disk.groups().filter(|_| self.driver.is_some()) {
-            if let Some(index) = disk.log(group).and_then(|log| log.first_corrupt()) {
+            let Some(log) = disk.durable_log(group) else { continue };
+            if let Some(index) = log.first_corrupt() {
                 self.ledger.lost(machine, group, index, false);
+                log.appends_from(index).for_each(|it| self.ledger.durable(machine, group, &it));
             }
         }
     }

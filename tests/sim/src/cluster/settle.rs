@@ -122,6 +122,14 @@ impl Cluster {
         self.rest("every group has a leader that all follow", patience, |cluster| {
             cluster.groups().all(|group| cluster.agrees(group))
         });
+        // A disk finds corrupt messages in the background, and reads of them fail until the repair.
+        self.rest("corrupt messages are repaired", patience, |cluster| {
+            cluster.groups().all(|group| {
+                let members = cluster.members_of(group).into_iter();
+                let mut stores = members.filter_map(|at| cluster.disks[at.0].store(group));
+                cluster.driver.is_none() || stores.all(|store| store.first_lost().is_none())
+            })
+        });
         self.rest("every member is whole", patience, |cluster| {
             cluster.groups().all(|group| {
                 let members = cluster.members_of(group);
