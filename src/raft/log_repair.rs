@@ -145,6 +145,8 @@ impl Raft {
     /// Discards the unread records, if there are any, once their loss is on disk.
     pub(super) fn discard_tail(&mut self, context: &mut Context<'_>) {
         if let Some(damage) = self.close_tail(context) {
+            // A vote that waits for the disk must not follow the record of the loss.
+            self.deferred_sends.clear();
             self.found.retain(|found| *found != damage);
             self.impair(context, LostState::Records, vec![damage]);
             self.log.end_here(context.out);

@@ -125,6 +125,17 @@ fn a_leader_replaces_the_records_from_a_corrupt_one_on() {
     assert_eq!(node.applied_texts(), TEXTS);
 }
 
+#[test]
+fn a_vote_that_waits_for_the_disk_is_dropped_when_the_log_is_truncated() {
+    let mut node = first(&[5]);
+    node.hold_writes();
+    node.ask_vote("n2", 5, 4, 6);
+    node.hear(&Append::by("n2", 5).after(4, 6));
+    node.release_writes();
+    assert!(node.disk.durable_log().is_impaired());
+    assert_eq!(node.votes(), []);
+}
+
 /// Publishes a message, and returns its sequence.
 fn publish(node: &mut Lone) -> u64 {
     let [subject, header, payload] = ["s.a", "", "x"].map(Bytes::from);
