@@ -1,8 +1,7 @@
 //! The JetStream clients of a run. Client 0 administers, publishes and writes keys; the others are
 //! workers, two for each consumer. They are connected to the server without delay.
 //!
-//! Every publish has a number, which starts its payload. None is retried, and none has a
-//! `Nats-Msg-Id`, which would hide a source's duplicates.
+//! Every publish has a number, which starts its payload. None is retried.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +10,7 @@ use jetwake::event::ClientMessage;
 use jetwake::time::{Duration, Time};
 use serde_json::{Value, json};
 
-use super::plan::{ORDERS, Plan};
+use super::plan::{BUCKET, BUFFER, ORDERS, Plan};
 use super::server::{Server, Subscription};
 use crate::checkers::key_history::{KeyHistory, Response};
 use crate::dice::Dice;
@@ -62,6 +61,8 @@ pub(crate) struct Clients {
     changes: BTreeMap<String, (Value, Time)>,
     requests: BTreeMap<u64, Request>,
     numbered: u64,
+    /// The last `Nats-Msg-Id` of each stream.
+    ids: BTreeMap<&'static str, u64>,
     /// The stream, the sequence and the number of each acknowledged publish.
     pub(crate) acknowledged: Vec<(&'static str, u64, u64)>,
     /// Each key's latest revision in any response.
@@ -111,6 +112,7 @@ impl Clients {
             workers: twice.enumerate().map(worker).collect(),
             requests: BTreeMap::new(),
             numbered: 0,
+            ids: BTreeMap::new(),
             acknowledged: Vec::new(),
             revisions: [0; KEYS],
             draining: false,
@@ -131,7 +133,8 @@ impl Clients {
     /// Asks for another number of replicas for a stream, unless a change is under way.
     pub(crate) fn resize(&mut self, machines: usize) {
         if self.changes.is_empty() {
-            let at = self.dice.place(self.plan.streams.len());
+            let durable = self.plan.streams.iter().take_while(|it| it["name"] != BUFFER);
+            let at = self.dice.place(durable.count());
             let config = &mut self.plan.streams[at];
             config["num_replicas"] = (1 + self.dice.place(machines.min(5))).into();
             let subject = format!("STREAM.UPDATE.{}", text(&config["name"]));
@@ -155,7 +158,9 @@ impl Clients {
             due.push((subject.clone(), body.to_string()));
         }
         for (subject, body) in due {
-            self.request(format!("$JS.API.{subject}"), "", body, Request::Change(subject));
+            if !self.awaits_copy(&subject) {
+                self.request(format!("$JS.API.{subject}"), "", body, Request::Change(subject));
+            }
         }
         for at in 0..self.workers.len() {
             self.work(now, at, server);
@@ -165,6 +170,34 @@ impl Clients {
         }
         self.write();
         self.dice.duration(&(Duration::ZERO..self.interval * 2))
+    }
+
+    /// Whether a change creates a work queue or interest stream whose mirror or source does not exist
+    /// yet. It waits, so that every message of that stream is owed to the copy.
+    fn awaits_copy(&self, change: &str) -> bool {
+        let (origin, _) = &self.changes[change];
+        let copies = |(config, _): &(Value, Time)| {
+            let sources = config["sources"].as_array().into_iter().flatten();
+            sources.chain([&config["mirror"]]).any(|source| source["name"] == origin["name"])
+        };
+        matches!(text(&origin["retention"]), "workqueue" | "interest")
+            && self.changes.values().any(copies)
+    }
+
+    /// The header of the next publish to a stream, with these fields and perhaps an id.
+    fn header(&mut self, stream: &'static str, mut fields: String) -> String {
+        if self.plan.message_ids {
+            let id = self.ids.entry(stream).or_default();
+            *id += 1;
+            fields += &format!("Nats-Msg-Id: {id}\r\n");
+        }
+        if fields.is_empty() { fields } else { format!("NATS/1.0\r\n{fields}\r\n") }
+    }
+
+    fn publish(&mut self, stream: &'static str, subject: String, fields: &str) {
+        let header = self.header(stream, fields.into());
+        let payload = format!("{} {}", self.numbered, "x".repeat(self.dice.place(200)));
+        self.request(subject, &header, payload, Request::Publish(stream));
     }
 
     fn request(&mut self, subject: String, header: &str, payload: String, request: Request) {
@@ -181,6 +214,9 @@ impl Clients {
 
     fn write(&mut self) {
         let race = self.dice.chance(200_000);
+        if self.plan.streams.iter().any(|it| it["name"] == BUFFER) && self.dice.chance(500_000) {
+            self.publish(BUFFER, "buffer".into(), "");
+        }
         if self.dice.chance(400_000) {
             let key = self.dice.place(KEYS);
             for _ in 0..=u8::from(race) {
@@ -188,8 +224,8 @@ impl Clients {
                 let expected = if self.dice.chance(100_000) { 0 } else { self.revisions[key] };
                 let subject = format!("$KV.B.{key}");
                 self.keys.begin(self.numbered, subject.clone().into(), expected);
-                let header =
-                    format!("NATS/1.0\r\nNats-Expected-Last-Subject-Sequence: {expected}\r\n\r\n");
+                let condition = format!("Nats-Expected-Last-Subject-Sequence: {expected}\r\n");
+                let header = self.header(BUCKET, condition);
                 self.request(
                     subject,
                     &header,
@@ -198,18 +234,24 @@ impl Clients {
                 );
             }
         } else if self.dice.chance(30_000) && self.plan.streams[0]["retention"] == "limits" {
-            let sequence = self
-                .acknowledged
-                .last()
-                .map_or(0, |last| last.1)
-                .saturating_sub(self.dice.below(5));
-            let body = json!({ "seq": sequence, "no_erase": race }).to_string();
-            self.request(format!("$JS.API.STREAM.MSG.DELETE.{ORDERS}"), "", body, Request::Delete);
+            let last = self.acknowledged.iter().rfind(|it| it.0 == ORDERS).map_or(0, |it| it.1);
+            let sequence = last.saturating_sub(self.dice.below(5));
+            let (verb, body) = match sequence > 1 && self.dice.chance(300_000) {
+                true => ("PURGE", json!({ "seq": sequence })),
+                false => ("MSG.DELETE", json!({ "seq": sequence, "no_erase": race })),
+            };
+            let subject = format!("$JS.API.STREAM.{verb}.{ORDERS}");
+            self.request(subject, "", body.to_string(), Request::Delete);
         } else {
             for _ in 0..if race { 4 } else { 1 } {
                 let subject = format!("orders.{}", self.dice.below(3));
-                let payload = format!("{} {}", self.numbered, "x".repeat(self.dice.place(200)));
-                self.request(subject, "", payload, Request::Publish(ORDERS));
+                let fields = match self.dice.below(30) {
+                    _ if self.plan.streams[0]["allow_rollup_hdrs"] != true => "",
+                    0 => "Nats-Rollup: all\r\n",
+                    1 | 2 => "Nats-Rollup: sub\r\n",
+                    _ => "",
+                };
+                self.publish(ORDERS, subject, fields);
             }
         }
     }
@@ -264,6 +306,7 @@ impl Clients {
         let (body, confirmed) = match self.dice.below(20) {
             _ if !worker.acks => return,
             _ if self.draining => ("+ACK", true),
+            _ if self.dice.chance(self.plan.rejections) => ("-NAK", false),
             0 => return,
             1 => ("-NAK", false),
             2 => (r#"-NAK {"delay":50000000}"#, false),

@@ -2,12 +2,14 @@
 
 use serde_json::{Value, json};
 
-use crate::dice::Dice;
+use crate::dice::{Dice, PerMillion};
 
 /// The stream that clients publish to and consume, with the subjects `orders.0` to `orders.2`.
 pub(crate) const ORDERS: &str = "ORDERS";
 /// The stream of the key-value bucket `B`.
 pub(crate) const BUCKET: &str = "KV_B";
+/// A stream with one replica in memory and no consumers, with the subject `buffer`.
+pub(crate) const BUFFER: &str = "BUFFER";
 
 const MILLISECOND: u64 = 1_000_000;
 
@@ -17,6 +19,10 @@ pub(crate) struct Plan {
     pub(crate) streams: Vec<Value>,
     /// The consumers of [`ORDERS`].
     pub(crate) consumers: Vec<Value>,
+    /// Whether publishes have a `Nats-Msg-Id`. Each stream gets the same ids.
+    pub(crate) message_ids: bool,
+    /// The share of deliveries that workers reject at once, which makes dead letters.
+    pub(crate) rejections: PerMillion,
 }
 
 fn one_of<T: Copy, const N: usize>(dice: &mut Dice, choices: [T; N]) -> T {
@@ -25,43 +31,65 @@ fn one_of<T: Copy, const N: usize>(dice: &mut Dice, choices: [T; N]) -> T {
 
 impl Plan {
     pub(crate) fn draw(machines: usize, dice: &mut Dice) -> Self {
-        let retention = one_of(dice, ["limits", "limits", "workqueue", "workqueue", "interest"]);
-        let max_msgs = if retention == "limits" { one_of(dice, [-1, -1, 20]) } else { -1 };
-        let mut streams = vec![
-            json!({
-                "name": ORDERS, "subjects": ["orders.*"], "retention": retention,
-                "max_msgs": max_msgs,
-            }),
-            json!({
-                "name": BUCKET, "subjects": ["$KV.B.>"], "discard": "new", "allow_direct": true,
-                "max_msgs_per_subject": one_of(dice, [1, 5]),
-            }),
-        ];
-        // Other retention policies remove messages regardless of copies in this cluster.
-        let mut origins = vec![json!({ "name": BUCKET })];
+        let retention = one_of(dice, ["limits", "limits", "workqueue", "interest"]);
+        let mut orders =
+            json!({ "name": ORDERS, "subjects": ["orders.*"], "retention": retention });
         if retention == "limits" {
-            let filter = one_of(dice, ["", "", "orders.1"]);
+            orders["max_msgs"] = one_of(dice, [-1, -1, 20]).into();
+            orders["allow_rollup_hdrs"] = dice.chance(500_000).into();
+            orders["max_age"] = (one_of(dice, [0, 0, 500, 2000]) * MILLISECOND).into();
+            if orders["max_age"] != 0 && orders["allow_rollup_hdrs"] == true {
+                orders["subject_delete_marker_ttl"] = (1000 * MILLISECOND).into();
+                orders["allow_msg_ttl"] = true.into();
+            }
+        }
+        let bucket = json!({
+            "name": BUCKET, "subjects": ["$KV.B.>"], "discard": "new", "allow_direct": true,
+            "max_msgs_per_subject": one_of(dice, [1, 5]),
+        });
+        let mut origins = vec![json!({ "name": BUCKET })];
+        if retention == "limits" || dice.chance(700_000) {
+            let filter = one_of(dice, ["", "orders.1"]);
             origins.push(json!({ "name": ORDERS, "filter_subject": filter }));
         }
         let origin = &origins[dice.place(origins.len())];
         // The server copies this from an origin that exists, which would change a repeated request.
         let direct = origin["name"] == BUCKET;
-        streams.push(json!({ "name": "MIRROR", "mirror": origin, "mirror_direct": direct }));
-        // With a limit, the positions in the origins must outlast the messages.
-        let max_msgs = one_of(dice, [-1, -1, 1]);
-        streams.push(json!({ "name": "MERGED", "sources": origins, "max_msgs": max_msgs }));
+        let mirror = json!({
+            "name": "MIRROR", "mirror": origin, "mirror_direct": direct,
+            "allow_rollup_hdrs": dice.chance(250_000),
+        });
+        let buffer = dice.chance(400_000).then(|| {
+            origins.push(json!({ "name": BUFFER }));
+            json!({
+                "name": BUFFER, "subjects": ["buffer"], "storage": "memory", "num_replicas": 1,
+                "retention": one_of(dice, ["limits", "workqueue", "interest"]),
+            })
+        });
+        // The positions in the origins must outlast discarded messages, and a full stream falls behind.
+        let (max_msgs, discard) = one_of(dice, [(-1, "old"), (-1, "old"), (1, "old"), (10, "new")]);
+        let merged = json!({
+            "name": "MERGED", "sources": origins, "max_msgs": max_msgs, "discard": discard,
+            "allow_rollup_hdrs": discard == "old" && dice.chance(250_000),
+        });
+        let mut streams = vec![orders, bucket, mirror, merged];
         for stream in &mut streams {
             stream["num_replicas"] = one_of(dice, [1, 3, 3, 3, 3, 5]).min(machines).into();
         }
+        streams.extend(buffer);
         // The filters of a work queue's consumers must not overlap.
         let filters: &[&[&str]] = match dice.below(4) {
             0 => &[&["orders.0"], &["orders.1", "orders.2"]],
             1 if retention != "workqueue" => &[&[], &["orders.1"]],
+            2 => &[&["orders.0", "orders.2"]],
             _ => &[&[]],
         };
         let consumers = filters.iter().enumerate();
         let consumers = consumers.map(|(at, filters)| draw_consumer(at, filters, retention, dice));
-        Self { streams, consumers: consumers.collect() }
+        let consumers = consumers.collect();
+        let rejections =
+            if retention == "interest" { one_of(dice, [0, 500_000, 500_000]) } else { 0 };
+        Self { streams, consumers, message_ids: dice.chance(400_000), rejections }
     }
 }
 
@@ -78,7 +106,9 @@ fn draw_consumer(number: usize, filters: &[&str], retention: &str, dice: &mut Di
     if retention == "limits" {
         config["num_replicas"] = one_of(dice, [0, 0, 0, 1]).into();
     }
-    config["max_deliver"] = one_of(dice, [-1, -1, -1, 1, 3]).into();
+    // Only its consumers' state keeps the dead letters in an interest stream.
+    let usual = if retention == "interest" { 1 } else { -1 };
+    config["max_deliver"] = one_of(dice, [-1, usual, usual, 1, 3]).into();
     if config["ack_policy"] != "none" {
         let wait = one_of(dice, [100, 300, 1000]) * MILLISECOND;
         config["ack_wait"] = wait.into();
