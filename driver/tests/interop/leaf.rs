@@ -212,6 +212,13 @@ impl Rig {
         kill(&mut self.servers[server]);
     }
 
+    /// Stops a server gracefully.
+    pub(crate) fn stop_server(&mut self, server: usize) {
+        let mut child = self.servers[server].take().expect("the server runs");
+        drop(child.stdin.take());
+        assert!(child.wait().expect("the server ends").success());
+    }
+
     /// The command that runs a node. A node beyond the layout's number names the others as peers.
     pub(crate) fn command(&self, node: usize) -> Command {
         let Layout { servers, nodes, leaf, url_prefix, flags, .. } = &self.layout;

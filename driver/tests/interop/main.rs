@@ -32,6 +32,7 @@ mod ours;
 #[path = "../ports/mod.rs"]
 mod ports;
 mod quorums;
+mod random;
 mod raw;
 mod reads;
 mod served;

@@ -1,0 +1,175 @@
+//! Runs random scripts on a real JetStream server and on a jetwake node, and shrinks those whose
+//! outcomes differ. `docs/differential.md` describes the scripts and the intended differences.
+//!
+//! The scripts of a batch share the two systems and their restarts, and nothing else: each has its
+//! own stream names. No script runs twice to reach a verdict.
+
+mod draw;
+mod run;
+mod script;
+mod view;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use self::run::{Difference, Run};
+use self::script::Script;
+use super::bed::{PATIENCE, api};
+use super::leaf::{Layout, Rig, eventually};
+
+/// The seeds that run unless `JETWAKE_DIFFERENTIAL_SEEDS` names others.
+const SEEDS: std::ops::Range<u64> = 0..16;
+/// The number of scripts that run at the same time.
+const BATCH: usize = 50;
+/// How long a step of a shrinking candidate may take to come to rest.
+const SHRINKING_PATIENCE: Duration = Duration::from_secs(4);
+
+/// A standalone JetStream server, and a jetwake node behind a plain server.
+struct Systems {
+    real: Rig,
+    ours: Rig,
+}
+
+impl Systems {
+    /// Returns `None` if Go is missing.
+    fn start() -> Option<Self> {
+        let config = "jetstream { store_dir: STORE }".into();
+        let real = Rig::spawn(Layout { config, ..Layout::of(0) })?;
+        Some(Self { real, ours: Rig::spawn(Layout::of(1))? })
+    }
+
+    /// Both stop gracefully, because a killed nats-server loses its consumers' latest state.
+    fn restart(&mut self) {
+        self.real.stop_server(0);
+        self.ours.stop(0);
+        self.real.run_server(0);
+        self.ours.run(0);
+    }
+
+    async fn clients(&self) -> [async_nats::Client; 2] {
+        let clients = [self.real.client(0).await, self.ours.client(0).await];
+        for client in &clients {
+            let names = async || api(client, "STREAM.NAMES", &json!({})).await;
+            eventually("the API answers", names).await;
+        }
+        clients
+    }
+}
+
+/// Runs scripts in batches, each on new systems, and returns the first difference of each script.
+async fn differences(scripts: &[Script], patience: Duration) -> Vec<Option<Difference>> {
+    let mut found = Vec::new();
+    for batch in scripts.chunks(BATCH) {
+        let mut systems = Systems::start().expect("Go was found before");
+        let runs = batch.iter().enumerate().map(|(id, script)| Run::new(id, script, patience));
+        let mut runs: Vec<_> = runs.collect();
+        loop {
+            let clients = systems.clients().await;
+            join_all(runs.iter_mut().map(|run| run.until_restart(&clients))).await;
+            if runs.iter().all(Run::has_ended) {
+                break;
+            }
+            systems.restart();
+        }
+        found.extend(runs.into_iter().map(|run| run.difference));
+    }
+    found
+}
+
+/// Removes steps and options for as long as the script shows the same kind of difference.
+async fn shrink(mut script: Script, mut difference: Difference) -> (Script, Difference) {
+    let kind = difference.kind();
+    let same_kind = async |candidates: &[Script]| {
+        let found = differences(candidates, SHRINKING_PATIENCE).await.into_iter();
+        found.map(|found| found.filter(|found| found.kind() == kind)).collect::<Vec<_>>()
+    };
+    loop {
+        script.0.truncate(difference.step + 1);
+        let parts = script.parts();
+        let singly: Vec<_> = parts.chunks(1).map(|part| script.without(part)).collect();
+        let needless = parts.into_iter().zip(same_kind(&singly).await);
+        let needless: Vec<_> = needless.filter_map(|(part, found)| found.map(|_| part)).collect();
+        // Parts that are needless one by one may not all be so together.
+        let counts = (1..=needless.len()).rev();
+        let jointly: Vec<_> = counts.map(|count| script.without(&needless[..count])).collect();
+        let found = same_kind(&jointly).await;
+        match jointly.into_iter().zip(found).find_map(|(script, found)| Some((script, found?))) {
+            Some(smaller) => (script, difference) = smaller,
+            None => return (script, difference),
+        }
+    }
+}
+
+/// Writes to the terminal at once, whether or not the test's output is captured.
+fn report(text: &str) {
+    writeln!(std::io::stderr(), "{text}").expect("stderr is open");
+}
+
+/// The scripts that the environment selects, with their names.
+fn selected() -> Vec<(String, Script)> {
+    if let Some(paths) = std::env::var_os("JETWAKE_DIFFERENTIAL_SCRIPTS") {
+        let read = |path: std::path::PathBuf| {
+            let text = std::fs::read_to_string(&path).expect("a script's file");
+            (path.display().to_string(), Script::parse(&text))
+        };
+        return std::env::split_paths(&paths).map(read).collect();
+    }
+    let seeds = std::env::var("JETWAKE_DIFFERENTIAL_SEEDS").map_or(SEEDS, |text| {
+        let (first, end) = text.split_once("..").unwrap_or(("0", &text));
+        let number = |text: &str| text.parse().expect("JETWAKE_DIFFERENTIAL_SEEDS is N or M..N");
+        number(first)..number(end)
+    });
+    seeds.map(|seed| (format!("seed {seed}"), draw::script(seed))).collect()
+}
+
+#[tokio::test]
+async fn random_scripts_have_the_same_outcome_as_on_jetstream() {
+    if super::bed::server_program().is_none() {
+        return;
+    }
+    let patience = std::env::var("JETWAKE_DIFFERENTIAL_PATIENCE")
+        .map_or(PATIENCE, |seconds| Duration::from_secs(seconds.parse().expect("seconds")));
+    let (names, scripts): (Vec<_>, Vec<_>) = selected().into_iter().unzip();
+    // The earliest difference of each kind.
+    let mut kinds = BTreeMap::<_, (&String, &Script, Difference)>::new();
+    let mut differing = 0;
+    for (names, scripts) in names.chunks(BATCH).zip(scripts.chunks(BATCH)) {
+        let found = differences(scripts, patience).await;
+        for ((name, script), difference) in names.iter().zip(scripts).zip(found) {
+            let Some(difference) = difference else { continue };
+            report(&format!("# {name}\n{}", difference.describe(script)));
+            differing += 1;
+            if kinds.get(&difference.kind()).is_none_or(|known| difference.step < known.2.step) {
+                kinds.insert(difference.kind(), (name, script, difference));
+            }
+        }
+        println!("ran through {}", names[names.len() - 1]);
+    }
+    let shrinks = !std::env::var("JETWAKE_DIFFERENTIAL_SHRINK").is_ok_and(|wish| wish == "off");
+    for (name, script, difference) in kinds.into_values().filter(|_| shrinks) {
+        let (script, difference) = shrink(script.clone(), difference).await;
+        report(&format!("# {name}, shrunk\n{}", difference.describe(&script)));
+    }
+    assert_eq!(differing, 0, "of {} scripts, these differ", scripts.len());
+}
+
+#[tokio::test]
+async fn a_difference_shrinks_to_the_steps_and_options_that_cause_it() {
+    if super::bed::server_program().is_none() {
+        return;
+    }
+    // A standalone server refuses replicas with another error than a cluster that is too small.
+    let script = Script::parse(
+        r#"stream @A {"subjects":["@A.*"]}
+           publish @A {"to":"x"}
+           stream @B {"max_msgs":3,"num_replicas":3}
+           publish @A {"to":"y"}"#,
+    );
+    let found = differences(std::slice::from_ref(&script), PATIENCE).await.remove(0);
+    let (script, _) = shrink(script, found.expect("a difference")).await;
+    assert_eq!(script.0, Script::parse(r#"stream @B {"num_replicas":3}"#).0);
+}
