@@ -89,7 +89,10 @@ impl Disk {
         let Some(GroupDisk { log, store, .. }) = self.groups.get_mut(&group) else { return false };
         let range = store.current().pick_range(self.dice.bits(), 1 + self.dice.below(16));
         if let Some((first, last)) = range.filter(|_| self.dice.chance(500_000)) {
-            return store.for_each_copy(|store| store.lose_range(first, last, true));
+            // Messages that a crash takes back are written again, and are then intact.
+            return store.for_each_copy(|store| {
+                store.messages().contains_key(&last) && store.lose_range(first, last, true)
+            });
         }
         let (base, last) = (log.current().base(), log.current().last().min(committed));
         let index = base.plus(1 + self.dice.below(last.get().saturating_sub(base.get())));
