@@ -11,6 +11,7 @@
 //! leader (see `recovery`).
 
 use alloc::collections::BTreeMap;
+use alloc::collections::btree_map::Entry;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec;
@@ -360,8 +361,8 @@ impl Raft {
         let Some(inbox) = reply.filter(|_| has_record && peer != self.me) else { return Ok(()) };
         if let Some(record) = self.log.record(index) {
             context.out.push(send_to(peer, inbox, None, record.clone()));
-        } else if !self.record_inboxes.contains_key(&peer) {
-            self.record_inboxes.insert(peer, inbox);
+        } else if let Entry::Vacant(entry) = self.record_inboxes.entry(peer) {
+            entry.insert(inbox);
             let load = context.out.load(self.group, index, index, context.limits.load);
             self.loads.insert(load, Load::Record(peer));
         }

@@ -50,7 +50,9 @@ pub(super) struct Request {
     pub(super) holder: Holder,
     /// The sequence through which the link's stream has committed what it wants.
     pub(super) committed: Sequence,
-    /// The sequence and the timestamp of a mirror's newest message.
+    /// The sequence and the timestamp of a mirror's newest message. It follows the request as an
+    /// empty message, which nodes of the previous release ignore.
+    #[serde(skip)]
     pub(super) newest: Option<(Sequence, i64)>,
 }
 
@@ -83,7 +85,7 @@ pub(super) fn assigned_part(identity: &str) -> &str {
 
 /// Decodes a payload. The messages share its bytes.
 fn decode(payload: &Bytes) -> postcard::Result<(PeerId, Exchange, Vec<Message>)> {
-    let ((sender, exchange), mut rest) = postcard::take_from_bytes(payload)?;
+    let ((sender, mut exchange), mut rest) = postcard::take_from_bytes(payload)?;
     let mut messages = Vec::new();
     while !rest.is_empty() {
         let (fields, after) = postcard::take_from_bytes::<(Sequence, Time, [&[u8]; 3])>(rest)?;
@@ -91,6 +93,9 @@ fn decode(payload: &Bytes) -> postcard::Result<(PeerId, Exchange, Vec<Message>)>
         let [subject, header, payload] = parts.map(|part| payload.slice_ref(part));
         messages.push(Message { sequence, time, subject, header, payload });
         rest = after;
+    }
+    if let Exchange::Request(request) = &mut exchange {
+        request.newest = messages.pop().map(|it| (it.sequence, it.time.as_timestamp()));
     }
     Ok((sender, exchange, messages))
 }
@@ -101,6 +106,10 @@ fn encode(sender: PeerId, exchange: &Exchange, messages: &[Message]) -> postcard
     let mut buffer = postcard::to_extend(&(sender, exchange), buffer)?;
     for Message { sequence, time, subject, header, payload } in messages {
         buffer = postcard::to_extend(&(sequence, time, subject, header, payload), buffer)?;
+    }
+    if let Exchange::Request(Request { newest: Some((sequence, time)), .. }) = exchange {
+        let time = Time::from_nanos(time.cast_unsigned());
+        buffer = postcard::to_extend(&(sequence, time, [""; 3]), buffer)?;
     }
     Ok(buffer.into())
 }
@@ -158,5 +167,27 @@ impl Node {
             Exchange::Unavailable(ticket, why) => self.handle_unavailable(ticket, why),
             Exchange::Identity(ticket, identity) => self.handle_identity(ticket, &identity),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_keeps_the_bytes_of_the_previous_release() {
+        let sender = PeerId::from_name("n1");
+        let (ticket, holder) = ((1_u32, 2_u64, Sequence::new(3)), ("M", "O"));
+        let origin = ("$G", "O", "id", None::<i64>, Vec::<String>::new());
+        let released = (sender, 0_u32, ticket, origin, 100_u64, holder, Sequence::new(2));
+        let released = Bytes::from(postcard::to_allocvec(&released).unwrap());
+        let Ok((_, Exchange::Request(mut request), _)) = decode(&released) else { panic!() };
+        assert_eq!((request.committed, request.newest), (Sequence::new(2), None));
+
+        request.newest = Some((Sequence::new(2), 7));
+        let current = encode(sender, &Exchange::Request(request.clone()), &[]).unwrap();
+        assert!(current.starts_with(&released));
+        let Ok((_, Exchange::Request(decoded), _)) = decode(&current) else { panic!() };
+        assert_eq!(decoded.newest, request.newest);
     }
 }
