@@ -557,7 +557,8 @@ impl Stream {
     }
 
     /// The new first sequence after an unfiltered purge that keeps the last `keep`, or `None` if it
-    /// removes nothing. nats-server's file store counts messages, and its memory store sequences.
+    /// removes nothing. In memory it counts sequences, as older nats-servers and releases do for
+    /// the same entry; a leader therefore proposes a sequence instead.
     fn cut_to_keep(&self, keep: u64) -> Option<Sequence> {
         let index = &self.contents.index;
         match self.contents.retention.storage {

@@ -123,10 +123,9 @@ fn a_purge_that_no_replica_could_read_is_refused() {
     assert_eq!((two.stream.stopped(), two.kept()), (None, vec![1, 2, 3]));
 }
 
-/// Upstream's file store counts messages, its memory store sequences where a purge is for all subjects.
 #[test]
-fn what_a_purge_keeps_is_counted_as_the_storage_does() {
-    for (storage, kept) in [(StorageType::File, vec![3, 5]), (StorageType::Memory, vec![5])] {
+fn a_purge_keeps_a_number_of_messages_and_not_of_sequences() {
+    for storage in [StorageType::File, StorageType::Memory] {
         let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..config() });
         for _ in 0..5 {
             log.publish(&mut one, "s.a", "x");
@@ -140,7 +139,7 @@ fn what_a_purge_keeps_is_counted_as_the_storage_does() {
         assert_eq!(two.kept(), [2, 3, 5], "there are no more");
         log.purge(&mut one, "", 0, 2);
         log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(two.kept(), kept);
+        assert_eq!(two.kept(), [3, 5]);
         assert_same(&one, &two);
         assert_same(&one, &two.restart());
     }

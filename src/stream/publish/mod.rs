@@ -33,7 +33,7 @@ use crate::ids::{RequestId, Sequence};
 use crate::subject;
 use crate::wire::{
     ApiError, ApiResponse, Buffer, DiscardPolicy, MessageDelete, PublishAckTemplate, PurgeRequest,
-    ResponseType, StreamPurge,
+    ResponseType, StorageType, StreamPurge,
 };
 
 /// Bytes of subject, header and payload above which nats-server compresses a message.
@@ -387,12 +387,18 @@ impl Stream {
             context.out.answer(request, refused(kind, error));
             return None;
         }
+        let all = matches!(filter, None | Some("" | ">"));
+        // Older replicas in memory count sequences for `keep`, and would keep too few messages.
+        let (before, keep) = if all && keep > 0 && self.config.storage == StorageType::Memory {
+            (self.contents.index.cut_to_keep(keep).unwrap_or(Sequence::new(1)), 0)
+        } else {
+            (before, keep)
+        };
         if before == Sequence::new(1) {
             // No message is below 1, and nats-server replicas would read 1 as "no limit".
             context.out.answer(request, Answer::Json(ApiResponse::purged(0).to_bytes()));
             return None;
         }
-        let all = matches!(filter, None | Some("" | ">"));
         let end = if all { before.previous() } else { Sequence::ZERO };
         let purge = StreamPurge {
             stream: self.config.name.clone(),
