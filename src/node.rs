@@ -269,8 +269,11 @@ impl Node {
                     self.with(group, |group, cx| group.raft.handle_written(cx, through));
                 }
             }
-            Event::WriteFailed { group, failure, .. } | Event::StoreFailed { group, failure } => {
+            Event::WriteFailed { group, failure, .. } => {
                 self.with(group, |group, cx| group.handle_failure(cx, &failure));
+            }
+            Event::StoreFailed { group, failure } => {
+                self.with(group, |group, cx| group.handle_store_failure(cx, &failure));
             }
             Event::Stored { through } => {
                 while let Some(group) = self.out.next_stored(through) {

@@ -319,6 +319,13 @@ impl Group {
         self.raft.handle_failure(context, failure);
     }
 
+    pub(super) fn handle_store_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.distrust_reads(failure);
+        }
+        self.handle_failure(context, failure);
+    }
+
     pub(super) fn handle_load_failed(
         &mut self,
         context: &mut Context<'_>,

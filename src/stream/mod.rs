@@ -560,6 +560,9 @@ impl Stream {
         messages: &[StoredMessage],
         next: Option<Sequence>,
     ) {
+        if let Some(why) = self.reads.store_failure.clone() {
+            return self.handle_read_failed(context, load, &why);
+        }
         if self.server.owns(load) {
             self.server.handle_read(context, load, messages, next);
             return self.end_served(context);

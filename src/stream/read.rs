@@ -1,6 +1,7 @@
 //! Client reads from this replica.
 
 use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::Stream;
@@ -8,7 +9,7 @@ use super::fetch::Fetches;
 use super::publish::refusal;
 use crate::command::{Answer, Message};
 use crate::context::Context;
-use crate::event::StoredMessage;
+use crate::event::{Failure, StoredMessage};
 use crate::ids::{ByteCount, LoadId, RequestId, Sequence};
 use crate::limits::Limits;
 use crate::subject;
@@ -23,6 +24,8 @@ const MAX_PENDING_READS: usize = 1024;
 pub(super) struct Reads {
     requests: BTreeMap<LoadId, RequestId>,
     pub(super) fetches: Fetches,
+    /// The failure since which the store may be missing changes.
+    pub(super) store_failure: Option<String>,
 }
 
 impl Stream {
@@ -72,6 +75,12 @@ impl Stream {
         let max = max.min(context.limits.read_messages);
         let load = context.out.read(self.group, range, max, bytes.min(context.limits.load));
         self.reads.requests.insert(load, request);
+    }
+
+    /// Fails every read that completes from now on: the store may be missing committed messages,
+    /// which would look deleted.
+    pub(crate) fn distrust_reads(&mut self, failure: &Failure) {
+        self.reads.store_failure.get_or_insert_with(|| failure.to_string());
     }
 
     const fn is_not_readable(&self) -> bool {

@@ -73,6 +73,13 @@ fn nodes_on_the_storage_engine_recover_from_damaged_files() {
     assert!(!logged.contains("simulated/"), "the engine logs its faults: {logged}");
 }
 
+/// In this run a leader's store fails while a linearizable read waits for it.
+#[test]
+fn a_read_after_a_failed_store_change_misses_no_message() {
+    let output = sim(&["--seed", "1025", "--minutes", "1"]);
+    assert!(output.status.success(), "{}{}", text(&output.stdout), text(&output.stderr));
+}
+
 #[test]
 fn the_same_seeds_give_the_same_result_as_json_on_one_line() {
     let play = || {
