@@ -394,6 +394,7 @@ impl Cluster {
         };
         self.others_are_sound(machine, group)
             || self.repairs_logs()
+                && members.len() >= 3
                 && !self.members_change(group)
                 && log.is_complete()
                 && damaged.len() <= 1
