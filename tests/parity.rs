@@ -589,7 +589,7 @@ mod spoilt {
             )
         };
         assert_fault(2676, &row("same | -"), "row 2676: outcome \"same\", expected \"differs\"");
-        assert_fault(2676, &row("same | -"), "a line is missing: Ported: 37 same, 12 differs,");
+        assert_fault(2676, &row("same | -"), "a line is missing: Ported: 39 same, 10 differs,");
         assert_fault(2676, &row("differs | -"), "row 2676: differs, but the difference is");
     }
 

@@ -256,7 +256,7 @@ pub struct Placement {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamSource {
     /// The origin stream's name.
-    #[serde(default, deserialize_with = "null_as_default")]
+    #[serde(deserialize_with = "null_as_default")]
     pub name: String,
     /// The sequence to start at.
     #[serde(default, skip_serializing_if = "is_zero", deserialize_with = "null_as_default")]
