@@ -257,7 +257,7 @@ impl Draw {
             kind if kind < 7 || config["ack_policy"] == "none" => {
                 ("fetch", json!({"batch": self.up_to(4)}))
             }
-            ..13 => ("ack", json!({"index": self.random.below(3)})),
+            7..13 => ("ack", json!({"index": self.random.below(3)})),
             13 => ("term", json!({"index": self.random.below(3)})),
             _ => ("nak", json!({"index": self.random.below(3)})),
         };
