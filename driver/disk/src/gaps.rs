@@ -10,7 +10,7 @@ use crate::blocks::{Block, Run};
 use crate::segment::Extent;
 use crate::state::{Change, Group, State};
 
-/// The most records that one gap may add to a log. After a longer gap, the log starts anew.
+/// The most records that one gap may add to a log. After a longer gap, the log starts again.
 const MAX_LOST_RECORDS: u64 = 1 << 22;
 
 /// The progress of a replay since the last gap.

@@ -46,7 +46,7 @@ impl Interest {
 
     /// Whether any subscription receives messages to this subject.
     pub(super) fn hears(&self, subject: &[u8]) -> bool {
-        // A server with gateways reports `_GR_.>` whoever is behind them, and also their own
+        // A server with gateways reports `_GR_.>` even without clients, and also their own
         // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
         let routed = subject.strip_prefix(b"_GR_.");
         let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));

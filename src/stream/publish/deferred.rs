@@ -226,7 +226,7 @@ impl Stream {
             limits.messages.is_some_and(|max| index.messages() + leadership.messages() >= max)
                 || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + size > max);
         if !deferred.wants(&subject) {
-            // A rollup of the whole stream takes effect whoever has an interest in it.
+            // A rollup of the whole stream takes effect even if no consumer matches it.
             let rollup = header::field(header, header::ROLLUP);
             let skips =
                 full && !rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));

@@ -86,7 +86,7 @@ impl Groups {
         if meta { Self::Meta } else { self }
     }
 
-    /// Whether a seed's run of this kind is a JetStream run.
+    /// Whether a seed gives a JetStream run with these groups.
     fn has_jetstream(self, seed: u64) -> bool {
         self.of_seed(seed) == Self::Mixed && Dice::new(seed ^ JETSTREAM).chance(WITH_JETSTREAM)
     }
