@@ -86,6 +86,8 @@ pub(crate) struct Servers {
     pub(crate) behind: BTreeSet<usize>,
     /// Messages of the meta group to a server, which take long.
     late: Option<(usize, VecDeque<Event>)>,
+    /// A server whose writes do not complete yet, and their completions.
+    slow_disk: Option<(usize, Vec<Event>)>,
     /// Whether nobody is told who is added to a group.
     pub(crate) loses_additions: bool,
     /// A server that can read no log but that of the meta group.
@@ -148,6 +150,7 @@ impl Servers {
             loses_catchups: false,
             behind: BTreeSet::new(),
             late: None,
+            slow_disk: None,
             loses_additions: false,
             unreadable: None,
             dies: None,
@@ -291,7 +294,10 @@ impl Servers {
                 let log = &mut server.disk(group).log;
                 assert_eq!(log.objection(&change), None);
                 log.apply(&change);
-                tell(Event::Written { through: id });
+                match &mut self.slow_disk {
+                    Some((slow, held)) if *slow == at => held.push(Event::Written { through: id }),
+                    _ => tell(Event::Written { through: id }),
+                }
             }
             Command::Load { id, group, .. } if self.unreadable == Some(at) && group != META => {
                 let damage = Damage { file: "log".into(), offset: None, what: "no answer".into() };
@@ -388,6 +394,15 @@ impl Servers {
                 }
             }
         }
+    }
+
+    /// Runs `meanwhile`, and only then completes the writes that a server has begun.
+    pub(crate) fn with_slow_disk(&mut self, at: usize, meanwhile: impl FnOnce(&mut Self)) {
+        self.slow_disk = Some((at, Vec::new()));
+        meanwhile(self);
+        let held = self.slow_disk.take().into_iter().flat_map(|(_, held)| held);
+        self.events.extend(held.map(|event| (at, event)));
+        self.run();
     }
 
     /// Messages of the meta group to a server take long from now on.

@@ -105,6 +105,43 @@ fn a_change_has_taken_effect_when_its_response_arrives() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
+/// The followers commit and apply a change without the meta leader, and one of them responds.
+#[test]
+fn a_meta_leader_with_a_slow_disk_reads_the_changes_that_clients_have_seen() {
+    let new = config("N", 3).to_string();
+    for (change, payload, read, pointer, expected) in [
+        ("CONSUMER.DELETE.S.C", "", "CONSUMER.NAMES.S", "/total", 0),
+        ("CONSUMER.DELETE.S.C", "", "CONSUMER.INFO.S.C", "/error/err_code", 10014),
+        ("STREAM.DELETE.S", "", "STREAM.LIST", "/total", 0),
+        ("STREAM.DELETE.S", "", "STREAM.INFO.S", "/error/err_code", 10059),
+        ("STREAM.CREATE.N", &new, "STREAM.NAMES", "/total", 2),
+        ("STREAM.CREATE.N", &new, "STREAM.INFO.N", "/config/num_replicas", 3),
+        ("STREAM.CREATE.N", &new, "INFO", "/streams", 2),
+    ] {
+        let mut servers = Servers::serving(3);
+        create(&mut servers, &config("S", 3));
+        ok(create_consumer(&mut servers, "S", "C"));
+        let slow = servers.leader().expect("a leader");
+        let other = json!({"placement": {"preferred": name((slow + 1) % 3)}}).to_string();
+        if servers.stream_leader("S") == Some(slow) {
+            ok(servers.js("STREAM.LEADER.STEPDOWN.S", &other));
+        }
+        if servers.consumer_leader("S", "C") == Some(slow) {
+            ok(servers.js("CONSUMER.LEADER.STEPDOWN.S.C", &other));
+        }
+        servers.wait(SECOND);
+        servers.with_slow_disk(slow, |servers| {
+            ok(servers.js(change, payload));
+            servers.client_send(&format!("$JS.API.{read}"), "_REQUEST.read", "", "");
+        });
+        servers.wait(SECOND);
+        let responses = servers.received("_REQUEST.read");
+        let values: Vec<_> =
+            responses.iter().map(|one| json(one).pointer(pointer).cloned()).collect();
+        assert_eq!(values, [Some(json!(expected))], "{read} after {change}");
+    }
+}
+
 #[test]
 fn a_creation_that_a_deletion_overtakes_gets_a_response() {
     let mut servers = Servers::serving(1);

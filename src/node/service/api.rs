@@ -124,6 +124,15 @@ impl<'a> Call<'a> {
         }
     }
 
+    /// Whether it lists or counts streams or consumers.
+    pub(super) const fn reads_all_assignments(&self) -> bool {
+        use ResponseType as T;
+        matches!(
+            self.kind,
+            T::AccountInfo | T::StreamNames | T::StreamList | T::ConsumerNames | T::ConsumerList
+        )
+    }
+
     /// Whether it does harm if it takes effect twice. A request that has waited for a leader may
     /// have reached the previous one.
     const fn must_not_repeat(&self) -> bool {
@@ -195,6 +204,7 @@ impl Node {
         let group = match self.responder(scope, call, arrived) {
             Responder::Other => return,
             Responder::Unknown { due } => return self.stand_by(message, arrived, due),
+            Responder::Unapplied(index) => return self.await_assignments(message, index),
             Responder::This(_) if arrived.is_some() && call.must_not_repeat() => {
                 Err(ApiError::CLUSTER_NOT_AVAIL)
             }

@@ -77,6 +77,9 @@ impl Node {
             Notice::Responding(reply) => {
                 self.service.standby.cancel(&reply);
                 self.service.unreported.cancel(&reply);
+                if self.unapplied_commit().is_some() {
+                    self.service.pending.silence(&reply);
+                }
             }
             Notice::Usage(usage) => self.record_usage(sender, usage),
             Notice::Disconnected => {

@@ -52,6 +52,13 @@ impl PendingRequests {
         RequestId::new(FIRST_CLIENT_REQUEST + slot as u64)
     }
 
+    /// Sends no response to the request with this reply subject. The cost is linear.
+    pub(super) fn silence(&mut self, reply: &Bytes) {
+        for pending in self.slots.iter_mut().flatten().filter(|one| one.reply == reply) {
+            pending.reply.clear();
+        }
+    }
+
     fn slot(id: RequestId) -> Option<usize> {
         usize::try_from(id.get().checked_sub(FIRST_CLIENT_REQUEST)?).ok()
     }

@@ -7,6 +7,10 @@
 //! A member that knows no leader keeps the request for half a second, in case it is elected. After
 //! that, the members take turns: the first one that is running responds, and tells the others.
 //!
+//! The followers can apply a change, and respond to it, before the meta leader's disk has it. The
+//! meta leader therefore reads its assignments only once it has applied all that was committed when
+//! the request arrived.
+//!
 //! Upstream: `isGroupLeaderless` and `sendDelayedAPIErrResponse`, where every member responds.
 
 use alloc::vec::Vec;
@@ -17,7 +21,7 @@ use super::api::Call;
 use super::pending::weight;
 use crate::cluster::assignments::StreamKey;
 use crate::event::ClientMessage;
-use crate::ids::{GroupId, PeerId};
+use crate::ids::{GroupId, Index, PeerId};
 use crate::node::Node;
 use crate::node::group::{Group, StateMachine};
 use crate::time::{Duration, Time};
@@ -50,15 +54,25 @@ pub(super) enum Responder {
     Other,
     /// Not known yet. Decide again when a leader changes, or at this time.
     Unknown { due: Time },
+    /// Not known before this node has applied this record of the meta group.
+    Unapplied(Index),
 }
 
 /// The requests that wait for a leader.
 #[derive(Debug, Default)]
 pub(super) struct Standby {
-    /// Each request with the time of its arrival, and the time at which it is due.
-    requests: Vec<(ClientMessage, Time, Time)>,
+    requests: Vec<Waiting>,
     bytes: u64,
     deadline: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    message: ClientMessage,
+    arrived: Time,
+    due: Time,
+    /// The record of the meta group that this node must apply first.
+    after: Index,
 }
 
 impl Standby {
@@ -67,20 +81,16 @@ impl Standby {
     }
 
     /// Takes the requests that `select` chooses.
-    fn take(
-        &mut self,
-        select: impl Fn(&ClientMessage, Time) -> bool,
-    ) -> Vec<(ClientMessage, Time)> {
-        let taken = self.requests.extract_if(.., |(message, _, due)| select(message, *due));
-        let taken: Vec<_> = taken.map(|(message, arrived, _)| (message, arrived)).collect();
-        self.bytes -= taken.iter().map(|(message, _)| weight(message)).sum::<u64>();
-        self.deadline = self.requests.iter().map(|(_, _, due)| *due).min();
+    fn take(&mut self, select: impl Fn(&Waiting) -> bool) -> Vec<Waiting> {
+        let taken: Vec<_> = self.requests.extract_if(.., |one| select(one)).collect();
+        self.bytes -= taken.iter().map(|one| weight(&one.message)).sum::<u64>();
+        self.deadline = self.requests.iter().map(|one| one.due).min();
         taken
     }
 
     /// Drops the request that another node has responded to.
     pub(super) fn cancel(&mut self, reply: &Bytes) {
-        self.take(|message, _| message.reply == reply);
+        self.take(|one| one.message.reply == reply);
     }
 }
 
@@ -90,36 +100,75 @@ pub(super) fn stream_key(name: &str) -> StreamKey {
 }
 
 impl Node {
-    /// Keeps a request until `due`, unless too many are waiting.
+    /// Keeps a request until `due`.
     pub(super) fn stand_by(&mut self, message: ClientMessage, arrived: Option<Time>, due: Time) {
+        self.keep(Waiting {
+            message,
+            arrived: arrived.unwrap_or(self.now),
+            due,
+            after: Index::ZERO,
+        });
+    }
+
+    /// Keeps a request until this node has applied a record of the meta group.
+    pub(super) fn await_assignments(&mut self, message: ClientMessage, after: Index) {
+        self.keep(Waiting { message, arrived: self.now, due: self.now + MAX_WAIT, after });
+    }
+
+    /// Keeps a request, unless too many are waiting.
+    fn keep(&mut self, waiting: Waiting) {
+        let due = waiting.due;
         let (standby, limit) = (&mut self.service.standby, self.service.options.backlog.get() / 8);
-        let bytes = standby.bytes + weight(&message);
+        let bytes = standby.bytes + weight(&waiting.message);
         if standby.requests.len() >= self.config.limits.info_requests || bytes > limit {
             self.out.clients.counters.over_backlog += 1;
             return;
         }
-        standby.requests.push((message, arrived.unwrap_or(self.now), due));
+        standby.requests.push(waiting);
         standby.bytes = bytes;
         standby.deadline = Some(standby.deadline.map_or(due, |deadline| deadline.min(due)));
     }
 
-    /// Decides again on all waiting requests.
+    /// Decides again on all waiting requests whose record has been applied.
     pub(super) fn retry_standby(&mut self) {
-        for (message, arrived) in self.service.standby.take(|_, _| true) {
-            self.handle_api_message(message, Some(arrived));
+        let applied = self.applied_assignments();
+        for one in self.service.standby.take(|one| one.after <= applied) {
+            self.handle_api_message(one.message, Some(one.arrived));
         }
     }
 
+    /// Decides on the requests that are due. One whose record is still not applied times out.
     pub(super) fn answer_due_standby(&mut self) {
-        let now = self.now;
-        for (message, arrived) in self.service.standby.take(|_, due| due <= now) {
-            self.handle_api_message(message, Some(arrived));
+        let (now, applied) = (self.now, self.applied_assignments());
+        for one in self.service.standby.take(|one| one.due <= now) {
+            if one.after <= applied {
+                self.handle_api_message(one.message, Some(one.arrived));
+            }
         }
+    }
+
+    fn applied_assignments(&self) -> Index {
+        self.meta.and_then(|meta| self.applied(meta)).unwrap_or(Index::ZERO)
     }
 
     /// Selects the responder to a request that arrived now, or at the given time.
     pub(super) fn responder(&self, scope: Scope, call: Call<'_>, at: Option<Time>) -> Responder {
-        let arrived = at.unwrap_or(self.now);
+        let responder = self.select_responder(scope, call, at.unwrap_or(self.now));
+        let reads_assignments = match responder {
+            Responder::This(_) => call.reads_all_assignments(),
+            _ => true,
+        };
+        let unapplied = self.unapplied_commit().filter(|_| at.is_none() && reads_assignments);
+        unapplied.map_or(responder, Responder::Unapplied)
+    }
+
+    /// The meta group's commit index, if this node leads the group and has not applied that record.
+    pub(super) fn unapplied_commit(&self) -> Option<Index> {
+        let status = self.group_at(self.meta?).filter(|meta| meta.leading.is_some())?.status();
+        (status.applied < status.commit).then_some(status.commit)
+    }
+
+    fn select_responder(&self, scope: Scope, call: Call<'_>, arrived: Time) -> Responder {
         let id = match scope {
             Scope::Cluster => return self.cluster_responder(arrived),
             Scope::Consumer => self.assigned_consumer(&stream_key(call.stream), call.consumer),
