@@ -2,6 +2,7 @@
 //! against what the clients were told.
 
 use std::collections::BTreeSet;
+use std::fmt;
 
 use bytes::Bytes;
 use jetwake::command::Answer;
@@ -34,6 +35,8 @@ pub(super) const KEPT: &str = "acknowledged messages are kept";
 
 /// How often a snapshot is asked for at the end, until it is the newest.
 const SNAPSHOTS: usize = 5;
+/// The maximum number of attempts to snapshot all replicas of a consumer at one index.
+const CONSUMER_ROUNDS: usize = 3;
 /// How often it is seen who is furthest behind, while somebody waits.
 const LOOK_BEHIND: Duration = Duration::from_millis(20);
 /// How often patience begins anew, at most.
@@ -48,6 +51,19 @@ struct Goal {
     applied: Index,
     /// How often clients must have been told that something is stored.
     acknowledged: u64,
+}
+
+/// The snapshot of one replica of a consumer.
+struct ConsumerReplica {
+    machine: Machine,
+    index: Option<Index>,
+    state: ConsumerState,
+}
+
+impl fmt::Display for ConsumerReplica {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} has {:?} at {:?}", self.machine, self.state, self.index)
+    }
 }
 
 impl Cluster {
@@ -438,41 +454,61 @@ impl Cluster {
         self.check_dedupe(group).map_err(|what| ("acknowledged ids are known", what))
     }
 
-    /// Has each replica take a snapshot: all are in the same state, and in one that has all that was
-    /// told.
+    /// Checks that all replicas of a consumer have the same state at the same index, and that this
+    /// state includes every confirmed delivery and ack.
     fn check_consumer(
         &mut self,
         group: GroupId,
         config: &ConsumerConfig,
     ) -> Result<(), (&'static str, String)> {
-        let name = self.numbers.name(group);
         self.stop_workers();
-        self.rest("the replicas of a consumer agree", self.patience(), |cluster| {
-            cluster.agrees(group)
-                && cluster.all_is_committed(group)
-                && cluster.replicas_agree(group)
-        });
-        let mut first = None;
-        for machine in self.members_of(group) {
-            let file = self.newest_snapshot(machine, group).map_err(|what| (PROGRESS, what))?;
-            let state = match file {
-                Some(file) => read_consumer(&file, &name, config)
-                    .map_err(|what| (PROGRESS, format!("{machine} of {group}: {what}")))?,
-                None => ConsumerState::default(),
-            };
-            let told = &self.histories[group.0 as usize].deliveries;
-            told.check(config, &state)
-                .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
-            let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
-            let index = snapshot.map(|it| it.index);
-            let state = (index, state);
-            let (one, same) = first.get_or_insert_with(|| (machine, state.clone()));
-            if *same != state {
-                let what = format!("{one} of {group} is in {same:?}, and {machine} in {state:?}");
-                return Err(("replicas are identical", what));
+        let mut replicas = Vec::new();
+        // An idle leader still removes the inboxes of expired pulls from its log. If it does so
+        // between two snapshots, their indexes differ, and all are taken again.
+        for _ in 0..CONSUMER_ROUNDS {
+            self.rest("the replicas of a consumer agree", self.patience(), |cluster| {
+                cluster.agrees(group)
+                    && cluster.all_is_committed(group)
+                    && cluster.replicas_agree(group)
+            });
+            let members = self.members_of(group).into_iter();
+            let snapshots = members.map(|machine| self.snapshot_consumer(machine, group, config));
+            replicas = snapshots.collect::<Result<_, _>>()?;
+            if replicas.windows(2).all(|pair| pair[0].index == pair[1].index) {
+                break;
             }
+            self.coverage.count("consumer snapshots repeated");
         }
-        Ok(())
+        let differ = |pair: &&[ConsumerReplica]| {
+            (pair[0].index, &pair[0].state) != (pair[1].index, &pair[1].state)
+        };
+        match replicas.windows(2).find(differ) {
+            Some([one, other]) => {
+                Err(("replicas are identical", format!("{group}: {one}, but {other}")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes a snapshot of a consumer's replica, and checks it against the responses to clients.
+    fn snapshot_consumer(
+        &mut self,
+        machine: Machine,
+        group: GroupId,
+        config: &ConsumerConfig,
+    ) -> Result<ConsumerReplica, (&'static str, String)> {
+        let file = self.newest_snapshot(machine, group).map_err(|what| (PROGRESS, what))?;
+        let state = match file {
+            Some(file) => read_consumer(&file, &self.numbers.name(group), config)
+                .map_err(|what| (PROGRESS, format!("{machine} of {group}: {what}")))?,
+            None => ConsumerState::default(),
+        };
+        let confirmed = &self.histories[group.0 as usize].deliveries;
+        confirmed
+            .check(config, &state)
+            .map_err(|what| ("deliveries are kept", format!("{machine} of {group}: {what}")))?;
+        let snapshot = self.disks[machine.0].log(group).and_then(|log| log.snapshot());
+        Ok(ConsumerReplica { machine, index: snapshot.map(|it| it.index), state })
     }
 
     /// Has each replica take a snapshot, and holds it against what the replica holds.
@@ -620,4 +656,17 @@ fn check_batches(replica: &Replica, history: &History) -> Result<(), String> {
     let known = Sequence::ZERO..=Sequence::MAX;
     batches_whole::check(&ids, &known, |at, id| history.may_lack(at, id))
         .map_err(|what| format!("{}: {what}", replica.machine))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::workload::{Options, run};
+
+    #[test]
+    fn consumers_are_compared_at_one_index_although_the_leader_removes_inboxes() {
+        let outcome = run(103_888, &Options { time: Duration::from_secs(6), ..Options::default() });
+        assert!(outcome.violations.is_empty(), "{}", outcome.story);
+        assert_eq!(outcome.coverage.get("consumer snapshots repeated"), 1);
+    }
 }

@@ -5,7 +5,7 @@
 
 pub(crate) mod clients;
 pub(crate) mod plan;
-pub(crate) mod server;
+pub mod server;
 
 pub use crate::workload::attempt_jetstream as attempt;
 

@@ -15,19 +15,22 @@ use crate::dice::Dice;
 use crate::network::Machine;
 
 /// A subject and a queue group, which may be empty.
-pub(crate) type Subscription = (Bytes, Bytes);
+pub type Subscription = (Bytes, Bytes);
 
 /// One of a node's successive connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Connection {
-    pub(crate) machine: Machine,
+pub struct Connection {
+    /// The node's machine.
+    pub machine: Machine,
     number: u32,
 }
 
 /// Something in flight on a connection.
 #[derive(Debug)]
-pub(crate) enum Frame {
+pub enum Frame {
+    /// An event for the node.
     ToNode(ClientEvent),
+    /// A command of the node.
     ToServer(ClientCommand),
     /// The end of a process's output.
     Close,
@@ -44,32 +47,34 @@ struct Leaf {
 
 /// The server's subscriptions and connections.
 #[derive(Debug)]
-pub(crate) struct Server {
+pub struct Server {
     dice: Dice,
     leaves: Vec<Leaf>,
     clients: BTreeMap<Subscription, BTreeSet<usize>>,
     /// The frames that were sent, each with its arrival. The cluster schedules them.
-    pub(crate) sent: Vec<(Time, Connection, Frame)>,
+    pub sent: Vec<(Time, Connection, Frame)>,
 }
 
 impl Server {
-    pub(crate) fn new(machines: usize, dice: Dice) -> Self {
+    /// A server without connections or subscriptions.
+    pub fn new(machines: usize, dice: Dice) -> Self {
         let leaves = vec![Leaf::default(); machines];
         Self { dice, leaves, clients: BTreeMap::new(), sent: Vec::new() }
     }
 
     /// A node's latest connection, whether or not it is open.
-    pub(crate) fn connection(&self, machine: Machine) -> Connection {
+    pub fn connection(&self, machine: Machine) -> Connection {
         Connection { machine, number: self.leaves[machine.0].number }
     }
 
-    pub(crate) fn is_open(&self, connection: Connection) -> bool {
+    /// Whether this is a node's latest connection, and it is open.
+    pub fn is_open(&self, connection: Connection) -> bool {
         let leaf = &self.leaves[connection.machine.0];
         leaf.open && leaf.number == connection.number
     }
 
     /// Accepts a new connection, and reports the clients' subscriptions on it.
-    pub(crate) fn connect(&mut self, now: Time, machine: Machine) {
+    pub fn connect(&mut self, now: Time, machine: Machine) {
         let number = self.leaves[machine.0].number + 1;
         self.leaves[machine.0] = Leaf { number, open: true, ..Leaf::default() };
         for (subject, queue) in self.clients.keys().cloned().collect::<Vec<_>>() {
@@ -79,18 +84,19 @@ impl Server {
     }
 
     /// Closes a node's connection, and returns whether it was open.
-    pub(crate) fn close(&mut self, machine: Machine) -> bool {
+    pub fn close(&mut self, machine: Machine) -> bool {
         let leaf = &mut self.leaves[machine.0];
         leaf.subscriptions.clear();
         std::mem::take(&mut leaf.open)
     }
 
     /// Holds back a connection's frames in both directions.
-    pub(crate) fn clog(&mut self, machine: Machine, until: Time) {
+    pub fn clog(&mut self, machine: Machine, until: Time) {
         self.leaves[machine.0].arrivals.iter_mut().for_each(|last| *last = until.max(*last));
     }
 
-    pub(crate) fn send(&mut self, now: Time, machine: Machine, frame: Frame) {
+    /// Sends a frame on a node's connection, after all earlier ones in that direction.
+    pub fn send(&mut self, now: Time, machine: Machine, frame: Frame) {
         let delay = self.dice.duration(&(Duration::from_micros(50)..Duration::from_millis(2)));
         let direction = usize::from(!matches!(frame, Frame::ToNode(_)));
         let last = &mut self.leaves[machine.0].arrivals[direction];
@@ -99,7 +105,7 @@ impl Server {
     }
 
     /// Begins or ends a client's subscription.
-    pub(crate) fn subscribe(&mut self, now: Time, client: usize, to: Subscription, present: bool) {
+    pub fn subscribe(&mut self, now: Time, client: usize, to: Subscription, present: bool) {
         let before = self.clients.contains_key(&to);
         let members = self.clients.entry(to.clone()).or_default();
         let _ = if present { members.insert(client) } else { members.remove(&client) };
@@ -115,7 +121,7 @@ impl Server {
 
     /// Routes a client's message: once to each leaf that subscribes, and to one leaf of each queue
     /// group.
-    pub(crate) fn publish(&mut self, now: Time, message: &ClientMessage) {
+    pub fn publish(&mut self, now: Time, message: &ClientMessage) {
         let mut queues = BTreeMap::<&Bytes, Vec<usize>>::new();
         for (at, leaf) in self.leaves.iter().enumerate() {
             let matching =
@@ -138,7 +144,7 @@ impl Server {
     ///
     /// # Errors
     /// The leaf repeats a subscription, or ends one that it does not have.
-    pub(crate) fn perform(
+    pub fn perform(
         &mut self,
         machine: Machine,
         command: ClientCommand,
