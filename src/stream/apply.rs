@@ -302,6 +302,10 @@ impl Stream {
             // The last message id stays known, as in nats-server.
             self.contents.index.skip_to(sequence);
             if let Some(request) = own {
+                // The log does not have the id, so only this leader knows it.
+                if let Some(id) = self.deferred().and_then(|it| it.take_skipped(proposed)) {
+                    self.contents.dedupe.store(&id, sequence, context.wall_time().as_timestamp());
+                }
                 self.acknowledge(context, request, sequence, (&Fields::default(), &[]));
             }
             return Ok(());

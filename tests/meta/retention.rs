@@ -192,6 +192,47 @@ fn a_message_without_interest_evicts_no_other() {
     }
 }
 
+/// An interest stream with room for two messages, of which the consumer of `s.a` needs both.
+fn with_full_interest_stream(mut config: Value) -> Servers {
+    let mut servers = Servers::serving(3);
+    let common = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
+        "num_replicas": 3, "max_msgs": 2});
+    config.as_object_mut().expect("an object").extend(common.as_object().cloned().expect("one"));
+    assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+    publish(&mut servers, "aa");
+    servers
+}
+
+#[test]
+fn a_skipped_message_is_a_duplicate_when_it_is_repeated() {
+    let mut servers = with_full_interest_stream(json!({}));
+    for duplicate in [Value::Null, true.into()] {
+        let ack = servers.request("s.b", "NATS/1.0\r\nNats-Msg-Id: 1\r\n\r\n", "");
+        let ack = json(&ack.expect("a leader"));
+        assert_eq!((&ack["seq"], &ack["duplicate"]), (&json!(3), &duplicate));
+    }
+}
+
+#[test]
+fn a_batch_is_refused_if_a_message_without_interest_would_evict_another() {
+    let mut servers = with_full_interest_stream(json!({"allow_atomic": true}));
+    for (id, subjects, error, stored) in [
+        (1, &["s.a", "s.b"][..], json!(10023), [1, 2]),
+        (2, &["s.b"], json!(10023), [1, 2]),
+        (3, &["s.a", "s.a"], Value::Null, [3, 4]),
+    ] {
+        let mut last = None;
+        for (number, subject) in (1..).zip(subjects) {
+            let commit = if number == subjects.len() { "Nats-Batch-Commit: 1\r\n" } else { "" };
+            let fields = format!("Nats-Batch-Id: {id}\r\nNats-Batch-Sequence: {number}\r\n");
+            last = servers.request(subject, &format!("NATS/1.0\r\n{fields}{commit}\r\n"), "x");
+        }
+        assert_eq!(json(&last.expect("a leader"))["error"]["err_code"], error, "batch {id}");
+        expect(&mut servers, &stored);
+    }
+}
+
 #[test]
 fn a_publish_waits_no_longer_than_a_second_for_a_removal() {
     let mut servers = Servers::serving(3);

@@ -166,7 +166,7 @@ impl Waiting {
         }
     }
 
-    fn messages(&self) -> &[Published] {
+    pub(super) fn messages(&self) -> &[Published] {
         match self {
             Self::Message(_, message) => core::slice::from_ref(message),
             Self::Batch(_, messages) => messages.as_slice(),

@@ -4,7 +4,7 @@
 //! Invariant: those make no publish fail, and one without interest evicts no other message. A publish
 //! therefore waits for a [`Reason`], and later ones wait behind it.
 
-use alloc::collections::VecDeque;
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -32,7 +32,7 @@ enum Reason {
     /// The stream discards new messages and is full, but retention has not finished.
     #[default]
     Room,
-    /// It would evict a message while one without interest takes up room.
+    /// It would evict a message while one without interest takes up room, also in its own batch.
     Removal,
     /// It has no room and no known interest. It only takes a sequence, once a barrier has shown that
     /// this node knows all consumers.
@@ -58,6 +58,8 @@ pub(crate) struct Deferred {
     interest: Vec<Filters>,
     /// The last proposed message that none of them matched.
     last_unwanted: Option<Sequence>,
+    /// The message ids of the skips in flight, by proposed sequence.
+    skipped: BTreeMap<Sequence, Bytes>,
 }
 
 impl Deferred {
@@ -75,6 +77,11 @@ impl Deferred {
     pub(crate) fn awaits_barrier(&self) -> Option<u64> {
         let awaits = self.reason == Reason::Barrier && self.confirmed <= self.decided;
         (awaits && !self.queue.is_empty()).then_some(self.decided + self.queue.len() as u64)
+    }
+
+    /// Takes the message id of a skip that is being applied.
+    pub(in crate::stream) fn take_skipped(&mut self, proposed: Sequence) -> Option<Bytes> {
+        self.skipped.remove(&proposed).filter(|id| !id.is_empty())
     }
 
     /// Records that a barrier was passed.
@@ -179,7 +186,9 @@ impl Stream {
         waiting: Waiting,
         until: Time,
     ) -> Result<Option<Proposal>, Waiting> {
-        let (unwanted, reason) = self.weigh(&waiting).unwrap_or_default();
+        let stored = if waiting.trace() == Trace::Only { &[] } else { waiting.messages() };
+        let (unwanted, reason) =
+            self.weigh(stored, matches!(waiting, Waiting::Message(..))).unwrap_or_default();
         let in_time = context.now < until && self.config.retention != RetentionPolicy::Limits;
         let sequence = self.copied_through().next();
         let Some(deferred) = self.deferred() else { return self.attempt(context, waiting, false) };
@@ -188,8 +197,9 @@ impl Stream {
         match (reason, waiting) {
             (Reason::Room, waiting) => {
                 let proposal = self.attempt(context, waiting, in_time && !settled)?;
-                if let Some(deferred) = self.deferred().filter(|_| unwanted && proposal.is_some()) {
-                    deferred.last_unwanted = Some(sequence);
+                if let (Some(deferred), Some(at), Some(_)) = (self.deferred(), unwanted, &proposal)
+                {
+                    deferred.last_unwanted = Some(sequence.plus(at));
                 }
                 Ok(proposal)
             }
@@ -198,7 +208,7 @@ impl Stream {
                     Err(refusal) if !refusal.is_full() => {
                         self.attempt(context, Waiting::Message(request, message), false)
                     }
-                    _ => Ok(self.skip(request, &message)),
+                    _ => Ok(self.skip(request, &message, context.wall_time().as_timestamp())),
                 }
             }
             (_, waiting) if in_time => Err(waiting),
@@ -209,48 +219,58 @@ impl Stream {
         }
     }
 
-    /// For a single message to an interest stream, whether it has no interest, and what it may have
-    /// to wait for.
-    fn weigh(&self, waiting: &Waiting) -> Option<(bool, Reason)> {
-        let Waiting::Message(_, Published { subject, header, payload, .. }) = waiting else {
-            return None;
-        };
-        if self.config.retention != RetentionPolicy::Interest || waiting.trace() == Trace::Only {
+    /// For messages that an interest stream is to store together, the position of the last one
+    /// without interest, and what they may have to wait for.
+    fn weigh(&self, messages: &[Published], may_skip: bool) -> Option<(Option<u64>, Reason)> {
+        if self.config.retention != RetentionPolicy::Interest {
             return None;
         }
         let (leadership, index) = (self.leadership.as_ref()?, &self.contents.index);
         let (deferred, limits) = (&leadership.deferred, RetentionLimits::of(&self.config));
-        let subject = self.stored_subject(&Staged::default(), subject).ok()?;
-        let size = u64::from(message_size(limits.storage, &subject, header, payload)?);
-        let full =
-            limits.messages.is_some_and(|max| index.messages() + leadership.messages() >= max)
-                || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + size > max);
-        if !deferred.wants(&subject) {
+        let (mut bytes, mut unwanted, mut replaces_all) = (0, None, false);
+        for (at, Published { subject, header, payload, .. }) in (0..).zip(messages) {
+            let subject = self.stored_subject(&Staged::default(), subject).ok()?;
+            bytes += u64::from(message_size(limits.storage, &subject, header, payload)?);
+            unwanted = if deferred.wants(&subject) { unwanted } else { Some(at) };
             // A rollup of the whole stream takes effect even if no consumer matches it.
             let rollup = header::field(header, header::ROLLUP);
-            let skips =
-                full && !rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));
-            return Some((true, if skips { Reason::Barrier } else { Reason::Room }));
+            replaces_all |= rollup.is_some_and(|it| it.eq_ignore_ascii_case(header::ROLLUP_ALL));
+        }
+        let count = index.messages() + leadership.messages() + messages.len() as u64;
+        let full = limits.messages.is_some_and(|max| count > max)
+            || limits.bytes.is_some_and(|max| index.bytes() + leadership.bytes() + bytes > max);
+        let evicts = full && limits.discard == DiscardPolicy::Old;
+        if unwanted.is_some() {
+            let reason = if replaces_all || !(evicts || full && may_skip) {
+                Reason::Room
+            } else if may_skip {
+                Reason::Barrier
+            } else {
+                Reason::Removal
+            };
+            return Some((unwanted, reason));
         }
         let takes_room = |at: Sequence| {
             at > index.last() && leadership.messages() > 0
                 || index.subject_of(at).is_some_and(|(subject, _)| !deferred.wants(subject))
         };
-        let evicts = full && limits.discard == DiscardPolicy::Old;
         (evicts && deferred.last_unwanted.is_some_and(takes_room))
-            .then_some((false, Reason::Removal))
+            .then_some((None, Reason::Removal))
     }
 
     /// The proposal of an entry that takes a message's sequence and stores nothing.
-    fn skip(&self, request: RequestId, message: &Published) -> Option<Proposal> {
-        let sequence = self.leadership.as_ref()?.sequence;
+    fn skip(&mut self, request: RequestId, message: &Published, time: i64) -> Option<Proposal> {
+        let leadership = self.leadership.as_mut()?;
+        let id = header::field(&message.header, header::MESSAGE_ID);
+        let (sequence, id) = (leadership.sequence, Bytes::copy_from_slice(id.unwrap_or_default()));
+        leadership.deferred.skipped.insert(sequence, id.clone());
         let flight = Flight { sequence, subject: 0, bytes: 0, expected: None, adds: false };
         let pending = Pending { request: Some(request), kind: PendingKind::Message(flight) };
         let traced = Trace::of(&message.header) == Trace::WithStore;
         let [subject, header, payload] = [const { Bytes::new() }; 3];
         let message = Published { subject, header, payload, origin: Origin::Client };
         let entry = Entry::Message { message, sequence, timestamp: 0 };
-        Some(Proposal { entry, traced, ..Proposal::json(Bytes::new(), pending) })
+        Some(Proposal { entry, traced, id, time, ..Proposal::json(Bytes::new(), pending) })
     }
 
     fn refuse_waiting(&self, context: &mut Context<'_>, waiting: &Waiting) {

@@ -226,7 +226,12 @@ impl Draw {
     fn change_limits(&mut self, index: usize) {
         let name = self.streams[index].name;
         // Delete markers would expire too, at times of their own.
-        if self.one_in(3) && self.streams[index].config["subject_delete_marker_ttl"].is_null() {
+        let config = &self.streams[index].config;
+        // nats-server obeys a copied `Nats-TTL: never` even in a stream that allows no TTLs.
+        let is_copy = !config["mirror"].is_null() || !config["sources"].is_null();
+        let may_age = config["subject_delete_marker_ttl"].is_null()
+            && (!is_copy || config["allow_msg_ttl"] == true);
+        if self.one_in(3) && may_age {
             let window = self.streams[index].config["duplicate_window"].as_u64().unwrap_or(0);
             self.push("update", name, json!({"max_age": SHORT_AGE, "duplicate_window": SHORT_AGE}));
             self.push("update", name, json!({"max_age": 0, "duplicate_window": window}));
