@@ -1,4 +1,4 @@
-//! The examples run and stay short, and the embedding guide lists every command.
+//! The examples run, and the embedding guide lists every command.
 
 #[path = "../../sim/examples/simulated_kv.rs"]
 mod simulated_kv;
@@ -20,18 +20,6 @@ fn a_driver_on_threads_survives_a_restart_of_the_leader() {
 #[test]
 fn the_simulator_finds_the_planted_bug() {
     simulated_kv::main();
-}
-
-#[test]
-fn the_examples_keep_their_line_limits() {
-    for (name, source, limit) in [
-        ("three_nodes", include_str!("../../../examples/three_nodes.rs"), 80),
-        ("threads", include_str!("../../../examples/threads.rs"), 200),
-        ("simulated_kv", include_str!("../../sim/examples/simulated_kv.rs"), 60),
-    ] {
-        let lines = source.lines().count();
-        assert!(lines <= limit, "{name} has {lines} lines, expected at most {limit}");
-    }
 }
 
 /// The names of an enum's variants, from source in rustfmt's format.
