@@ -97,7 +97,7 @@ fn publish(criterion: &mut Criterion) {
             bencher.iter_batched_ref(
                 || {
                     let mut leader = filled(RECORD, 1000, config());
-                    leader.with(|stream, cx| stream.leadership_gained(cx));
+                    leader.step(|stream, cx| stream.leadership_gained(cx));
                     let parts = |number: u64| {
                         let header = match fields {
                             "" => String::new(),
@@ -115,7 +115,7 @@ fn publish(criterion: &mut Criterion) {
                 |(leader, parts, buffer)| {
                     for (number, parts) in (1..).zip(parts.drain(..)) {
                         let id = RequestId::new(number);
-                        let proposal = leader.with(|stream, cx| stream.publish(cx, id, parts));
+                        let proposal = leader.step(|stream, cx| stream.publish(cx, id, parts));
                         let proposal = proposal.expect("taken");
                         buffer.clear();
                         proposal.encode(0, buffer);
@@ -242,14 +242,12 @@ fn deleted(criterion: &mut Criterion) {
 
 /// A leader and a follower that have the same find that out; the follower answers at once.
 fn compare(leader: &mut Replica, follower: &mut Replica) {
-    leader.with(|stream, cx| stream.leadership_gained(cx));
-    while let Some((at, _)) = leader.stream.deadline() {
-        leader.now = leader.now.max(at);
-        leader.with(|stream, cx| stream.handle_deadline(cx));
-        leader.perform();
+    leader.step(|stream, cx| stream.leadership_gained(cx));
+    while leader.stream.deadline().is_some() {
+        leader.wait();
         while let Some(question) = leader.sent.pop_front() {
-            follower.receive(leader.me, question);
-            leader.receive(follower.me, follower.sent.pop_front().expect("an answer"));
+            follower.receive_from(leader.me, question);
+            leader.receive_from(follower.me, follower.sent.pop_front().expect("an answer"));
         }
     }
 }
@@ -269,7 +267,7 @@ fn comparison(criterion: &mut Criterion) {
                 leader.fill(&history, count);
                 follower.fill(&history, count);
                 let others = [follower.me].into();
-                leader.with(|stream, cx| stream.set_members(cx, &others));
+                leader.step(|stream, cx| stream.set_members(cx, &others));
                 (leader, follower)
             });
             bencher.iter(|| compare(leader, follower));

@@ -10,22 +10,15 @@ use jetwake::node::Wake;
 use jetwake::stream::Notice;
 use jetwake::subject;
 use jetwake::time::Duration;
-use jetwake::wire::{
-    Comparison, ComparisonMessage, StreamConfig, StreamMessage, StreamMessageView,
-};
+use jetwake::wire::{Comparison, ComparisonMessage, StreamConfig, StreamMessageView};
 
-use crate::catchup::{behind, carry, install, snapshot};
-use crate::digests::{carry_all, compare, spoilt, three, with_others};
+use crate::catchup::behind;
+use crate::digests::{carry_all, compare, falsify, three, with_others};
 use crate::lost_snapshot::cut_off;
-use crate::rig::{Log, Replica, Sent, assert_same, config};
+use crate::rig::{Log, Pair, Replica, Sent, assert_same, config};
 
 fn most(messages: i64) -> StreamConfig {
     StreamConfig { max_msgs: messages, ..config() }
-}
-
-fn falsify(replica: &mut Replica, sequence: u64) {
-    let record = replica.store.messages.get_mut(&Sequence::new(sequence)).expect("a message");
-    *record = spoilt(record);
 }
 
 /// Three members of a stream whose log says how many messages it keeps.
@@ -75,13 +68,13 @@ fn who_fetches_messages_anew_keeps_what_the_log_said_of_the_stream() {
     assert_eq!(all[1].notices, [Notice::Renewing, Notice::Ready]);
     publish(&mut log, &mut all[0], 10);
     log.commit_to(&mut all.each_mut());
-    let [mut one, two, _] = all;
-    assert_eq!(two.kept(), (41..=90).collect::<Vec<_>>());
-    assert_same(&one, &two);
-    let mut two = two.restart();
-    publish(&mut log, &mut one, 10);
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_same(&one, &two);
+    let [one, two, _] = all;
+    let mut pair = Pair { one, two, log };
+    assert_eq!(pair.two.kept(), (41..=90).collect::<Vec<_>>());
+    pair.assert_same();
+    pair.two = pair.two.restart();
+    pair.publish_many("s.a", "some payload", 10).commit();
+    pair.assert_same();
 }
 
 /// Red when answers count that are of another record than what the leader has.
@@ -153,23 +146,19 @@ fn a_majority_of_members_before_is_none() {
 /// Red when a replica leaves a catchup for a message that is said to be wrong.
 #[test]
 fn a_catchup_goes_on_when_a_difference_is_told() {
-    let (mut one, mut two, mut log) = behind(3000);
-    with_others(&mut two);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    one.receive(&two.sent.pop_front().expect("a request"));
-    let second_half = one.sent.split_off(one.sent.len() / 2);
-    while let Some(sent) = one.sent.pop_front() {
-        two.receive(&sent);
-    }
-    tell_of_difference(&mut two, one.me, 7);
-    one.sent = second_half;
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices, [Notice::CaughtUp], "{:?}", two.reports);
-    log.publish(&mut one, "s.1", "more");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_same(&one, &two);
-    assert_same(&one, &two.restart());
+    let mut pair = behind(3000);
+    with_others(&mut pair.two);
+    pair.install_snapshot();
+    pair.serve();
+    let half = pair.one.sent.len() / 2;
+    let second_half = pair.one.sent.split_off(half);
+    pair.deliver();
+    tell_of_difference(&mut pair.two, pair.one.me, 7);
+    pair.one.sent = second_half;
+    pair.carry();
+    assert_eq!(pair.two.notices, [Notice::CaughtUp], "{:?}", pair.two.reports);
+    pair.publish("s.1", "more").commit();
+    pair.assert_same_across_restarts();
 }
 
 /// Red when anybody may have a replica read its store again, or what is said of another one does.
@@ -191,27 +180,23 @@ fn only_the_leader_says_who_differs_and_only_that_one_hears_it() {
 /// Red when a replica remembers of a wrong message when it was to end.
 #[test]
 fn what_a_wrong_message_said_of_its_life_is_forgotten_with_it() {
-    let config = StreamConfig { allow_msg_ttl: true, ..config() };
-    let (mut one, mut two, mut log) = crate::rig::two(&config);
-    publish(&mut log, &mut one, 2);
-    log.commit_to(&mut [&mut one, &mut two]);
-    let message =
-        StreamMessage::decode(&two.store.messages[&Sequence::new(1)], &two.limits).expect("stored");
+    let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, ..config() });
+    pair.publish_many("s.a", "some payload", 2).commit();
+    let message = pair.two.stored(1);
     let header = b"NATS/1.0\r\nNats-TTL: 5s\r\n\r\n";
     let mut wrong = BytesMut::new();
     let view = StreamMessageView { header, ..message.view() };
     view.encode_allow_compress(&mut wrong).expect("it is short");
-    two.store.messages.insert(Sequence::new(1), wrong.freeze());
-    let mut two = two.restart();
-    with_others(&mut two);
-    two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));
-    tell_of_difference(&mut two, one.me, 1);
-    carry(&mut one, &mut two);
-    assert_same(&one, &two);
-    one.now = one.now + Duration::from_secs(10);
-    publish(&mut log, &mut one, 1);
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_same(&one, &two);
+    pair.two.store.messages.insert(Sequence::new(1), wrong.freeze());
+    pair.two = pair.two.restart();
+    with_others(&mut pair.two);
+    pair.follow("n1");
+    tell_of_difference(&mut pair.two, pair.one.me, 1);
+    pair.carry();
+    pair.assert_same();
+    pair.one.now = pair.one.now + Duration::from_secs(10);
+    pair.publish_many("s.a", "some payload", 1).commit();
+    pair.assert_same();
 }
 
 /// Who leads has applied all that there is to apply; another may have to be asked again.
@@ -249,8 +234,8 @@ fn who_lacks_messages_of_a_snapshot_does_not_differ() {
     publish(&mut log, &mut all[0], 100);
     let [one, two, _] = &mut all;
     log.commit_to(&mut [one, two]);
-    let (index, state) = snapshot(&mut all[0]);
-    install(&mut all[2], index, &state);
+    let (index, state) = all[0].snapshot();
+    all[2].install(index, &state);
     let request = all[2].sent.pop_front().expect("it asks for them");
     compare(&mut all);
     assert_eq!(all[0].stream.compared().expect("with the other").through.get(), 200);
@@ -271,24 +256,22 @@ fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
         let (mut all, mut log) = three_that_keep(40);
         publish(&mut log, &mut all[0], 60);
         log.commit_to(&mut all.each_mut());
-        let [mut one, mut two, _] = all;
-        falsify(&mut two, 30);
-        two.changes_left = changes;
-        tell_of_difference(&mut two, one.me, 30);
-        log.reconfigure(&mut one, &most(20));
-        publish(&mut log, &mut one, 30);
-        log.commit_to(&mut [&mut one]);
-        let (index, state) = snapshot(&mut one);
-        install(&mut two, index, &state);
-        carry(&mut one, &mut two);
+        let [one, two, _] = all;
+        let mut pair = Pair { one, two, log };
+        falsify(&mut pair.two, 30);
+        pair.two.changes_left = Some(changes);
+        tell_of_difference(&mut pair.two, pair.one.me, 30);
+        pair.log.reconfigure(&mut pair.one, &most(20));
+        pair.publish_many("s.a", "some payload", 30).commit_alone();
+        pair.install_snapshot();
+        pair.carry();
         // The group has lost the snapshot since.
-        let mut two = two.restart();
-        two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));
-        carry(&mut one, &mut two);
-        publish(&mut log, &mut one, 1);
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(two.kept(), (72..=91).collect::<Vec<_>>(), "{changes} changes");
-        assert_same(&one, &two);
+        pair.two = pair.two.restart();
+        pair.follow("n1");
+        pair.carry();
+        pair.publish_many("s.a", "some payload", 1).commit();
+        assert_eq!(pair.two.kept(), (72..=91).collect::<Vec<_>>(), "{changes} changes");
+        pair.assert_same();
     }
 }
 
@@ -296,18 +279,18 @@ fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
 #[test]
 fn messages_that_go_bad_in_the_middle_of_a_catchup_are_no_end_of_it() {
     for changes in 0..6 {
-        let (mut one, mut two, log, _) = cut_off();
-        two.store.lost = Some((10, 15));
-        let mut two = two.restart();
-        two.changes_left = changes;
+        let (mut pair, _) = cut_off();
+        pair.two.store.lost = Some((10, 15));
+        pair.two = pair.two.restart();
+        pair.two.changes_left = Some(changes);
         for _ in 0..2 {
-            two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));
-            carry(&mut one, &mut two);
-            two = two.restart();
+            pair.follow("n1");
+            pair.carry();
+            pair.two = pair.two.restart();
         }
-        two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));
-        carry(&mut one, &mut two);
-        log.feed(&mut two);
-        assert_same(&one, &two);
+        pair.follow("n1");
+        pair.carry();
+        pair.log.feed(&mut pair.two);
+        pair.assert_same();
     }
 }

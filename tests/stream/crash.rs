@@ -3,7 +3,7 @@
 use jetwake::ids::Sequence;
 use proptest::prelude::*;
 
-use crate::rig::{Log, Replica, Store, assert_same, leader};
+use crate::rig::{Log, Pair, Replica, assert_same, carry};
 
 #[derive(Clone, Debug)]
 enum Step {
@@ -49,14 +49,13 @@ proptest! {
         steps in prop::collection::vec(step(), 1..80),
         cut in 0..30_usize,
     ) {
-        let (mut one, mut log) = leader();
+        let Pair { mut one, mut two, mut log } = Pair::plain();
         for step in &steps {
             perform(&mut log, &mut one, step);
         }
         log.commit_to(&mut [&mut one]);
         prop_assert!(one.stream.stopped().is_none(), "{:?}", one.stream.stopped());
-        let mut two = Replica::new("n2", Store::default());
-        two.changes_left = cut;
+        two.changes_left = Some(cut);
         log.feed(&mut two);
         let mut two = two.restart();
         log.feed(&mut two);
@@ -72,8 +71,7 @@ proptest! {
         behind in 0..20_usize,
         at in 0..20_usize,
     ) {
-        let (mut one, mut log) = leader();
-        let mut two = Replica::new("n2", Store::default());
+        let Pair { mut one, mut two, mut log } = Pair::plain();
         let mut snapshot = None;
         for step in steps.iter().chain([&Step::Commit]) {
             perform(&mut log, &mut one, step);
@@ -88,11 +86,11 @@ proptest! {
             }
         }
         if let Some((index, state, store)) = snapshot {
-            crate::catchup::install(&mut two, index, &state);
+            two.install(index, &state);
             // The server has what it had when the snapshot was taken, or more.
             let mut server = Replica::new("n1", store);
             log.feed_through(&mut server, index);
-            crate::catchup::carry(&mut server, &mut two);
+            carry(&mut server, &mut two);
             prop_assert!(two.stream.is_current(), "{:?}", two.reports);
         }
         log.feed(&mut two);

@@ -28,30 +28,26 @@ use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Sequence};
 use jetwake::stream::Notice;
 use jetwake::subject::{Kind, Subject};
-use jetwake::wire::{DeleteRange, Op, StreamMessageView, SyncRequest};
+use jetwake::wire::{DeleteRange, Op, StreamConfig, StreamMessageView, SyncRequest};
 
-use crate::catchup::{behind, carry, install, message, request_of, snapshot, stored};
-use crate::rig::{Log, Replica, Store, assert_same, leader};
+use crate::catchup::{behind, catching_up, message, request_of, stored};
+use crate::rig::{Pair, Replica, Sent, Store, carry, config};
 
 #[test]
 fn defect_35_a_catchup_that_fails_again_and_again_gives_nothing_up() {
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let before = (two.kept(), two.stream.applied());
+    let mut pair = catching_up(100);
+    let before = (pair.two.kept(), pair.two.stream.applied());
     for _ in 0..20 {
-        two.wait();
+        pair.two.wait();
     }
-    let asked = two.sent.drain(..).filter(|sent| matches!(kind(&sent.subject), Kind::Sync(_)));
+    let asked = pair.two.sent.drain(..).filter(|sent| matches!(kind(&sent.subject), Kind::Sync(_)));
     assert!(asked.count() > 6, "more than twice as often as before it rests");
-    assert_eq!((two.kept(), two.stream.applied()), before);
-    assert!(two.step(|stream, cx| stream.paused(cx)) && two.notices.is_empty());
-    while two.sent.is_empty() {
-        two.wait();
+    assert_eq!((pair.two.kept(), pair.two.stream.applied()), before);
+    assert!(pair.two.step(|stream, cx| stream.paused(cx)) && pair.two.notices.is_empty());
+    while pair.two.sent.is_empty() {
+        pair.two.wait();
     }
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices, [Notice::CaughtUp]);
-    assert_same(&one, &two);
+    pair.finish_catchup();
 }
 
 /// The first and last sequence of everything that a catchup carries, the end left out.
@@ -102,171 +98,145 @@ fn kind(subject: &Subject) -> Kind {
 }
 
 /// A leader with so many messages of one subject.
-fn leader_with(messages: u64) -> (Replica, Log) {
-    let (mut one, mut log) = leader();
-    for _ in 0..messages {
-        log.publish(&mut one, "s.1", "x");
-    }
-    log.commit_to(&mut [&mut one]);
-    (one, log)
+fn leader_with(messages: u64) -> Pair {
+    let mut pair = Pair::plain();
+    pair.publish_many("s.1", "x", messages).commit_alone();
+    pair
 }
 
 #[test]
 fn defect_36_nothing_past_the_range_is_sent_or_taken_or_deleted() {
-    let (mut one, mut log) = leader_with(100);
+    let mut pair = leader_with(100);
     // A run of deletes begins in the range and ends behind it.
-    (45..=60).for_each(|sequence| _ = log.delete(&mut one, sequence));
-    log.commit_to(&mut [&mut one]);
-    let sent = served(&mut one, 21, 50);
+    pair.delete_all(45..=60).commit_alone();
+    let sent = served(&mut pair.one, 21, 50);
     assert_eq!(sent.last(), Some(&Bytes::new()), "the end");
-    let spans = spans(sent, &one);
+    let spans = spans(sent, &pair.one);
     assert_eq!((spans[0].0, spans.last()), (21, Some(&(45, 50))));
 
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = request_of(&mut two);
+    let mut pair = catching_up(100);
+    let request = request_of(&mut pair.two);
     let past = DeleteRange::new(Sequence::new(21), 81);
-    two.receive(&message(&request, past.to_bytes()));
-    assert_eq!(two.stream.state().last.get(), 20, "none of it");
-    assert!(two.reports.last().is_some_and(|why| why.contains("sequence 101 is beyond 100")));
+    pair.two.receive(&message(&request, past.to_bytes()));
+    assert_eq!(pair.two.stream.state().last.get(), 20, "none of it");
+    assert!(pair.two.reports.last().is_some_and(|why| why.contains("sequence 101 is beyond 100")));
 }
 
 #[test]
 fn defect_37_a_leader_that_is_behind_on_applies_serves_when_it_is_not() {
-    let (mut one, mut log) = leader_with(30);
+    let mut pair = leader_with(30);
     let mut behind = Replica::new("n3", Store::default());
-    log.feed(&mut behind);
-    log.delete(&mut one, 25);
-    log.commit_to(&mut [&mut one]);
-    let (index, state) = snapshot(&mut one);
+    pair.log.feed(&mut behind);
+    pair.delete(25).commit_alone();
+    let (index, state) = pair.one.snapshot();
     // It leads now, and has not applied the delete that the snapshot tells of.
-    behind.with_stream(|stream, cx| stream.leadership_gained(cx));
-    let mut two = Replica::new("n2", Store::default());
-    let leads = Some(behind.me);
-    two.with_stream(|stream, cx| {
-        stream.set_leader(cx, leads);
-        stream.install(cx, index, jetwake::ids::Term::new(3), &state).expect("good");
-    });
-    let request = request_of(&mut two);
-    let (from, reply) = (Some(two.me), request.reply);
+    behind.lead();
+    pair.two.install_from(behind.me, index, &state);
+    let request = request_of(&mut pair.two);
+    let (from, reply) = (Some(pair.two.me), request.reply);
     let last = index;
     let payload = request.payload;
     behind.with_stream(|stream, cx| stream.handle_sync_request(cx, from, reply, &payload, last));
     assert!(behind.sent.is_empty(), "message 25 is there, and must not be sent");
-    log.feed(&mut behind);
-    carry(&mut behind, &mut two);
-    assert_eq!(two.notices, [Notice::CaughtUp]);
-    assert_same(&one, &two);
+    pair.log.feed(&mut behind);
+    carry(&mut behind, &mut pair.two);
+    assert_eq!(pair.two.notices, [Notice::CaughtUp]);
+    pair.assert_same();
 }
 
 #[test]
 fn defect_38_a_node_that_stops_in_a_catchup_makes_no_snapshot_of_what_it_lacks() {
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = request_of(&mut two);
-    two.receive(&message(&request, stored(&one, 21)));
-    assert!(!two.with_stream(|stream, cx| stream.snapshot(cx)));
-    let mut two = two.restart();
-    assert!(two.stream.applied() < index, "it stands where it stood before");
-    install(&mut two, index, &state);
-    assert!(!two.with_stream(|stream, cx| stream.snapshot(cx)));
-    carry(&mut one, &mut two);
-    assert_same(&one, &two);
+    let mut pair = behind(100);
+    let (index, state) = pair.install_snapshot();
+    let request = request_of(&mut pair.two);
+    pair.two.receive(&message(&request, stored(&pair.one, 21)));
+    assert!(!pair.two.with_stream(|stream, cx| stream.snapshot(cx)));
+    pair.two = pair.two.restart();
+    assert!(pair.two.stream.applied() < index, "it stands where it stood before");
+    pair.two.install(index, &state);
+    assert!(!pair.two.with_stream(|stream, cx| stream.snapshot(cx)));
+    pair.carry();
+    pair.assert_same();
 }
 
 #[test]
 fn defect_39_an_end_of_an_old_leader_ends_nothing() {
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let old = request_of(&mut two);
-    let third = Some(PeerId::from_name("n3"));
-    two.with_stream(|stream, cx| stream.set_leader(cx, third));
-    let asked = request_of(&mut two);
-    let end = |request| crate::rig::Sent { reply: None, ..message(request, Bytes::new()) };
-    two.receive(&end(&old));
-    two.receive(&crate::rig::Sent { from: one.me, ..end(&asked) });
-    assert!(two.stream.is_catching_up() && two.reports.iter().all(|why| !why.contains("the end")));
+    let mut pair = catching_up(100);
+    let old = request_of(&mut pair.two);
+    pair.follow("n3");
+    let asked = request_of(&mut pair.two);
+    let end = |request| Sent { reply: None, ..message(request, Bytes::new()) };
+    pair.two.receive(&end(&old));
+    pair.two.receive(&Sent { from: pair.one.me, ..end(&asked) });
+    assert!(
+        pair.two.stream.is_catching_up()
+            && pair.two.reports.iter().all(|why| !why.contains("the end"))
+    );
     // Nor does one of whom was asked, before all is there.
-    two.receive(&end(&asked));
-    assert!(two.stream.is_catching_up());
-    assert!(two.reports.last().is_some_and(|why| why.contains("the end came at sequence 20")));
-    let again = Some(one.me);
-    two.with_stream(|stream, cx| stream.set_leader(cx, again));
-    two.wait();
-    carry(&mut one, &mut two);
-    assert_same(&one, &two);
+    pair.two.receive(&end(&asked));
+    assert!(pair.two.stream.is_catching_up());
+    assert!(pair.two.reports.last().is_some_and(|why| why.contains("the end came at sequence 20")));
+    pair.follow("n1");
+    pair.two.wait();
+    pair.carry();
+    pair.assert_same();
 }
 
 #[test]
 fn defect_40_a_skip_out_of_order_shifts_nothing() {
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = request_of(&mut two);
+    let mut pair = catching_up(100);
+    let request = request_of(&mut pair.two);
     let skip = StreamMessageView::skip(Sequence::new(22)).to_bytes().expect("short");
-    two.receive(&message(&request, skip));
-    assert_eq!(two.stream.state().last.get(), 20);
-    two.receive(&message(&request, stored(&one, 21)));
-    assert_eq!(two.stream.state().last.get(), 20, "nothing more is taken of that catchup");
-    two.wait();
-    carry(&mut one, &mut two);
-    assert_same(&one, &two);
+    pair.two.receive(&message(&request, skip));
+    assert_eq!(pair.two.stream.state().last.get(), 20);
+    pair.two.receive(&message(&request, stored(&pair.one, 21)));
+    assert_eq!(pair.two.stream.state().last.get(), 20, "nothing more is taken of that catchup");
+    pair.two.wait();
+    pair.carry();
+    pair.assert_same();
 }
 
 #[test]
 fn defect_41_a_leader_that_has_to_catch_up_pauses_and_leads_no_longer() {
-    let (mut one, mut two, _) = behind(100);
-    let (index, state) = snapshot(&mut one);
-    two.with_stream(|stream, cx| stream.leadership_gained(cx));
-    let me = Some(two.me);
-    two.with_stream(|stream, cx| {
-        stream.set_leader(cx, me);
-        stream.install(cx, index, jetwake::ids::Term::new(3), &state).expect("good");
-    });
-    assert!(two.notices.iter().any(|notice| matches!(notice, Notice::StepDown(_))));
-    assert!(two.step(|stream, cx| stream.paused(cx)), "nothing is applied on top of a hole");
-    let leads = Some(one.me);
-    two.with_stream(|stream, cx| stream.set_leader(cx, leads));
-    carry(&mut one, &mut two);
-    assert_same(&one, &two);
+    let mut pair = behind(100);
+    let (index, state) = pair.one.snapshot();
+    pair.two.lead();
+    pair.two.install_from(pair.two.me, index, &state);
+    assert!(pair.two.notices.iter().any(|notice| matches!(notice, Notice::StepDown(_))));
+    assert!(pair.two.step(|stream, cx| stream.paused(cx)), "nothing is applied on top of a hole");
+    pair.follow("n1");
+    pair.carry();
+    pair.assert_same();
 }
 
 #[test]
 fn defect_47_what_is_sent_grows_with_the_messages_and_not_with_the_deletes() {
-    let (mut one, mut log) = leader_with(3_000);
-    (10..=2_990).for_each(|sequence| _ = log.delete(&mut one, sequence));
-    log.commit_to(&mut [&mut one]);
-    let sent = served(&mut one, 1, 3_000);
+    let mut pair = leader_with(3_000);
+    pair.delete_all(10..=2_990).commit();
+    let sent = served(&mut pair.one, 1, 3_000);
     // Nine messages, one range, ten messages, and the end.
     assert_eq!(sent.len(), 21);
-    let spans = spans(sent, &one);
+    let spans = spans(sent, &pair.one);
     assert!(spans.contains(&(10, 2_990)), "{spans:?}");
 }
 
 #[test]
 fn defect_51_no_snapshot_is_taken_in_the_middle_of_a_batch() {
-    let config = jetwake::wire::StreamConfig { allow_atomic: true, ..crate::rig::config() };
-    let limits = jetwake::limits::Limits::default();
-    let mut one = Replica::with("n1", Store::default(), config.clone(), limits.clone());
-    one.with_stream(|stream, cx| stream.leadership_gained(cx));
-    let mut log = Log::new();
-    log.split_after = Some(1);
-    log.publish(&mut one, "s.1", "before");
+    let mut pair = Pair::new(&StreamConfig { allow_atomic: true, ..config() });
+    pair.log.split_after = Some(1);
+    pair.publish("s.1", "before");
     let part =
         |number, commit: &str| format!("Nats-Batch-Id: b\r\nNats-Batch-Sequence: {number}{commit}");
-    log.publish_with(&mut one, "s.1", &part(1, ""), "x");
-    log.publish_with(&mut one, "s.1", &part(2, "\r\nNats-Batch-Commit: 1"), "y");
-    log.commit();
-    let mut two = Replica::with("n2", Store::default(), config, limits);
+    pair.publish_with("s.1", &part(1, ""), "x");
+    pair.publish_with("s.1", &part(2, "\r\nNats-Batch-Commit: 1"), "y");
+    pair.log.commit();
+
     // One record holds one entry: the first is whole, the second half a batch.
-    log.feed_through(&mut two, Index::new(2));
-    assert_eq!(two.stream.state().last.get(), 1, "half a batch is not visible");
-    assert!(!two.with_stream(|stream, cx| stream.snapshot(cx)));
-    log.feed(&mut two);
-    log.feed(&mut one);
-    assert!(two.with_stream(|stream, cx| stream.snapshot(cx)));
-    assert_same(&one, &two);
+    pair.log.feed_through(&mut pair.two, Index::new(2));
+    assert_eq!(pair.two.stream.state().last.get(), 1, "half a batch is not visible");
+    assert!(!pair.two.with_stream(|stream, cx| stream.snapshot(cx)));
+    pair.log.feed(&mut pair.two);
+    pair.log.feed(&mut pair.one);
+    assert!(pair.two.with_stream(|stream, cx| stream.snapshot(cx)));
+    pair.assert_same();
 }

@@ -1,7 +1,5 @@
 //! Replicas prove that they have the same messages, and fetch anew what differs.
 
-use std::sync::Arc;
-
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, PeerId, RequestId, Sequence};
 use jetwake::limits::Limits;
@@ -9,12 +7,12 @@ use jetwake::node::Wake;
 use jetwake::stream::Notice;
 use jetwake::time::Time;
 use jetwake::wire::{
-    Comparison, ComparisonMessage, EntryKind, PurgeRequest, RangeDigest, StreamConfig,
-    StreamMessage, StreamMessageView, StreamPurge,
+    Comparison, ComparisonMessage, RangeDigest, StreamConfig, StreamMessage, StreamMessageView,
 };
 
-use crate::catchup::{behind, carry, install, snapshot};
-use crate::rig::{Log, Replica, Sent, Store, assert_same, leader};
+use crate::apply::push_purge;
+use crate::catchup::behind;
+use crate::rig::{Log, Pair, Replica, Sent, assert_same, config};
 
 /// The record of a message with other bytes in its payload: as good as any, but for what it says.
 pub(crate) fn spoilt(record: &Bytes) -> Bytes {
@@ -27,35 +25,35 @@ pub(crate) fn spoilt(record: &Bytes) -> Bytes {
     record.freeze()
 }
 
+/// Makes the replica one of three members.
 pub(crate) fn with_others(replica: &mut Replica) {
-    let others = ["n1", "n2", "n3"].map(PeerId::from_name).into_iter();
-    let others: Arc<[PeerId]> = others.filter(|peer| *peer != replica.me).collect();
-    replica.with_stream(|stream, cx| {
-        stream.set_others(&others);
-        stream.set_members(cx, &others);
-    });
+    let others = replica.others();
+    replica.stream.set_others(&others);
+    replica.with_stream(|stream, cx| stream.set_members(cx, &others));
+}
+
+/// Changes a stored message without the replica's knowledge.
+pub(crate) fn falsify(replica: &mut Replica, sequence: u64) {
+    let record = replica.store.messages.get_mut(&Sequence::new(sequence)).expect("a message");
+    *record = spoilt(record);
 }
 
 #[test]
 fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
-    let (mut one, mut two, mut log) = behind(3000);
-    with_others(&mut two);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = two.sent.pop_front().expect("a request");
-    one.receive(&request);
+    let mut pair = behind(3000);
+    with_others(&mut pair.two);
+    pair.install_snapshot();
+    pair.serve();
     let is_message = |sent: &&mut Sent| sent.payload.first() == Some(&4);
-    let sent = one.sent.iter_mut().filter(is_message).nth(1000).expect("a message");
+    let sent = pair.one.sent.iter_mut().filter(is_message).nth(1000).expect("a message");
     sent.payload = spoilt(&sent.payload);
-    carry(&mut one, &mut two);
-    assert!(two.reports.iter().any(|what| what.contains("do not match the server's")));
-    assert_eq!(two.notices, [Notice::Renewing, Notice::Ready], "{:?}", two.reports);
-    assert_same(&one, &two);
-    log.delete(&mut one, 700);
-    log.publish(&mut one, "s.1", "more");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_same(&one, &two);
-    assert_same(&one, &two.restart());
+    pair.carry();
+    assert!(pair.two.reports.iter().any(|what| what.contains("do not match the server's")));
+    assert_eq!(pair.two.notices, [Notice::Renewing, Notice::Ready], "{:?}", pair.two.reports);
+    pair.assert_same();
+    pair.delete(700);
+    pair.publish("s.1", "more").commit();
+    pair.assert_same_across_restarts();
 }
 
 /// A server has no more than so many sequences in flight, deleted ones too, and whoever fetches messages anew
@@ -64,57 +62,54 @@ fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
 /// Red when a run takes the server more than one read: it waits then for an acknowledgement, and the replica for it.
 #[test]
 fn what_is_fetched_anew_comes_without_a_pause_where_most_is_deleted() {
-    let config = StreamConfig { max_msgs_per_subject: 1, ..crate::rig::config() };
-    let (mut one, mut two, mut log) = crate::rig::two(&config);
-    with_others(&mut two);
+    let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..config() });
+    with_others(&mut pair.two);
     for number in 0..1000 {
         let subject = if number % 10 == 0 { format!("s.{number}") } else { "s.busy".into() };
-        log.publish(&mut one, &subject, "some payload");
+        pair.publish(&subject, "some payload");
     }
-    log.commit_to(&mut [&mut one]);
-    for replica in [&mut one, &mut two] {
+    pair.commit_alone();
+    for replica in [&mut pair.one, &mut pair.two] {
         (replica.limits.read_messages, replica.limits.stream_catchup_messages) = (20, 100);
     }
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = two.sent.pop_front().expect("a request");
-    one.receive(&request);
-    let mut messages = one.sent.iter_mut().filter(|sent| sent.payload.first() == Some(&4));
+    pair.install_snapshot();
+    pair.serve();
+    let mut messages = pair.one.sent.iter_mut().filter(|sent| sent.payload.first() == Some(&4));
     let sent = messages.nth(5).expect("a message");
     sent.payload = spoilt(&sent.payload);
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices, [Notice::Renewing, Notice::Ready], "{:?}", two.reports);
-    assert_same(&one, &two);
+    pair.carry();
+    assert_eq!(pair.two.notices, [Notice::Renewing, Notice::Ready], "{:?}", pair.two.reports);
+    pair.assert_same();
 }
 
 #[test]
 fn what_was_lost_at_the_end_alone_is_asked_for_again() {
-    let (mut one, mut two, _) = behind(3000);
-    with_others(&mut two);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    let request = two.sent.pop_front().expect("a request");
-    one.receive(&request);
+    let mut pair = behind(3000);
+    with_others(&mut pair.two);
+    pair.install_snapshot();
+    pair.serve();
     let is_message = |sent: &Sent| sent.payload.first() == Some(&4);
-    let last = one.sent.iter().rposition(is_message).expect("a message");
-    one.sent.remove(last);
-    carry(&mut one, &mut two);
-    two.wait();
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices, [Notice::CaughtUp], "{:?}", two.reports);
-    assert_same(&one, &two);
+    let last = pair.one.sent.iter().rposition(is_message).expect("a message");
+    pair.one.sent.remove(last);
+    pair.carry();
+    pair.two.wait();
+    pair.finish_catchup();
+}
+
+/// Three empty members of a stream, of which the first leads.
+fn three_of(config: &StreamConfig) -> ([Replica; 3], Log) {
+    let mut all = ["n1", "n2", "n3"].map(|name| Replica::empty(name, config));
+    all[0].lead();
+    for replica in &mut all {
+        with_others(replica);
+        replica.with_stream(|stream, cx| stream.set_leader(cx, Some(PeerId::from_name("n1"))));
+    }
+    (all, Log::new())
 }
 
 /// Three members with the same messages, some of them deleted, and the log that made them.
 pub(crate) fn three(messages: u64) -> ([Replica; 3], Log) {
-    let (one, mut log) = leader();
-    let follower = |name| Replica::new(name, Store::default());
-    let mut all = [one, follower("n2"), follower("n3")];
-    let leader = Some(all[0].me);
-    for replica in &mut all {
-        with_others(replica);
-        replica.with_stream(|stream, cx| stream.set_leader(cx, leader));
-    }
+    let (mut all, mut log) = three_of(&config());
     for number in 0..messages {
         log.publish(&mut all[0], &format!("s.{}", number % 7), "some payload");
     }
@@ -127,16 +122,12 @@ pub(crate) fn three(messages: u64) -> ([Replica; 3], Log) {
 
 /// Carries messages between members until none is left and nothing waits for time that is short.
 pub(crate) fn carry_all(all: &mut [Replica]) {
-    let short = |replica: &Replica| {
-        let deadline = replica.stream.deadline();
-        deadline.is_some_and(|(at, _)| at.since(replica.now).as_millis() < 100)
-    };
     loop {
         if let Some(sent) = all.iter_mut().find_map(|replica| replica.sent.pop_front()) {
             if let Some(to) = all.iter_mut().find(|replica| replica.me == sent.to) {
                 to.receive(&sent);
             }
-        } else if let Some(replica) = all.iter_mut().find(|replica| short(replica)) {
+        } else if let Some(replica) = all.iter_mut().find(|replica| replica.is_due_soon()) {
             replica.wait();
         } else {
             break;
@@ -179,8 +170,7 @@ fn replicas_that_are_the_same_are_compared_once() {
 #[test]
 fn who_was_slow_is_asked_again() {
     let (mut all, _) = three(100);
-    let once = spoilt(&all[2].store.messages[&Sequence::new(50)]);
-    all[2].store.messages.insert(Sequence::new(50), once);
+    falsify(&mut all[2], 50);
     all[0].wait();
     let slow = all[2].me;
     let question = all[0].sent.iter().find(|sent| sent.to == slow).expect("it is asked").clone();
@@ -199,9 +189,7 @@ fn the_majority_says_who_fetches_messages_anew() {
     for wrong in 0..3 {
         let (mut all, log) = three(5000);
         for sequence in [17, 2500, 2501, 4999] {
-            let record =
-                all[wrong].store.messages.get_mut(&Sequence::new(sequence)).expect("a message");
-            *record = spoilt(record);
+            falsify(&mut all[wrong], sequence);
         }
         compare(&mut all);
         log.feed(&mut all[wrong]);
@@ -217,8 +205,7 @@ fn the_majority_says_who_fetches_messages_anew() {
 #[test]
 fn without_a_majority_nothing_is_changed() {
     let (mut all, _) = three(100);
-    let once = all[1].store.messages[&Sequence::new(50)].clone();
-    all[1].store.messages.insert(Sequence::new(50), spoilt(&once));
+    falsify(&mut all[1], 50);
     all[2].store.messages.remove(&Sequence::new(50));
     let before = all.each_ref().map(|replica| replica.store.messages.clone());
     compare(&mut all);
@@ -254,7 +241,7 @@ fn replicas_that_are_all_damaged_repair_each_other() {
                 replica.with_stream(|stream, cx| stream.read(cx, id, Sequence::new(first), range));
             }
         }
-        let mut all = if restarted { all.map(Replica::restart) } else { all };
+        let mut all = if restarted { all.each_ref().map(Replica::restart) } else { all };
         assert!(all.iter().all(|replica| !replica.stream.is_current()));
         carry_all(&mut all);
         for replica in &all {
@@ -291,11 +278,8 @@ fn a_replica_that_applied_something_else_gets_back_what_it_removed() {
     let [one, two, _] = &mut all;
     log.commit_to(&mut [one, two]);
     // The third is told of a purge in its place.
-    let request = PurgeRequest { before: Sequence::new(21), ..PurgeRequest::default() };
-    let purge =
-        StreamPurge { stream: "S".into(), request: Some(request), ..StreamPurge::default() };
     let mut other = Log::new();
-    other.push_raw(EntryKind::Normal, &purge.to_bytes());
+    push_purge(&mut other, "", 21);
     other.commit();
     let (index, _, _) = log.records.last().expect("the delete");
     let (_, entry, record) = &other.records[0];
@@ -312,21 +296,12 @@ fn a_replica_that_applied_something_else_gets_back_what_it_removed() {
 
 #[test]
 fn what_goes_while_it_is_compared_is_no_difference() {
-    let config = StreamConfig { max_msgs_per_subject: 1, ..crate::rig::config() };
-    let with = |name| Replica::with(name, Store::default(), config.clone(), Limits::default());
-    let (mut all, mut log) = (["n1", "n2", "n3"].map(with), Log::new());
-    let leader = all[0].me;
-    for replica in &mut all {
-        with_others(replica);
-        replica.with_stream(|stream, cx| stream.set_leader(cx, Some(leader)));
-    }
-    all[0].with_stream(|stream, cx| stream.leadership_gained(cx));
+    let (mut all, mut log) = three_of(&StreamConfig { max_msgs_per_subject: 1, ..config() });
     for number in 0..1000 {
         log.publish(&mut all[0], &format!("s.{number}"), "x");
     }
     log.commit_to(&mut all.each_mut());
-    let spoilt_one = spoilt(&all[1].store.messages[&Sequence::new(700)]);
-    all[1].store.messages.insert(Sequence::new(700), spoilt_one);
+    falsify(&mut all[1], 700);
     all[0].wait();
     // Each message that is carried finds another subject with a newer value.
     let mut next = 0;
@@ -398,16 +373,15 @@ fn what_strangers_have_is_no_opinion() {
 fn who_has_asked_as_a_leader_is_waited_for_by_the_next() {
     let (mut all, _) = three(100);
     compare(&mut all);
-    all[0].with_stream(|stream, cx| stream.leadership_lost(cx));
+    all[0].step_down();
     all.rotate_left(1);
     let leader = Some(all[0].me);
     for replica in &mut all {
         replica.with_stream(|stream, cx| stream.set_leader(cx, leader));
     }
-    all[0].with_stream(|stream, cx| stream.leadership_gained(cx));
+    all[0].lead();
     compare(&mut all[..2]);
-    let message = spoilt(&all[2].store.messages[&Sequence::new(42)]);
-    all[2].store.messages.insert(Sequence::new(42), message);
+    falsify(&mut all[2], 42);
     assert!(all[0].stream.deadline().is_some(), "one has not answered");
     for _ in 0..4 {
         if all[0].stream.deadline().is_some() {

@@ -14,8 +14,7 @@ use jetwake::wire::{
 use proptest::prelude::*;
 use proptest::sample::Index as Choice;
 
-use crate::catchup::{carry, install};
-use crate::rig::{Log, Replica, Store, assert_same, config};
+use crate::rig::{Log, Replica, Store, assert_same, carry, config};
 
 /// One thing that a client does.
 #[derive(Clone, Debug)]
@@ -162,9 +161,9 @@ fn leave(leader: &mut Replica, log: &mut Log, entry: impl Fn(u64, StreamMessageV
         };
         log.push_raw(EntryKind::Normal, &entry(number, message));
     }
-    leader.with_stream(|stream, cx| stream.leadership_lost(cx));
+    leader.step_down();
     log.commit_to(&mut [leader]);
-    leader.with_stream(|stream, cx| stream.leadership_gained(cx));
+    leader.lead();
 }
 
 /// What a leader makes of it; the log, which has a record for each commit.
@@ -295,7 +294,7 @@ fn catch_up(log: &Log, replica: &mut Replica, cut: u64, server: &mut Replica) ->
     }
     let snapshot = maker.notices.pop();
     let Some(Notice::Snapshot { index, data, .. }) = snapshot else { panic!("{snapshot:?}") };
-    install(replica, index, &data);
+    replica.install(index, &data);
     replica.with_stream(|stream, cx| stream.set_leader(cx, Some(server.me)));
     carry(server, replica);
     // Who was caught up itself serves nobody before what it has is exact; the replica asks again.
@@ -355,7 +354,7 @@ proptest! {
     ) {
         let Story { config, later, acts, more } = story;
         let mut one = replica("n1", &config);
-        one.with_stream(|stream, cx| stream.leadership_gained(cx));
+        one.lead();
         let mut log = Log::new();
         log.propose_own(&mut one);
         play(&mut one, &acts, &mut log);
@@ -376,8 +375,8 @@ proptest! {
         assert_same(&one, &two);
 
         two.now = two.now.max(one.now);
-        one.with_stream(|stream, cx| stream.leadership_lost(cx));
-        two.with_stream(|stream, cx| stream.leadership_gained(cx));
+        one.step_down();
+        two.lead();
         log.propose_own(&mut two);
         play(&mut two, &more, &mut log);
         log.feed(&mut one);

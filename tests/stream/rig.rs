@@ -1,29 +1,27 @@
-//! Replicas of one stream with a store each, one log for all, and a network that is carried by hand.
+//! Replicas of one stream with a store each, one log for all, and messages that the test delivers.
+
+mod pair;
+#[path = "../support/replica.rs"]
+mod support;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Deref, DerefMut};
 
-use bytes::{Bytes, BytesMut};
-use jetwake::budget::Budget;
+use bytes::Bytes;
 use jetwake::command::{Answer, Command, Destination, Report, StoreChange};
 use jetwake::context::Context;
 use jetwake::event::{Damage, LostMessages, StoreMark, StoredMessage};
-use jetwake::ids::{
-    ByteCount, GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, Term,
-};
-use jetwake::limits::{Limits, Timers};
+use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, StoreId, Term};
+use jetwake::limits::Limits;
 use jetwake::memory;
 use jetwake::options::Options;
-use jetwake::outbox::Outbox;
-use jetwake::pace::Pace;
-use jetwake::random::Random;
-use jetwake::stream::{Notice, OpenBatches, Proposal, Stream};
-use jetwake::subject::{Kind, Subject};
-use jetwake::time::{Duration, Time};
-use jetwake::usage::Stored;
-use jetwake::wire::{ApiError, AppendEntry, AppendEntryBuilder, EntryKind, StreamConfig};
+use jetwake::stream::{Notice, Proposal, Stream};
+use jetwake::subject::Subject;
+use jetwake::time::Duration;
+use jetwake::wire::{ApiError, AppendEntryBuilder, EntryKind, StreamConfig, StreamMessage};
 
-pub(crate) const GROUP: GroupId = GroupId(7);
+pub(crate) use pair::{Pair, Request};
+pub(crate) use support::{config, new_stream};
 
 /// The in-memory store, with a range of messages that cannot be read.
 #[derive(Clone, Debug, Default)]
@@ -88,7 +86,7 @@ impl Store {
     }
 }
 
-/// A message on its way.
+/// A message between two replicas.
 #[derive(Clone, Debug)]
 pub(crate) struct Sent {
     pub(crate) from: PeerId,
@@ -98,36 +96,77 @@ pub(crate) struct Sent {
     pub(crate) payload: Bytes,
 }
 
-/// One replica and all around it.
-pub(crate) struct Replica {
-    pub(crate) me: PeerId,
+pub(crate) type Replica = support::Replica<Recorder>;
+
+/// A replica's store, and what the replica has answered and reported.
+#[derive(Default)]
+pub(crate) struct Recorder {
     pub(crate) config: StreamConfig,
-    pub(crate) stream: Stream,
-    pub(crate) now: Time,
-    pub(crate) limits: Limits,
-    pub(crate) timers: Timers,
-    pub(crate) random: Random,
-    pub(crate) out: Outbox,
-    pub(crate) budget: Budget,
-    pace: Pace,
-    batches: OpenBatches,
     pub(crate) store: Store,
-    /// Syncs are not answered while this is set.
+    /// Whether syncs wait for [`Replica::release_syncs`].
     pub(crate) hold_syncs: bool,
     pub(crate) held_syncs: Vec<StoreId>,
-    pub(crate) answers: BTreeMap<RequestId, String>,
+    /// The number of store changes that take effect before a power cut, if there is to be one.
+    pub(crate) changes_left: Option<usize>,
     pub(crate) sent: VecDeque<Sent>,
-    pub(crate) notices: Vec<Notice>,
+    pub(crate) answers: BTreeMap<RequestId, String>,
     pub(crate) reports: Vec<String>,
     pub(crate) traces: Vec<(u64, Option<u64>)>,
-    /// Messages that were found to differ, and where.
+    /// The ranges of messages that were found to differ, with the replicas that are wrong.
     pub(crate) differences: Vec<(u64, u64, Vec<PeerId>)>,
-    /// Store changes that will still be performed; the power is cut behind them.
-    pub(crate) changes_left: usize,
+    leads: bool,
 }
 
-pub(crate) fn config() -> StreamConfig {
-    StreamConfig::new("S", ["s.>".to_string()])
+impl support::Driver for Recorder {
+    fn perform(replica: &mut Replica, command: Command) {
+        match command {
+            Command::Store { id, change, mark, .. } => {
+                if replica.changes_left != Some(0) {
+                    replica.changes_left = replica.changes_left.map(|left| left - 1);
+                    replica.store.change(change, mark);
+                }
+                replica.stream.handle_stored(id);
+            }
+            Command::SyncStore { through, .. } if replica.hold_syncs => {
+                replica.held_syncs.push(through)
+            }
+            Command::SyncStore { through, .. } => {
+                replica.step(|stream, cx| stream.handle_synced(cx, through));
+            }
+            Command::Read { id, first, last, messages, bytes, .. } => {
+                if let Some(lost) = replica.store.loses(first, last) {
+                    return replica.step(|stream, cx| stream.handle_messages_lost(cx, id, lost));
+                }
+                let (found, next) = replica.store.read(first, last, messages, bytes.get());
+                replica.step(|stream, cx| stream.handle_read(cx, id, &found, next));
+            }
+            Command::Answer { id, answer } => {
+                let text = match answer {
+                    Answer::Json(json) => text(&json),
+                    other => format!("{other:?}"),
+                };
+                assert!(replica.answers.insert(id, text).is_none(), "{id} is answered twice");
+            }
+            Command::Send { to: Destination::Peers(peers), subject, reply, payload } => {
+                let sent = Sent { from: replica.me, to: replica.me, subject, reply, payload };
+                replica.sent.extend(peers.iter().map(|to| Sent { to: *to, ..sent.clone() }));
+            }
+            Command::Report { report, .. } => match report {
+                Report::Catchup(what) | Report::Refused { why: what, .. } => {
+                    replica.reports.push(what)
+                }
+                Report::Traced { request, sequence } => {
+                    replica.traces.push((request.get(), sequence.map(Sequence::get)));
+                }
+                Report::Differs { first, last, wrong } => {
+                    replica.differences.push((first.get(), last.get(), wrong));
+                }
+                _ => {}
+            },
+            Command::Subscribe(_) | Command::Unsubscribe(_) => {}
+            other => panic!("unexpected {other:?}"),
+        }
+    }
 }
 
 impl Replica {
@@ -135,158 +174,70 @@ impl Replica {
         Self::with(name, store, config(), Limits::default())
     }
 
+    /// Creates a replica with an empty store and the default limits.
+    pub(crate) fn empty(name: &str, config: &StreamConfig) -> Self {
+        Self::with(name, Store::default(), config.clone(), Limits::default())
+    }
+
     pub(crate) fn with(name: &str, store: Store, config: StreamConfig, limits: Limits) -> Self {
-        Self::at(name, store, config, limits, Time::from_nanos(1_000_000_000_000))
+        let recorder = Recorder { config: config.clone(), store, ..Recorder::default() };
+        Self::closed(PeerId::from_name(name), config, limits, recorder).opened()
     }
 
-    fn at(name: &str, store: Store, config: StreamConfig, limits: Limits, now: Time) -> Self {
-        let (timers, mut random) = (Timers::default(), Random::new(5));
-        let (mut out, mut budget) = (Outbox::new(), Budget::new(64 << 20, 64 << 20));
-        let me = PeerId::from_name(name);
-        let group = GroupName::new("S-R3F-abcdefgh").expect("valid");
-        let mut context = Context {
-            now,
-            limits: &limits,
-            timers: &timers,
-            random: &mut random,
-            out: &mut out,
-            budget: &mut budget,
-            pace: &mut Pace::default(),
-            batches: &OpenBatches::default(),
-            stored: Stored::default(),
-        };
-        let stream = Stream::new(GROUP, &group, me, config.clone(), &mut context);
-        let mut replica = Self {
-            me,
-            config,
-            stream,
-            now,
-            limits,
-            timers,
-            random,
-            out,
-            budget,
-            pace: Pace::default(),
-            batches: OpenBatches::default(),
-            store,
-            hold_syncs: false,
-            held_syncs: Vec::new(),
-            answers: BTreeMap::new(),
-            sent: VecDeque::new(),
-            notices: Vec::new(),
-            reports: Vec::new(),
-            traces: Vec::new(),
-            differences: Vec::new(),
-            changes_left: usize::MAX,
-        };
-        let (mark, only_adds) = (replica.store.mark, replica.store.only_adds.clone());
-        replica.stream.remember_schedules(replica.store.schedules.as_ref());
-        let configured = replica.store.configured.clone();
-        replica.step(|stream, cx| stream.remember_configuration(cx.limits, configured.as_ref()));
-        if replica.store.lost.is_some() {
-            // These are what it may ask.
-            let others = ["n1", "n2", "n3"].map(PeerId::from_name).into_iter();
-            let others = others.filter(|peer| *peer != replica.me).collect();
-            replica.with_stream(|stream, cx| {
-                stream.set_others(&others);
-                stream.open(cx, mark, only_adds.as_ref(), false);
-            });
-            return replica;
+    /// Returns the replica as it would start after a power cut.
+    pub(crate) fn restart(&self) -> Self {
+        let (config, store) = (self.config.clone(), self.store.clone());
+        let recorder = Recorder { config: config.clone(), store, ..Recorder::default() };
+        let mut replica = Self::closed(self.me, config, self.limits.clone(), recorder);
+        replica.now = self.now;
+        replica.opened()
+    }
+
+    fn opened(mut self) -> Self {
+        let memory::Store { mark, only_adds, configured, schedules, .. } = self.store.data.clone();
+        self.stream.remember_schedules(schedules.as_ref());
+        self.step(|stream, cx| stream.remember_configuration(cx.limits, configured.as_ref()));
+        let (damaged, others) = (self.store.lost.is_some(), self.others());
+        if damaged {
+            self.stream.set_others(&others);
         }
-        replica.with_stream(|stream, cx| stream.open(cx, mark, only_adds.as_ref(), false));
-        // Who had all of a snapshot, and had not yet said so, needs nobody.
-        let good =
-            matches!(replica.notices[..], [Notice::Ready] | [Notice::Ready, Notice::CaughtUp]);
-        assert!(good, "{:?} {:?}", replica.notices, replica.stream.stopped());
-        replica.notices.clear();
-        replica
-    }
-
-    /// Hands something to the stream and performs what it asks for.
-    pub(crate) fn with_stream<T>(
-        &mut self,
-        step: impl FnOnce(&mut Stream, &mut Context<'_>) -> T,
-    ) -> T {
-        let result = self.step(step);
-        while let Some(command) = self.out.pop() {
-            self.perform(command);
+        self.with_stream(|stream, cx| stream.open(cx, mark, only_adds.as_ref(), false));
+        if !damaged {
+            // A replica that had all messages of a snapshot, but had not reported it, needs no peer.
+            let notices = std::mem::take(&mut self.notices);
+            let ready = matches!(notices[..], [Notice::Ready] | [Notice::Ready, Notice::CaughtUp]);
+            assert!(ready, "{notices:?} {:?}", self.stream.stopped());
         }
-        while let Some(notice) = self.stream.poll() {
-            self.notices.push(notice);
-        }
-        result
+        self
     }
 
-    pub(crate) fn step<T>(&mut self, step: impl FnOnce(&mut Stream, &mut Context<'_>) -> T) -> T {
-        let bytes = self.stream.stored_bytes();
-        let mut context = Context {
-            now: self.now,
-            limits: &self.limits,
-            timers: &self.timers,
-            random: &mut self.random,
-            out: &mut self.out,
-            budget: &mut self.budget,
-            pace: &mut self.pace,
-            batches: &self.batches,
-            stored: Stored { node: bytes, account: bytes },
-        };
-        step(&mut self.stream, &mut context)
+    /// The other two of `n1`, `n2` and `n3`.
+    pub(crate) fn others(&self) -> std::sync::Arc<[PeerId]> {
+        ["n1", "n2", "n3"]
+            .map(PeerId::from_name)
+            .into_iter()
+            .filter(|peer| *peer != self.me)
+            .collect()
     }
 
-    fn perform(&mut self, command: Command) {
-        match command {
-            Command::Store { id, change, mark, .. } => {
-                if self.changes_left > 0 {
-                    self.changes_left -= 1;
-                    self.store.change(change, mark);
-                }
-                self.stream.handle_stored(id);
-            }
-            Command::SyncStore { through, .. } if self.hold_syncs => self.held_syncs.push(through),
-            Command::SyncStore { through, .. } => {
-                self.step(|stream, cx| stream.handle_synced(cx, through));
-            }
-            Command::Read { id, first, last, .. } if self.store.loses(first, last).is_some() => {
-                let lost = self.store.loses(first, last).expect("as it was a moment ago");
-                self.step(|stream, cx| stream.handle_messages_lost(cx, id, lost));
-            }
-            Command::Read { id, first, last, messages, bytes, .. } => {
-                let (found, next) = self.store.read(first, last, messages, bytes.get());
-                self.read(id, &found, next);
-            }
-            Command::Answer { id, answer } => {
-                let text = match answer {
-                    Answer::Json(json) => String::from_utf8(json.to_vec()).expect("JSON is text"),
-                    other => format!("{other:?}"),
-                };
-                assert!(self.answers.insert(id, text).is_none(), "{id} is answered once");
-            }
-            Command::Send { to: Destination::Peers(peers), subject, reply, payload } => {
-                for to in peers.iter() {
-                    self.sent.push_back(Sent {
-                        from: self.me,
-                        to: *to,
-                        subject: subject.clone(),
-                        reply: reply.clone(),
-                        payload: payload.clone(),
-                    });
-                }
-            }
-            Command::Report { report: Report::Catchup(what), .. } => self.reports.push(what),
-            Command::Report { report: Report::Refused { why, .. }, .. } => self.reports.push(why),
-            Command::Report { report: Report::Traced { request, sequence }, .. } => {
-                self.traces.push((request.get(), sequence.map(Sequence::get)));
-            }
-            Command::Report { report: Report::Differs { first, last, wrong }, .. } => {
-                self.differences.push((first.get(), last.get(), wrong));
-            }
-            Command::Report { .. } | Command::Subscribe(_) | Command::Unsubscribe(_) => {}
-            other => panic!("unexpected {other:?}"),
-        }
+    pub(crate) fn receive(&mut self, sent: &Sent) {
+        let Sent { from, subject, reply, payload, .. } = sent.clone();
+        self.receive_from(from, (subject, reply, payload));
     }
 
-    fn read(&mut self, id: LoadId, found: &[StoredMessage], next: Option<Sequence>) {
-        self.step(|stream, cx| stream.handle_read(cx, id, found, next));
+    pub(crate) fn lead(&mut self) {
+        self.leads = true;
+        self.with_stream(|stream, cx| stream.leadership_gained(cx));
+    }
+
+    pub(crate) fn step_down(&mut self) {
+        self.leads = false;
+        self.with_stream(|stream, cx| stream.leadership_lost(cx));
+    }
+
+    /// Installs a snapshot of the leader `n1`.
+    pub(crate) fn install(&mut self, index: Index, state: &Bytes) {
+        self.install_from(PeerId::from_name("n1"), index, state);
     }
 
     /// Answers the syncs that were held.
@@ -296,47 +247,13 @@ impl Replica {
         }
     }
 
-    /// A message arrives.
-    pub(crate) fn receive(&mut self, sent: &Sent) {
-        let Sent { from, subject, reply, payload, .. } = sent.clone();
-        self.with_stream(|stream, cx| match Kind::parse(&subject).expect("a subject of ours") {
-            Kind::Sync(_) => {
-                let log = stream.applied();
-                stream.handle_sync_request(cx, Some(from), reply, &payload, log);
-            }
-            Kind::SyncReply(_) => {
-                stream.handle_catchup_message(cx, Some(from), &subject, reply, &payload);
-            }
-            Kind::SyncAck { token, bytes } => {
-                stream.handle_catchup_ack(cx, token, bytes.expect("bytes"), &payload);
-            }
-            Kind::Comparison(_) => stream.handle_comparison(cx, Some(from), reply, &payload),
-            other => panic!("unexpected {other:?}"),
-        });
-    }
-
-    /// Lets time pass up to the next deadline, and tells the stream.
-    pub(crate) fn wait(&mut self) -> Duration {
-        let (deadline, _) = self.stream.deadline().expect("something is due");
-        let waited = deadline.since(self.now);
-        self.now = self.now.max(deadline);
-        self.with_stream(|stream, cx| stream.handle_deadline(cx));
-        waited
-    }
-
-    pub(crate) fn answer(&self, id: u64) -> &str {
-        self.answers.get(&RequestId::new(id)).map_or("", |answer| answer.as_str())
+    /// The answer to a request. It is empty if there is none.
+    pub(crate) fn answer(&self, id: u64) -> String {
+        self.answers.get(&RequestId::new(id)).cloned().unwrap_or_default()
     }
 
     pub(crate) fn answered(&self, id: u64) -> bool {
         self.answers.contains_key(&RequestId::new(id))
-    }
-
-    /// Stops the power and starts again from what the store has.
-    pub(crate) fn restart(self) -> Self {
-        let name = ["n1", "n2", "n3"].into_iter().find(|name| PeerId::from_name(name) == self.me);
-        let (name, now) = (name.expect("one of the three"), self.now);
-        Self::at(name, self.store, self.config, self.limits, now)
     }
 
     pub(crate) fn enable_repairs(&mut self) {
@@ -347,11 +264,10 @@ impl Replica {
 
     /// Restarts as the only member, with the option to repair.
     pub(crate) fn restart_alone(mut self) -> Self {
-        let group = GroupName::new("S-R1F-abcdefgh").expect("valid");
         let (me, config, mark) = (self.me, self.config.clone(), self.store.mark);
         self.enable_repairs();
         self.with_stream(|stream, cx| {
-            *stream = Stream::new(GROUP, &group, me, config, cx);
+            *stream = new_stream(me, config, cx);
             stream.open(cx, mark, None, false);
         });
         self
@@ -362,12 +278,46 @@ impl Replica {
         self.store.messages.keys().map(|sequence| sequence.get()).collect()
     }
 
-    /// Time passes, and the stream is told of every deadline in it.
+    /// The number of messages, and the first and last sequence.
+    pub(crate) fn span(&self) -> (u64, u64, u64) {
+        let state = self.stream.state();
+        (state.messages, state.first.get(), state.last.get())
+    }
+
+    pub(crate) fn stored(&self, sequence: u64) -> StreamMessage {
+        let record = &self.store.messages[&Sequence::new(sequence)];
+        StreamMessage::decode(record, &Limits::default()).expect("a stored message")
+    }
+
+    /// The subject, header and payload of a stored message.
+    pub(crate) fn message(&self, sequence: u64) -> (String, String, String) {
+        let message = self.stored(sequence);
+        (text(message.subject()), text(message.header()), text(message.payload()))
+    }
+
+    pub(crate) fn header(&self, sequence: u64) -> String {
+        self.message(sequence).1
+    }
+
+    pub(crate) fn payload(&self, sequence: u64) -> String {
+        self.message(sequence).2
+    }
+
+    /// The subject of each stored message.
+    pub(crate) fn subjects(&self) -> Vec<String> {
+        self.kept().into_iter().map(|sequence| self.message(sequence).0).collect()
+    }
+
+    /// Whether the next deadline is less than 100 ms away.
+    pub(crate) fn is_due_soon(&self) -> bool {
+        self.stream.deadline().is_some_and(|(at, _)| at.since(self.now).as_millis() < 100)
+    }
+
+    /// Lets time pass, and proposes the entries that the stream makes at its deadlines.
     pub(crate) fn pass(&mut self, log: &mut Log, time: Duration) {
         let end = self.now + time;
-        while let Some((deadline, _)) = self.stream.deadline().filter(|(at, _)| *at <= end) {
-            self.now = self.now.max(deadline);
-            self.with_stream(|stream, cx| stream.handle_deadline(cx));
+        while self.stream.deadline().is_some_and(|(at, _)| at <= end) {
+            self.wait();
             log.propose_own(self);
         }
         self.now = end;
@@ -376,7 +326,7 @@ impl Replica {
 
 /// The log of the group, with what is proposed for its next record.
 pub(crate) struct Log {
-    pub(crate) records: Vec<(Index, AppendEntry, Bytes)>,
+    pub(crate) records: Vec<support::Record>,
     next: AppendEntryBuilder,
     pub(crate) full: bool,
     /// Records have so many entries at most.
@@ -488,11 +438,8 @@ impl Log {
         sequence: u64,
         no_erase: bool,
     ) -> u64 {
-        let id = self.next_request();
         let delete = (Sequence::new(sequence), no_erase);
-        let proposal = leader.with_stream(|stream, cx| stream.delete(cx, id, delete));
-        self.propose(leader, proposal);
-        id.get()
+        self.decide(leader, |stream, cx, id| stream.delete(cx, id, delete))
     }
 
     pub(crate) fn purge(
@@ -502,11 +449,8 @@ impl Log {
         before: u64,
         keep: u64,
     ) -> u64 {
-        let id = self.next_request();
         let (filter, before) = (filter.as_bytes(), Sequence::new(before));
-        let proposal = leader.with_stream(|stream, cx| stream.purge(cx, id, filter, before, keep));
-        self.propose(leader, proposal);
-        id.get()
+        self.decide(leader, |stream, cx, id| stream.purge(cx, id, filter, before, keep))
     }
 
     /// Adds an entry that no stream of ours would propose.
@@ -516,15 +460,8 @@ impl Log {
 
     /// Closes the record that is being gathered, which a quorum then has.
     pub(crate) fn commit(&mut self) {
-        let builder = std::mem::take(&mut self.next);
         let index = Index::new(self.records.len() as u64 + 1);
-        let (term, before) = (Term::new(3), index.previous());
-        let record = builder.finish(PeerId::from_name("n1"), term, before, term, before, term);
-        let mut copy = BytesMut::with_capacity(record.len());
-        copy.extend_from_slice(&record);
-        let record = copy.freeze();
-        let entry = AppendEntry::decode(&record).expect("just encoded");
-        self.records.push((index, entry, record));
+        self.records.push(support::record(index, Term::new(3), std::mem::take(&mut self.next)));
     }
 
     /// Hands a replica all that it has not applied, as far as it takes it.
@@ -533,14 +470,14 @@ impl Log {
     }
 
     pub(crate) fn feed_through(&self, replica: &mut Replica, last: Index) {
-        for (index, entry, record) in &self.records {
-            if *index <= replica.stream.applied() || *index > last {
+        for record in &self.records {
+            if record.0 <= replica.stream.applied() || record.0 > last {
                 continue;
             }
             if replica.step(|stream, cx| stream.paused(cx)) {
                 break;
             }
-            replica.with_stream(|stream, cx| stream.apply(cx, *index, entry, record));
+            replica.apply(record);
         }
     }
 
@@ -561,18 +498,35 @@ fn parts(subject: &str, fields: &str, payload: &str) -> (Bytes, Bytes, Bytes) {
     (Bytes::from(subject), Bytes::from(header), Bytes::from(payload))
 }
 
-pub(crate) fn leader() -> (Replica, Log) {
-    let mut leader = Replica::new("n1", Store::default());
-    leader.with_stream(|stream, cx| stream.leadership_gained(cx));
-    (leader, Log::new())
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8(bytes.to_vec()).expect("text")
 }
 
-/// A leader and a follower of a stream.
-pub(crate) fn two(config: &StreamConfig) -> (Replica, Replica, Log) {
-    let with = |name| Replica::with(name, Store::default(), config.clone(), Limits::default());
-    let (mut one, two) = (with("n1"), with("n2"));
-    one.with_stream(|stream, cx| stream.leadership_gained(cx));
-    (one, two, Log::new())
+/// Delivers messages between two replicas until none is left, and the second waits for no near deadline.
+pub(crate) fn carry(one: &mut Replica, two: &mut Replica) {
+    loop {
+        if let Some(sent) = one.sent.pop_front() {
+            assert_eq!(sent.to, two.me);
+            two.receive(&sent);
+        } else if let Some(sent) = two.sent.pop_front() {
+            assert_eq!(sent.to, one.me);
+            one.receive(&sent);
+        } else if two.is_due_soon() {
+            two.wait();
+        } else {
+            break;
+        }
+    }
+}
+
+#[track_caller]
+pub(crate) fn assert_contains(answer: String, part: &str) {
+    assert!(answer.contains(part), "{answer} does not contain {part}");
+}
+
+/// The acknowledgement of a message whose id was stored before.
+pub(crate) fn duplicate(sequence: u64) -> String {
+    format!(r#"{{"stream":"S","seq":{sequence},"duplicate": true}}"#)
 }
 
 /// What a client is told that was refused.
@@ -588,12 +542,13 @@ pub(crate) fn ack(sequence: u64) -> String {
 }
 
 /// That two replicas are the same in every respect that clients can see.
+#[track_caller]
 pub(crate) fn assert_same(left: &Replica, right: &Replica) {
     assert_eq!(left.stream.state(), right.stream.state());
     assert_eq!(left.stream.digest(), right.stream.digest());
     let all = |replica: &Replica| {
         let message = |(sequence, record): (&Sequence, &Bytes)| {
-            let message = jetwake::wire::StreamMessage::decode(record, &Limits::default());
+            let message = StreamMessage::decode(record, &Limits::default());
             let message = message.expect("a stored message");
             let view = message.view();
             let [subject, header, payload] = [view.subject, view.header, view.payload];

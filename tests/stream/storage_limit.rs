@@ -7,144 +7,135 @@ use jetwake::ids::{ByteCount, GroupId, GroupName, RequestId, Sequence};
 use jetwake::node::Node;
 use jetwake::stream::Notice;
 use jetwake::time::Duration;
-use jetwake::wire::SyncRequest;
+use jetwake::wire::{DeleteRange, StreamConfig, SyncRequest};
 
-use crate::catchup::{carry, install, snapshot};
 use crate::digests::with_others;
-use crate::rig::{self, Log, Replica, Sent, Store, assert_same, leader};
+use crate::rig::{Pair, Sent, config};
 
 /// Bytes that each message counts for.
 const SIZE: u64 = 40;
 
 /// A leader with 100 messages, and an empty follower with this limit that has installed its snapshot.
-fn limited_to(bytes: u64) -> (Replica, Replica, Log) {
-    let (mut one, mut log) = leader();
-    for _ in 0..100 {
-        log.publish(&mut one, "s.a", "payload");
-    }
-    log.commit_to(&mut [&mut one]);
-    assert_eq!(one.stream.stored_bytes(), 100 * SIZE);
-    let mut two = Replica::new("n2", Store::default());
-    two.limits.stored_bytes = ByteCount::new(bytes);
-    with_others(&mut two);
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    (one, two, log)
+fn limited_to(bytes: u64) -> Pair {
+    let mut pair = Pair::plain();
+    pair.publish_many("s.a", "payload", 100).commit_alone();
+    assert_eq!(pair.one.stream.stored_bytes(), 100 * SIZE);
+    pair.two.limits.stored_bytes = ByteCount::new(bytes);
+    with_others(&mut pair.two);
+    pair.install_snapshot();
+    pair
 }
 
 /// Lets the follower retry for this long, and checks its limit all the while. Returns the number of retries.
-fn retry_for(one: &mut Replica, two: &mut Replica, seconds: u64) -> usize {
-    let (end, mut retries) = (two.now + Duration::from_secs(seconds), 0);
-    while two.stream.deadline().is_some_and(|(at, _)| at <= end) {
-        two.wait();
-        two.sent.retain(|sent| sent.to == one.me);
-        carry(one, two);
-        assert!(two.kept().len() as u64 * SIZE <= two.limits.stored_bytes.get());
+fn retry_for(pair: &mut Pair, seconds: u64) -> usize {
+    let (end, mut retries) = (pair.two.now + Duration::from_secs(seconds), 0);
+    while pair.two.stream.deadline().is_some_and(|(at, _)| at <= end) {
+        pair.two.wait();
+        pair.two.sent.retain(|sent| sent.to == pair.one.me);
+        pair.carry();
+        assert!(pair.two.kept().len() as u64 * SIZE <= pair.two.limits.stored_bytes.get());
         retries += 1;
-        assert!(retries < 100, "{:?}", two.reports);
+        assert!(retries < 100, "{:?}", pair.two.reports);
     }
     retries
 }
 
 #[test]
 fn a_catchup_pauses_at_the_storage_limit_and_resumes_when_there_is_space() {
-    let (mut one, mut two, mut log) = limited_to(60 * SIZE + 1);
-    carry(&mut one, &mut two);
-    assert_eq!(two.kept(), Vec::from_iter(1..=60));
-    assert!(two.notices.is_empty() && two.stream.is_catching_up());
-    assert_eq!(one.budget.total(), 0, "the leader holds nothing for the follower");
+    let mut pair = limited_to(60 * SIZE + 1);
+    pair.carry();
+    assert_eq!(pair.two.kept(), Vec::from_iter(1..=60));
+    assert!(pair.two.notices.is_empty() && pair.two.stream.is_catching_up());
+    assert_eq!(pair.one.budget.total(), 0, "the leader holds nothing for the follower");
     let why = "storage limit reached: 2400 bytes stored, 40 more needed, stored_bytes is 2401";
-    assert!(two.reports.iter().any(|report| report.contains(why)), "{:?}", two.reports);
-    assert!(two.stream.catchup(two.now).expect("a catchup").phase.contains(why));
+    assert!(pair.two.reports.iter().any(|report| report.contains(why)), "{:?}", pair.two.reports);
+    assert!(pair.two.stream.catchup(pair.two.now).expect("a catchup").phase.contains(why));
 
-    assert_eq!(two.wait(), two.timers.catchup_silence);
-    let request = SyncRequest::decode(&two.sent[0].payload, &two.limits).expect("a request");
+    assert_eq!(pair.two.wait(), pair.two.timers.catchup_silence);
+    let request =
+        SyncRequest::decode(&pair.two.sent[0].payload, &pair.two.limits).expect("a request");
     assert_eq!((request.first.get(), request.last.get()), (61, 61), "one message per retry");
-    carry(&mut one, &mut two);
-    assert_eq!(retry_for(&mut one, &mut two, 300), 10);
+    pair.carry();
+    assert_eq!(retry_for(&mut pair, 300), 10);
 
-    let mut two = two.restart();
-    two.with_stream(|stream, cx| stream.set_leader(cx, Some(one.me)));
-    carry(&mut one, &mut two);
-    assert_eq!(two.kept(), Vec::from_iter(1..=60));
+    pair.two = pair.two.restart();
+    pair.follow("n1");
+    pair.carry();
+    assert_eq!(pair.two.kept(), Vec::from_iter(1..=60));
 
-    two.limits.stored_bytes = ByteCount::new(100 * SIZE);
-    retry_for(&mut one, &mut two, 60);
-    assert_eq!(two.notices, [Notice::CaughtUp], "{:?}", two.reports);
-    log.delete(&mut one, 7);
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_same(&one, &two);
+    pair.two.limits.stored_bytes = ByteCount::new(100 * SIZE);
+    retry_for(&mut pair, 60);
+    assert_eq!(pair.two.notices, [Notice::CaughtUp], "{:?}", pair.two.reports);
+    pair.delete(7).commit();
+    pair.assert_same();
 }
 
 /// A follower applies nothing during a catchup, so it cannot learn of these removals from the log.
 #[test]
 fn removals_on_the_leader_make_space_for_a_paused_catchup() {
-    let removals: [fn(&mut Log, &mut Replica) -> u64; 4] = [
-        |log, one| log.purge(one, "", 51, 0),
-        |log, one| log.purge(one, "", 0, 0),
-        |log, one| (2..=100).step_by(2).map(|sequence| log.delete(one, sequence)).sum(),
-        |log, one| (61..=100).map(|sequence| log.delete(one, sequence)).sum(),
+    let removals: [fn(&mut Pair); 4] = [
+        |pair| _ = pair.purge("", 51, 0),
+        |pair| _ = pair.purge("", 0, 0),
+        |pair| _ = pair.delete_all((2..=100).step_by(2)),
+        |pair| _ = pair.delete_all(61..=100),
     ];
     for remove in removals {
-        let (mut one, mut two, mut log) = limited_to(60 * SIZE);
-        carry(&mut one, &mut two);
-        assert_eq!(two.kept().len(), 60);
-        remove(&mut log, &mut one);
-        log.commit_to(&mut [&mut one]);
-        retry_for(&mut one, &mut two, 60);
-        assert_eq!(two.notices, [Notice::CaughtUp], "{:?}", two.reports);
-        log.feed(&mut two);
-        assert_same(&one, &two);
-        assert_same(&one, &two.restart());
+        let mut pair = limited_to(60 * SIZE);
+        pair.carry();
+        assert_eq!(pair.two.kept().len(), 60);
+        remove(&mut pair);
+        pair.commit_alone();
+        retry_for(&mut pair, 60);
+        assert_eq!(pair.two.notices, [Notice::CaughtUp], "{:?}", pair.two.reports);
+        pair.log.feed(&mut pair.two);
+        pair.assert_same_across_restarts();
     }
 }
 
 /// A leader accepts a message while it is below the limit, so a full stream ends slightly above it.
 #[test]
 fn a_follower_catches_up_with_a_full_leader_that_has_the_same_limit() {
-    let (mut one, mut two, _) = limited_to(99 * SIZE + 1);
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices, [Notice::CaughtUp], "{:?}", two.reports);
-    assert_same(&one, &two);
+    let mut pair = limited_to(99 * SIZE + 1);
+    pair.finish_catchup();
 }
 
 #[test]
 fn a_repair_that_adds_messages_waits_for_space() {
-    let (mut one, mut two, _) = limited_to(95 * SIZE);
-    one.receive(&two.sent.pop_front().expect("a request"));
+    let mut pair = limited_to(95 * SIZE);
+    pair.serve();
     // Ten messages arrive as deleted, and the leader's final state shows that they exist.
-    let deleted = jetwake::wire::DeleteRange::new(Sequence::new(41), 10).to_bytes();
-    one.sent[40].payload = deleted;
-    one.sent.drain(41..50);
-    carry(&mut one, &mut two);
-    assert_eq!((two.kept().len(), &two.notices[..]), (90, &[Notice::Renewing][..]));
+    let deleted = DeleteRange::new(Sequence::new(41), 10).to_bytes();
+    pair.one.sent[40].payload = deleted;
+    pair.one.sent.drain(41..50);
+    pair.carry();
+    assert_eq!((pair.two.kept().len(), &pair.two.notices[..]), (90, &[Notice::Renewing][..]));
     let why = "storage limit reached: 3600 bytes stored, 400 more needed";
-    assert!(two.reports.iter().any(|report| report.contains(why)), "{:?}", two.reports);
-    assert_eq!(retry_for(&mut one, &mut two, 300), 10);
-    two.limits.stored_bytes = ByteCount::new(100 * SIZE);
-    retry_for(&mut one, &mut two, 60);
-    assert_eq!(two.notices, [Notice::Renewing, Notice::Ready], "{:?}", two.reports);
-    assert_same(&one, &two);
+    assert!(pair.two.reports.iter().any(|report| report.contains(why)), "{:?}", pair.two.reports);
+    assert_eq!(retry_for(&mut pair, 300), 10);
+    pair.two.limits.stored_bytes = ByteCount::new(100 * SIZE);
+    retry_for(&mut pair, 60);
+    assert_eq!(pair.two.notices, [Notice::Renewing, Notice::Ready], "{:?}", pair.two.reports);
+    pair.assert_same();
 }
 
 #[test]
 fn a_repair_that_replaces_lost_messages_needs_no_space() {
-    let (mut one, mut two, _) = limited_to(100 * SIZE);
-    carry(&mut one, &mut two);
-    (two.store.lost, two.limits.stored_bytes) = (Some((41, 50)), ByteCount::new(SIZE));
-    let mut two = two.restart();
-    carry(&mut one, &mut two);
-    assert_eq!(two.notices.last(), Some(&Notice::Ready), "{:?}", two.reports);
-    assert_same(&one, &two);
+    let mut pair = limited_to(100 * SIZE);
+    pair.carry();
+    (pair.two.store.lost, pair.two.limits.stored_bytes) = (Some((41, 50)), ByteCount::new(SIZE));
+    pair.two = pair.two.restart();
+    pair.carry();
+    assert_eq!(pair.two.notices.last(), Some(&Notice::Ready), "{:?}", pair.two.reports);
+    pair.assert_same();
 }
 
 /// After a restart, a stream counts towards the limit only as far as the node has read its store.
 #[test]
 fn a_catchup_waits_until_the_other_streams_of_the_node_are_counted() {
-    let (mut one, two, _) = limited_to(0);
-    let mut config = jetwake_sim::lone::config(&["n2", "n1"], GroupKind::Stream(rig::config()));
+    let Pair { mut one, two, .. } = limited_to(0);
+    let mut config = jetwake_sim::lone::config(&["n2", "n1"], GroupKind::Stream(config()));
     config.limits.stored_bytes = ByteCount::new(160 * SIZE);
-    let other = jetwake::wire::StreamConfig::new("T", ["t".to_string()]);
+    let other = StreamConfig::new("T", ["t".to_string()]);
     config.groups.push(GroupConfig { kind: GroupKind::Stream(other), ..config.groups[0].clone() });
     config.groups[0].name = GroupName::new("S-R3F-abcdefgh").expect("valid");
     let (mut node, mut now) = (Node::new(config).expect("it works"), two.now);

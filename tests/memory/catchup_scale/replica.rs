@@ -2,6 +2,9 @@
 //!
 //! What its disk has is made anew when it is read, so that time and memory are those of the core.
 
+#[path = "../../support/replica.rs"]
+mod support;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,30 +12,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use jetwake::budget::Budget;
 use jetwake::command::{Command, Destination, Place, StoreChange};
-use jetwake::context::Context;
 use jetwake::event::StoredMessage;
-use jetwake::ids::{GroupId, GroupName, Index, PeerId, Sequence, Term};
-use jetwake::limits::{Limits, Timers};
-use jetwake::outbox::Outbox;
-use jetwake::pace::Pace;
-use jetwake::random::Random;
-use jetwake::stream::{Notice, OpenBatches, Stream};
-use jetwake::subject::{Kind, Subject};
-use jetwake::time::Time;
-use jetwake::usage::Stored;
+use jetwake::ids::{Index, PeerId, Sequence, Term};
+use jetwake::limits::Limits;
 use jetwake::wire::{
-    AppendEntry, AppendEntryBuilder, EntryKind, MessageDelete, StreamConfig, StreamMessageView,
+    AppendEntryBuilder, EntryKind, MessageDelete, StreamConfig, StreamMessageView,
 };
+
+pub(crate) use support::{Record, config};
 
 /// Messages of one record.
 pub(crate) const RECORD: u64 = 1024;
 /// Where the sequence of a stored message is, the one thing in which it differs from its kin.
 const SEQUENCE: std::ops::Range<usize> = 1..9;
-
-/// A record of the log, as the group hands it to the stream.
-pub(crate) type Record = (Index, AppendEntry, Bytes);
-/// A message on its way.
-pub(crate) type Sent = (Subject, Option<Subject>, Bytes);
 
 /// Whether a message is deleted, by its sequence.
 pub(crate) type Deleted = fn(u64) -> bool;
@@ -156,95 +148,46 @@ impl Disk {
     }
 }
 
-/// A replica and all around it.
-pub(crate) struct Replica {
-    pub(crate) me: PeerId,
-    pub(crate) stream: Stream,
-    pub(crate) now: Time,
-    limits: Limits,
-    timers: Timers,
-    random: Random,
-    out: Outbox,
-    pub(crate) budget: Budget,
-    /// None takes what it is told to store, and has nothing to read.
+pub(crate) type Replica = support::Replica<Io>;
+
+pub(crate) struct Io {
+    /// Without a disk, the replica's writes are dropped and it has nothing to read.
     disk: Option<Disk>,
-    pub(crate) sent: VecDeque<Sent>,
+    pub(crate) sent: VecDeque<support::Message>,
+}
+
+impl support::Driver for Io {
+    fn perform(replica: &mut Replica, command: Command) {
+        match command {
+            Command::Store { id, change, .. } => {
+                replica.disk.iter_mut().for_each(|disk| disk.change(&change));
+                replica.stream.handle_stored(id);
+            }
+            Command::SyncStore { through, .. } => {
+                replica.step(|stream, cx| stream.handle_synced(cx, through));
+            }
+            Command::Read { id, first, last, messages, bytes, .. } => {
+                let disk = replica.disk.as_ref().expect("a replica that serves has a disk");
+                let (found, next) = disk.history.read(first, last, messages, bytes.get());
+                replica.step(|stream, cx| stream.handle_read(cx, id, &found, next));
+            }
+            Command::Send { to: Destination::Peers(_), subject, reply, payload } => {
+                replica.sent.push_back((subject, reply, payload));
+            }
+            _ => {}
+        }
+    }
 }
 
 impl Replica {
-    /// A replica without messages; what it is told to store is held against the history, if there is
-    /// one.
+    /// Creates an empty replica. Its writes are checked against the history, if there is one.
     pub(crate) fn new(name: &str, config: StreamConfig, history: Option<History>) -> Self {
-        let (limits, timers) = (Limits::default(), Timers::default());
-        let (mut random, mut out) = (Random::new(5), Outbox::new());
-        let mut budget = Budget::new(limits.stream_catchups_in_flight.get(), u64::MAX);
-        let now = Time::from_nanos(1_000_000_000_000);
-        let me = PeerId::from_name(name);
-        let group = GroupName::new("S").expect("a name");
-        let mut context = Context {
-            now,
-            limits: &limits,
-            timers: &timers,
-            random: &mut random,
-            out: &mut out,
-            budget: &mut budget,
-            pace: &mut Pace::default(),
-            batches: &OpenBatches::default(),
-            stored: Stored::default(),
-        };
-        let mut stream = Stream::new(GroupId(0), &group, me, config, &mut context);
-        stream.open(&mut context, None, None, false);
         let disk = history.map(|history| Disk { history, last: Sequence::ZERO, messages: 0 });
-        let sent = VecDeque::new();
-        let mut replica = Self { me, stream, now, limits, timers, random, out, budget, disk, sent };
-        replica.perform();
+        let io = Io { disk, sent: VecDeque::new() };
+        let mut replica = Self::closed(PeerId::from_name(name), config, Limits::default(), io);
+        replica.budget = Budget::new(replica.limits.stream_catchups_in_flight.get(), u64::MAX);
+        replica.with_stream(|stream, cx| stream.open(cx, None, None, false));
         replica
-    }
-
-    pub(crate) fn with<T>(&mut self, step: impl FnOnce(&mut Stream, &mut Context<'_>) -> T) -> T {
-        let mut context = Context {
-            now: self.now,
-            limits: &self.limits,
-            timers: &self.timers,
-            random: &mut self.random,
-            out: &mut self.out,
-            budget: &mut self.budget,
-            pace: &mut Pace::default(),
-            batches: &OpenBatches::default(),
-            stored: Stored::default(),
-        };
-        step(&mut self.stream, &mut context)
-    }
-
-    /// Does what the stream asks for.
-    pub(crate) fn perform(&mut self) {
-        while let Some(command) = self.out.pop() {
-            match command {
-                Command::Store { id, change, .. } => {
-                    if let Some(disk) = &mut self.disk {
-                        disk.change(&change);
-                    }
-                    self.stream.handle_stored(id);
-                }
-                Command::SyncStore { through, .. } => {
-                    self.with(|stream, cx| stream.handle_synced(cx, through));
-                }
-                Command::Read { id, first, last, messages, bytes, .. } => {
-                    let disk = self.disk.as_ref().expect("who is asked has a disk");
-                    let (found, next) = disk.history.read(first, last, messages, bytes.get());
-                    self.with(|stream, cx| stream.handle_read(cx, id, &found, next));
-                }
-                Command::Send { to: Destination::Peers(_), subject, reply, payload } => {
-                    self.sent.push_back((subject, reply, payload));
-                }
-                _ => {}
-            }
-        }
-    }
-
-    pub(crate) fn apply(&mut self, (index, entry, record): &Record) {
-        self.with(|stream, cx| stream.apply(cx, *index, entry, record));
-        self.perform();
     }
 
     /// Applies a log of so many messages, without deletes.
@@ -263,41 +206,9 @@ impl Replica {
         }
     }
 
-    /// A snapshot of what is applied.
-    pub(crate) fn snapshot(&mut self) -> (Index, Bytes) {
-        assert!(self.with(|stream, cx| stream.snapshot(cx)));
-        self.perform();
-        let mut notices = core::iter::from_fn(|| self.stream.poll());
-        let found = notices.find_map(|notice| match notice {
-            Notice::Snapshot { index, data, .. } => Some((index, data)),
-            _ => None,
-        });
-        found.expect("its store is on disk at once")
-    }
-
     /// How many messages its disk has.
     pub(crate) fn stored(&self) -> Option<u64> {
         self.disk.as_ref().map(|disk| disk.messages)
-    }
-
-    /// A message arrives.
-    pub(crate) fn receive(&mut self, from: PeerId, (subject, reply, payload): Sent) {
-        let kind = Kind::parse(&subject).expect("a subject of ours");
-        self.with(|stream, cx| match kind {
-            Kind::Sync(_) => {
-                let log = stream.applied();
-                stream.handle_sync_request(cx, Some(from), reply, &payload, log);
-            }
-            Kind::SyncReply(_) => {
-                stream.handle_catchup_message(cx, Some(from), &subject, reply, &payload);
-            }
-            Kind::SyncAck { token, bytes: Some(bytes) } => {
-                stream.handle_catchup_ack(cx, token, bytes, &payload);
-            }
-            Kind::Comparison(_) => stream.handle_comparison(cx, Some(from), reply, &payload),
-            other => panic!("unexpected {other:?}"),
-        });
-        self.perform();
     }
 }
 
@@ -321,51 +232,29 @@ pub(crate) fn catch_up_by(
     clock: impl Fn() -> Duration,
 ) -> Sides {
     let (one, two, mut sides) = (server.me, follower.me, Sides::default());
-    follower.with(|stream, cx| {
-        stream.set_leader(cx, Some(one));
-        stream.install(cx, *index, Term::new(1), state).expect("a good snapshot");
-    });
-    follower.perform();
+    follower.install_from(server.me, *index, state);
     while follower.stream.is_catching_up() {
         let began = clock();
         if !server.sent.is_empty() {
-            while let Some(sent) = server.sent.pop_front() {
-                follower.receive(one, sent);
-            }
+            server.sent.drain(..).for_each(|sent| follower.receive_from(one, sent));
             sides.received += clock() - began;
         } else if !follower.sent.is_empty() {
-            while let Some(sent) = follower.sent.pop_front() {
-                server.receive(two, sent);
-            }
+            follower.sent.drain(..).for_each(|sent| server.receive_from(two, sent));
             sides.served += clock() - began;
         } else {
-            let (deadline, _) = follower.stream.deadline().expect("waits");
-            follower.now = deadline;
-            follower.with(|stream, cx| stream.handle_deadline(cx));
-            follower.perform();
+            follower.wait();
         }
     }
     // The last acks are on their way.
-    while let Some(sent) = follower.sent.pop_front() {
-        server.receive(two, sent);
-    }
+    follower.sent.drain(..).for_each(|sent| server.receive_from(two, sent));
     sides
-}
-
-/// A stream that takes all subjects of a history.
-pub(crate) fn config() -> StreamConfig {
-    StreamConfig::new("S", ["s.>".to_string()])
 }
 
 /// A record with what is put into it.
 pub(crate) fn record(index: u64, fill: impl FnOnce(&mut AppendEntryBuilder)) -> Record {
     let mut builder = AppendEntryBuilder::new();
     fill(&mut builder);
-    let (index, term) = (Index::new(index), Term::new(1));
-    let before = index.previous();
-    let bytes = builder.finish(PeerId::from_name("n1"), term, before, term, before, term);
-    let entry = AppendEntry::decode(&bytes).expect("just encoded");
-    (index, entry, bytes)
+    support::record(Index::new(index), Term::new(1), builder)
 }
 
 /// A record that deletes messages.

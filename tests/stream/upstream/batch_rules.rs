@@ -4,20 +4,21 @@
 use jetwake::wire::{DiscardPolicy, StreamConfig};
 
 use super::STORAGES;
-use crate::batch::{COMMIT, atomic, fields, part};
-use crate::rig::{Log, Replica, ack, assert_same, error, two};
-use crate::schedule::message;
+use crate::batch::{COMMIT, atomic, batch_ack, fields};
+use crate::rig::{Pair, Request, ack, error};
 
-/// Publishes a batch of messages, each with its subject, fields and body; the request that commits it.
-fn publish(log: &mut Log, one: &mut Replica, messages: &[(&str, &str, &str)]) -> u64 {
-    let mut last = 0;
-    for (number, (subject, more, body)) in (1..).zip(messages) {
-        let commit = if number == messages.len() { COMMIT } else { "" };
-        let more = [*more, commit].into_iter().filter(|part| !part.is_empty());
-        let more = more.collect::<Vec<_>>().join("\r\n");
-        last = log.publish_with(one, subject, &fields("uuid", number as u64, &more), body);
+impl Pair {
+    /// Publishes a batch of subjects, fields and bodies, and returns the request that commits it.
+    fn publish_batch(&mut self, messages: &[(&str, &str, &str)]) -> Request<'_> {
+        let mut id = 0;
+        for (number, (subject, more, body)) in (1..).zip(messages) {
+            let commit = if number == messages.len() { COMMIT } else { "" };
+            let more = [*more, commit].into_iter().filter(|part| !part.is_empty());
+            let more = more.collect::<Vec<_>>().join("\r\n");
+            id = self.publish_with(subject, &fields("uuid", number as u64, &more), body).id;
+        }
+        Request { pair: self, id }
     }
-    last
 }
 
 /// A stream, what is in flight when a batch comes, the batch, and how it is refused.
@@ -69,35 +70,36 @@ impl Case {
     /// Plays it. A batch that is refused costs no sequence, and one that is taken is stored whole.
     fn play(&self) {
         let title = self.title;
-        let (mut one, mut two, mut log) = two(&self.config);
+        let mut pair = Pair::new(&self.config);
         for (subject, fields) in self.stored {
-            log.publish_with(&mut one, subject, fields, "");
-            log.commit_to(&mut [&mut one, &mut two]);
+            pair.publish_with(subject, fields, "").commit();
         }
         for (subject, fields) in self.in_flight {
-            log.publish_with(&mut one, subject, fields, "");
+            pair.publish_with(subject, fields, "");
         }
         let before = (self.stored.len() + self.in_flight.len()) as u64;
-        let done = publish(&mut log, &mut one, self.batch);
-        let early = one.answer(done).to_string();
-        log.propose_own(&mut one);
-        log.commit_to(&mut [&mut one, &mut two]);
-        let last = one.stream.state().last.get();
+        let done = pair.publish_batch(self.batch).id;
+        let early = pair.one.answer(done);
+        pair.propose_own();
+        pair.commit();
+        let last = pair.one.stream.state().last.get();
         match &self.refused {
             Some(refused) => assert_eq!((&early, last), (refused, before), "{title}"),
             None => {
                 let count = self.batch.len() as u64;
                 let sequence = before + count;
-                let told =
-                    format!(r#"{{"stream":"S","seq":{sequence},"batch":"uuid","count":{count}}}"#);
-                assert_eq!((one.answer(done), last), (&*told, sequence), "{title}");
+                assert_eq!(
+                    (pair.one.answer(done), last),
+                    (batch_ack(sequence, "uuid", count), sequence),
+                    "{title}"
+                );
             }
         }
         if let Some(sum) = self.sum {
-            assert_eq!(message(&two, last).2, format!(r#"{{"val":"{sum}"}}"#), "{title}");
+            assert_eq!(pair.two.payload(last), format!(r#"{{"val":"{sum}"}}"#), "{title}");
         }
-        assert_eq!(one.stream.state().failed, 0, "{title}");
-        assert_same(&one, &two);
+        assert_eq!(pair.one.stream.state().failed, 0, "{title}");
+        pair.assert_same();
     }
 }
 
@@ -350,18 +352,16 @@ fn jetstream_atomic_batch_publish_expected_per_subject() {
     for (first, second, taken) in
         [(expects, "", true), (expects, expects, false), ("", expects, false)]
     {
-        let (mut one, mut two, mut log) = two(&atomic());
-        log.publish(&mut one, "s.a", "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        let done = publish(&mut log, &mut one, &[("s.a", first, ""), ("s.a", second, "")]);
-        log.commit_to(&mut [&mut one, &mut two]);
+        let mut pair = Pair::new(&atomic());
+        pair.publish("s.a", "").commit();
+        let done = pair.publish_batch(&[("s.a", first, ""), ("s.a", second, "")]).commit();
         if !taken {
-            assert_eq!(one.answer(done), error(400, 10164, WRONG));
+            assert_eq!(done, error(400, 10164, WRONG));
             continue;
         }
-        let told = r#"{"stream":"S","seq":3,"batch":"uuid","count":2}"#;
-        assert_eq!(one.answer(done), told);
-        let header = |sequence| message(&two, sequence).1;
+        let told = batch_ack(3, "uuid", 2);
+        assert_eq!(done, told);
+        let header = |sequence| pair.two.header(sequence);
         let of_batch = |number| format!("Nats-Batch-Id: uuid\r\nNats-Batch-Sequence: {number}\r\n");
         assert!(header(2).contains(&of_batch(1)) && header(2).contains(expects));
         assert!(header(3).contains(&of_batch(2)) && !header(3).contains("Nats-Expected"));
@@ -372,28 +372,23 @@ fn jetstream_atomic_batch_publish_expected_per_subject() {
 /// Red when `check_expected` counts a batch twice.
 #[test]
 fn jetstream_atomic_batch_publish_expected_seq() {
-    let (mut one, mut two, mut log) = two(&atomic());
-    log.publish(&mut one, "s.a", "hello");
-    log.commit_to(&mut [&mut one, &mut two]);
-    let single = log.publish_with(&mut one, "s.a", "Nats-Expected-Last-Sequence: 1", "hello");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!(one.answer(single), ack(2));
-    let batch = publish(&mut log, &mut one, &[("s.a", "Nats-Expected-Last-Sequence: 2", "")]);
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!(one.answer(batch), r#"{"stream":"S","seq":3,"batch":"uuid","count":1}"#);
-    assert_eq!(two.stream.state().failed, 0);
-    let next = log.publish_with(&mut one, "s.a", "Nats-Expected-Last-Sequence: 3", "hello");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!(one.answer(next), ack(4));
+    let mut pair = Pair::new(&atomic());
+    pair.publish("s.a", "hello").commit();
+    let single = pair.publish_with("s.a", "Nats-Expected-Last-Sequence: 1", "hello").commit();
+    assert_eq!(single, ack(2));
+    let batch = pair.publish_batch(&[("s.a", "Nats-Expected-Last-Sequence: 2", "")]).commit();
+    assert_eq!(batch, batch_ack(3, "uuid", 1));
+    assert_eq!(pair.two.stream.state().failed, 0);
+    let next = pair.publish_with("s.a", "Nats-Expected-Last-Sequence: 3", "hello").commit();
+    assert_eq!(next, ack(4));
 }
 
 /// Red when the last sequences of two subjects are mixed up.
 #[test]
 fn jetstream_atomic_batch_publish_expected_last_subject_sequence() {
-    let (mut one, mut two, mut log) = two(&atomic());
-    log.publish(&mut one, "s.A", "");
-    log.publish(&mut one, "s.B", "");
-    log.commit_to(&mut [&mut one, &mut two]);
+    let mut pair = Pair::new(&atomic());
+    pair.publish("s.A", "");
+    pair.publish("s.B", "").commit();
     let of = |subject: &str, sequence: u64| {
         format!(
             "Nats-Expected-Last-Subject-Sequence: {sequence}\r\n\
@@ -401,12 +396,11 @@ fn jetstream_atomic_batch_publish_expected_last_subject_sequence() {
         )
     };
     let both = format!("Nats-Expected-Last-Sequence: 2\r\n{}", of("s.A", 1));
-    let first = log.publish_with(&mut one, "s.A", &fields("uuid", 1, &both), "");
-    assert_eq!((one.answer(first), one.answered(first)), ("", true), "an empty answer");
+    let first = pair.publish_with("s.A", &fields("uuid", 1, &both), "").id;
+    assert_eq!((&*pair.one.answer(first), pair.one.answered(first)), ("", true), "an empty answer");
     let commit = format!("{COMMIT}\r\n{}", of("s.B", 2));
-    let done = log.publish_with(&mut one, "s.B", &fields("uuid", 2, &commit), "");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!(one.answer(done), r#"{"stream":"S","seq":4,"batch":"uuid","count":2}"#);
-    let wrong = part(&mut log, &mut one, "other", 1, &format!("{COMMIT}\r\n{}", of("s.B", 2)));
-    assert_eq!(one.answer(wrong), error(400, 10071, "wrong last sequence: 4"));
+    let done = pair.publish_with("s.B", &fields("uuid", 2, &commit), "").commit();
+    assert_eq!(done, batch_ack(4, "uuid", 2));
+    let wrong = pair.part("other", 1, &format!("{COMMIT}\r\n{}", of("s.B", 2))).answer();
+    assert_eq!(wrong, error(400, 10071, "wrong last sequence: 4"));
 }

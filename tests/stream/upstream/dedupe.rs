@@ -1,68 +1,52 @@
 //! Message ids that are stored once: `jetstream_test.go`, `jetstream_cluster_*_test.go` of upstream.
 
-use jetwake::limits::Limits;
 use jetwake::time::Duration;
-use jetwake::wire::{EntryKind, StreamConfig, StreamMessageView};
+use jetwake::wire::{StreamConfig, StreamMessageView};
 
-use super::{hand_over, span};
-use crate::catchup::{carry, install, snapshot};
-use crate::rig::{Log, Replica, Store, ack, assert_same, config, error, two};
-use crate::schedule::message;
+use crate::rig::{Pair, Replica, Request, ack, assert_contains, config, duplicate, error};
 
-fn send(log: &mut Log, one: &mut Replica, id: &str) -> u64 {
-    log.publish_with(one, "s.foo", &format!("Nats-Msg-Id: {id}"), "Hello DeDupe!")
-}
-
-fn duplicate(sequence: u64) -> String {
-    format!(r#"{{"stream":"S","seq":{sequence},"duplicate": true}}"#)
+impl Pair {
+    fn send(&mut self, id: &str) -> Request<'_> {
+        self.publish_with("s.foo", &format!("Nats-Msg-Id: {id}"), "Hello DeDupe!")
+    }
 }
 
 /// A window cannot be changed while a stream runs here, so each is a stream of its own.
 /// Red when a window is not that of the configuration, or a purge or a restart forgets ids.
 #[test]
 fn jetstream_publish_de_dupe() {
-    let (mut one, mut two, mut log) = two(&config());
+    let mut pair = Pair::plain();
     let ids = ["AA", "BB", "CC", "ZZ"];
     for (sequence, id) in (1..).zip(ids) {
-        let taken = send(&mut log, &mut one, id);
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(one.answer(taken), ack(sequence));
+        assert_eq!(pair.send(id).commit(), ack(sequence));
     }
     for (sequence, id) in [(1, "AA"), (2, "BB"), (4, "ZZ")] {
-        let again = send(&mut log, &mut one, id);
-        assert_eq!(one.answer(again), duplicate(sequence));
+        assert_eq!(pair.send(id).answer(), duplicate(sequence));
     }
-    assert_eq!(span(&one), (4, 1, 4));
-    let mut one = one.restart();
-    one.with_stream(|stream, cx| stream.leadership_gained(cx));
+    assert_eq!(pair.one.span(), (4, 1, 4));
+    pair.restart_leader();
     for (sequence, id) in (1..).zip(ids) {
-        let again = send(&mut log, &mut one, id);
-        assert_eq!(one.answer(again), duplicate(sequence));
+        assert_eq!(pair.send(id).answer(), duplicate(sequence));
     }
-    log.purge(&mut one, "", 0, 0);
-    log.commit_to(&mut [&mut one, &mut two]);
-    let again = send(&mut log, &mut one, "AA");
-    assert_eq!((one.answer(again), span(&two)), (&*duplicate(1), (0, 5, 4)));
+    pair.purge("", 0, 0).commit();
+    let again = pair.send("AA").answer();
+    assert_eq!((again, pair.two.span()), (duplicate(1), (0, 5, 4)));
 
     let short = StreamConfig { duplicate_window: 100_000_000, ..config() };
-    let (mut one, mut two, mut log) = crate::rig::two(&short);
+    let mut pair = Pair::new(&short);
     for sequence in 1..=3 {
-        let taken = send(&mut log, &mut one, "AAA");
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(one.answer(taken), ack(sequence));
-        one.now = one.now + Duration::from_millis(200);
+        assert_eq!(pair.send("AAA").commit(), ack(sequence));
+        pair.one.now = pair.one.now + Duration::from_millis(200);
     }
-    assert_same(&one, &two);
+    pair.assert_same();
 }
 
 /// Red when the second of two ids is taken for the first.
 #[test]
 fn jetstream_cluster_msg_id_duplicate_bug() {
-    let (mut one, mut two, mut log) = two(&config());
+    let mut pair = Pair::plain();
     for (id, answer) in [("1", ack(1)), ("1", duplicate(1)), ("2", ack(2))] {
-        let sent = send(&mut log, &mut one, id);
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(one.answer(sent), answer);
+        assert_eq!(pair.send(id).commit(), answer);
     }
 }
 
@@ -71,38 +55,35 @@ fn jetstream_cluster_msg_id_duplicate_bug() {
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe() {
     let window = StreamConfig { duplicate_window: 60_000_000_000, ..config() };
-    let (mut leader, mut other, mut log) = two(&window);
+    let mut pair = Pair::new(&window);
     for sequence in 1..10 {
         if sequence % 3 == 0 {
-            leader = leader.restart();
-            let mut next = other.restart();
-            next.with_stream(|stream, cx| stream.leadership_gained(cx));
-            (leader, other) = (next, leader);
+            (pair.one, pair.two) = (pair.two.restart(), pair.one.restart());
+            pair.one.lead();
         }
         let id = format!("id {sequence}");
-        let first = send(&mut log, &mut leader, &id);
-        log.commit_to(&mut [&mut leader, &mut other]);
-        let second = send(&mut log, &mut leader, &id);
-        assert_eq!(leader.answer(first), ack(sequence));
-        assert_eq!(leader.answer(second), duplicate(sequence));
+        let first = pair.send(&id).commit();
+        let second = pair.send(&id).answer();
+        assert_eq!(first, ack(sequence));
+        assert_eq!(second, duplicate(sequence));
     }
-    assert_same(&leader, &other);
+    pair.assert_same();
 }
 
 /// Red when an id in flight is answered as one that is stored.
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe_async() {
-    let (mut one, mut two, mut log) = two(&config());
+    let mut pair = Pair::plain();
     for sequence in 1..10 {
         let id = format!("id {sequence}");
-        let first = send(&mut log, &mut one, &id);
-        let second = send(&mut log, &mut one, &id);
+        let first = pair.send(&id).id;
+        let second = pair.send(&id).answer();
         let conflict = error(409, 10158, "duplicate message id is in process");
-        assert_eq!(one.answer(second), conflict);
-        log.commit_to(&mut [&mut one, &mut two]);
-        let retried = send(&mut log, &mut one, &id);
-        assert_eq!(one.answer(first), ack(sequence));
-        assert_eq!(one.answer(retried), duplicate(sequence));
+        assert_eq!(second, conflict);
+        pair.commit();
+        let retried = pair.send(&id).answer();
+        assert_eq!(pair.one.answer(first), ack(sequence));
+        assert_eq!(retried, duplicate(sequence));
     }
 }
 
@@ -110,38 +91,32 @@ fn jetstream_cluster_pub_ack_sequence_dupe_async() {
 /// Red when `leadership_lost` keeps ids in flight, or drops the others.
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe_reset_after_leader_change() {
-    let (mut one, mut two, mut log) = two(&config());
-    send(&mut log, &mut one, "genuine");
-    log.commit_to(&mut [&mut one, &mut two]);
-    send(&mut log, &mut one, "msgId");
-    let blocked = send(&mut log, &mut one, "msgId");
-    assert!(one.answer(blocked).contains("10158"), "{}", one.answer(blocked));
-    log.commit();
-    log.records.pop();
-    hand_over(&mut one, &mut two);
-    hand_over(&mut two, &mut one);
-    let taken = send(&mut log, &mut one, "msgId");
-    let known = send(&mut log, &mut one, "genuine");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!((one.answer(taken), one.answer(known)), (&*ack(2), &*duplicate(1)));
-    assert_same(&one, &two);
+    let mut pair = Pair::plain();
+    pair.send("genuine").commit();
+    pair.send("msgId");
+    assert_contains(pair.send("msgId").answer(), "10158");
+    pair.log.commit();
+    pair.log.records.pop();
+    pair.hand_over();
+    pair.hand_over();
+    let taken = pair.send("msgId").id;
+    let known = pair.send("genuine").commit();
+    assert_eq!((pair.one.answer(taken), known), (ack(2), duplicate(1)));
+    pair.assert_same();
 }
 
 /// Red when ids that come by a catchup are not kept.
 #[test]
 fn jetstream_cluster_duplicate_msg_ids_on_catchup_and_leader_takeover() {
-    let (mut one, mut two, mut log) = two(&config());
-    (0..10).for_each(|id| _ = send(&mut log, &mut one, &id.to_string()));
-    log.commit_to(&mut [&mut one]);
-    let again = send(&mut log, &mut one, "8");
-    assert_eq!(one.answer(again), duplicate(9));
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    carry(&mut one, &mut two);
-    hand_over(&mut one, &mut two);
-    let again = send(&mut log, &mut two, "8");
-    assert_eq!(two.answer(again), duplicate(9));
-    assert_same(&one, &two);
+    let mut pair = Pair::plain();
+    (0..10).for_each(|id| _ = pair.send(&id.to_string()));
+    pair.commit_alone();
+    assert_eq!(pair.send("8").answer(), duplicate(9));
+    pair.install_snapshot();
+    pair.carry();
+    pair.hand_over();
+    assert_eq!(pair.send("8").answer(), duplicate(9));
+    pair.assert_same();
 }
 
 /// Each message is sent twice, over changes of the leader, a replica that lost all it had, and one that
@@ -149,82 +124,76 @@ fn jetstream_cluster_duplicate_msg_ids_on_catchup_and_leader_takeover() {
 /// Red when a duplicate is proposed and counted.
 #[test]
 fn jetstream_cluster_stream_fail_tracking() {
-    let (mut one, mut two, mut log) = two(&config());
+    let mut pair = Pair::plain();
     let mut sent = 0;
-    let mut batch = |log: &mut Log, leader: &mut Replica, others: &mut [&mut Replica]| {
+    let mut batch = |pair: &mut Pair, commit: fn(&mut Pair)| {
         for _ in 0..5 {
-            let id = format!("ID:{sent}");
-            sent += 1;
             for _ in 0..2 {
-                send(log, leader, &id);
-                log.commit();
-                log.feed(leader);
-                others.iter_mut().for_each(|other| log.feed(other));
+                pair.send(&format!("ID:{sent}"));
+                commit(pair);
             }
+            sent += 1;
         }
     };
-    batch(&mut log, &mut one, &mut [&mut two]);
-    hand_over(&mut one, &mut two);
-    batch(&mut log, &mut two, &mut [&mut one]);
-    // It lost all, and is away for a while.
-    let mut one = Replica::with("n1", Store::default(), config(), Limits::default());
-    batch(&mut log, &mut two, &mut []);
-    log.feed(&mut one);
-    batch(&mut log, &mut two, &mut [&mut one]);
-    hand_over(&mut two, &mut one);
-    batch(&mut log, &mut one, &mut [&mut two]);
-    assert_eq!((span(&one), one.stream.state().failed), ((25, 1, 25), 0));
+    batch(&mut pair, Pair::commit);
+    pair.hand_over();
+    batch(&mut pair, Pair::commit);
+    // The first replica loses its store, and is away for a while.
+    pair.one = Replica::empty("n1", &config());
+    batch(&mut pair, Pair::commit_alone);
+    pair.log.feed(&mut pair.one);
+    batch(&mut pair, Pair::commit);
+    pair.hand_over();
+    batch(&mut pair, Pair::commit);
+    assert_eq!((pair.one.span(), pair.one.stream.state().failed), ((25, 1, 25), 0));
     for sequence in 1..=25 {
-        let header = message(&one, sequence).1;
+        let header = pair.one.header(sequence);
         assert!(header.contains(&format!("Nats-Msg-Id: ID:{}\r\n", sequence - 1)), "{header}");
     }
-    assert_same(&one, &two);
+    pair.assert_same();
 }
 
 /// A leader that is a nats-server proposes a message whatever id it expects before it: all refuse it when
 /// they apply it.
-fn refuse_one(log: &mut Log, replicas: &mut [&mut Replica]) {
-    let state = replicas[0].stream.state();
+fn refuse_one(pair: &mut Pair) {
+    let state = pair.one.stream.state();
     let message = StreamMessageView {
         subject: b"s.foo",
         header: b"NATS/1.0\r\nNats-Expected-Last-Msg-Id: none\r\n\r\n",
         sequence: state.last.plus(state.failed),
-        timestamp: replicas[0].now.as_timestamp(),
+        timestamp: pair.one.now.as_timestamp(),
         ..StreamMessageView::default()
     };
-    log.push_raw(EntryKind::Normal, &message.to_bytes().expect("short"));
-    log.commit_to(replicas);
+    pair.push_message(message);
+    pair.commit_alone();
 }
 
 /// Red when a catchup from a snapshot counts what failed otherwise than the log.
 #[test]
 fn jetstream_cluster_stream_fail_tracking_snapshots() {
-    let (mut one, mut two, mut log) = two(&config());
+    let mut pair = Pair::plain();
     for number in 0..200 {
         for _ in 0..2 {
-            send(&mut log, &mut one, &format!("ID:{number}"));
+            pair.send(&format!("ID:{number}"));
         }
-        log.commit_to(&mut [&mut one]);
+        pair.commit_alone();
         if number % 20 == 19 {
-            refuse_one(&mut log, &mut [&mut one]);
+            refuse_one(&mut pair);
         }
         if number < 100 {
-            log.feed(&mut two);
+            pair.log.feed(&mut pair.two);
         }
     }
     let failed = |replica: &Replica| replica.stream.state().failed;
-    assert_eq!((failed(&one), failed(&two)), (10, 5));
-    let (index, state) = snapshot(&mut one);
-    install(&mut two, index, &state);
-    carry(&mut one, &mut two);
-    assert_eq!((failed(&one), failed(&two)), (10, 10));
-    hand_over(&mut one, &mut two);
-    let next = send(&mut log, &mut two, "ID:200");
-    log.commit_to(&mut [&mut one, &mut two]);
-    assert_eq!(two.answer(next), ack(201));
+    assert_eq!((failed(&pair.one), failed(&pair.two)), (10, 5));
+    pair.install_snapshot();
+    pair.carry();
+    assert_eq!((failed(&pair.one), failed(&pair.two)), (10, 10));
+    pair.hand_over();
+    assert_eq!(pair.send("ID:200").commit(), ack(201));
     for sequence in 1..=201 {
-        let header = message(&two, sequence).1;
+        let header = pair.two.header(sequence);
         assert!(header.contains(&format!("Nats-Msg-Id: ID:{}\r\n", sequence - 1)), "{header}");
     }
-    assert_same(&one, &two);
+    pair.assert_same();
 }

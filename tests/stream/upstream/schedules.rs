@@ -3,16 +3,16 @@
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
 
-use super::{STORAGES, span};
-use crate::rig::{Log, Replica, ack, assert_same, config, error, two};
-use crate::schedule::{at, message, pass, scheduling};
+use super::STORAGES;
+use crate::rig::{Pair, ack, config, error};
+use crate::schedule::{at, schedule, scheduling};
 
 const PAST: &str = "Nats-Schedule: @at 1970-01-01T00:00:00Z";
 
 /// A message is refused.
-fn refuse(log: &mut Log, one: &mut Replica, fields: &str, (err_code, why): (i32, &str)) {
-    let id = log.publish_with(one, "s.invalid", fields, "");
-    assert_eq!(one.answer(id), error(400, err_code, why), "{fields}");
+fn refuse(pair: &mut Pair, fields: &str, (err_code, why): (i32, &str)) {
+    let id = pair.publish_with("s.invalid", fields, "").answer();
+    assert_eq!(id, error(400, err_code, why), "{fields}");
 }
 
 /// That schedules cannot be turned off again is in `tests/meta`.
@@ -20,56 +20,54 @@ fn refuse(log: &mut Log, one: &mut Replica, fields: &str, (err_code, why): (i32,
 #[test]
 fn jetstream_cluster_scheduled_delayed_message() {
     for storage in STORAGES {
-        let (mut one, _, mut log) = two(&StreamConfig { storage, ..config() });
+        let mut pair = Pair::new(&StreamConfig { storage, ..config() });
         let off = (10188, "message schedules is disabled");
-        refuse(&mut log, &mut one, PAST, off);
-        refuse(&mut log, &mut one, "Nats-Schedule: disabled", off);
+        refuse(&mut pair, PAST, off);
+        refuse(&mut pair, "Nats-Schedule: disabled", off);
         let untimed = StreamConfig { storage, allow_msg_ttl: false, ..scheduling() };
-        let (mut one, _, mut log) = two(&untimed);
+        let mut pair = Pair::new(&untimed);
         let fields = format!("{PAST}\r\nNats-Schedule-TTL: 1s");
-        refuse(&mut log, &mut one, &fields, (10166, "per-message TTL is disabled"));
+        refuse(&mut pair, &fields, (10166, "per-message TTL is disabled"));
 
-        let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..scheduling() });
+        let mut pair = Pair::new(&StreamConfig { storage, ..scheduling() });
         let target = (10190, "message schedules target is invalid");
         let pattern = (10189, "message schedules pattern is invalid");
-        refuse(&mut log, &mut one, "Nats-Schedule: invalid", pattern);
+        refuse(&mut pair, "Nats-Schedule: invalid", pattern);
         for wrong in ["not.matching", "s.*", "s.invalid"] {
-            refuse(&mut log, &mut one, &format!("{PAST}\r\nNats-Schedule-Target: {wrong}"), target);
+            refuse(&mut pair, &format!("{PAST}\r\nNats-Schedule-Target: {wrong}"), target);
         }
         let publish = format!("{PAST}\r\nNats-Schedule-Target: s.publish\r\nNats-Schedule-TTL: ");
         let ttl = (10191, "message schedules invalid per-message TTL");
-        refuse(&mut log, &mut one, &format!("{publish}invalid"), ttl);
+        refuse(&mut pair, &format!("{publish}invalid"), ttl);
         let rollup = (10192, "message schedules invalid rollup");
-        refuse(&mut log, &mut one, &format!("{publish}1s\r\nNats-Rollup: all"), rollup);
+        refuse(&mut pair, &format!("{publish}1s\r\nNats-Rollup: all"), rollup);
 
         let later = "Nats-Schedule-Target: s.publish\r\nNats-Schedule-TTL: 1s\r\n";
-        let fields = format!("{}\r\n{later}Nats-Rollup: sub", at(&one, 3600));
-        let first = log.publish_with(&mut one, "s.schedule", &fields, "");
-        log.commit_to(&mut [&mut one, &mut two]);
+        let fields = format!("{}\r\n{later}Nats-Rollup: sub", at(&pair.one, 3600));
+        let first = pair.publish_with("s.schedule", &fields, "").commit();
         let fields = format!(
             "{}\r\n{later}Nats-Expected-Stream: S\r\nNats-Expected-Last-Sequence: 1\r\n\
              Nats-Expected-Last-Subject-Sequence: 1\r\nNats-Msg-Id: X\r\nNats-TTL: 60s\r\n\
              Header: Value",
-            at(&one, 1)
+            at(&pair.one, 1)
         );
-        let second = log.publish_with(&mut one, "s.schedule", &fields, "hello");
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!((one.answer(first), one.answer(second)), (&*ack(1), &*ack(2)));
-        assert_eq!(span(&two), (1, 2, 2), "one schedule a subject");
+        let second = pair.publish_with("s.schedule", &fields, "hello").commit();
+        assert_eq!((first, second), (ack(1), ack(2)));
+        assert_eq!(pair.two.span(), (1, 2, 2), "one schedule a subject");
         for _ in 0..5 {
-            pass(&mut log, &mut one, &mut two, 1);
-            if span(&two).2 == 3 {
+            pair.run_for_ms(1000);
+            if pair.two.span().2 == 3 {
                 break;
             }
         }
-        assert_eq!(span(&two), (1, 3, 3));
-        let (subject, header, body) = message(&two, 3);
+        assert_eq!(pair.two.span(), (1, 3, 3));
+        let (subject, header, body) = pair.two.message(3);
         let expected = "NATS/1.0\r\nHeader: Value\r\nNats-Scheduler: s.schedule\r\n\
             Nats-Schedule-Next: purge\r\nNats-TTL: 1s\r\n\r\n";
         assert_eq!((&*subject, &*header, &*body), ("s.publish", expected, "hello"));
-        pass(&mut log, &mut one, &mut two, 2);
-        assert_eq!(span(&two), (0, 4, 3), "it ends as its schedule said");
-        assert_same(&one, &two);
+        pair.run_for_ms(2000);
+        assert_eq!(pair.two.span(), (0, 4, 3), "it ends as its schedule said");
+        pair.assert_same();
     }
 }
 
@@ -77,25 +75,23 @@ fn jetstream_cluster_scheduled_delayed_message() {
 #[test]
 fn jetstream_cluster_scheduled_message_subject_sourcing() {
     for storage in STORAGES {
-        let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..scheduling() });
-        log.publish_with(&mut one, "s.data", "Header: Value", "data");
-        log.commit_to(&mut [&mut one, &mut two]);
+        let mut pair = Pair::new(&StreamConfig { storage, ..scheduling() });
+        pair.publish_with("s.data", "Header: Value", "data").commit();
         let from = format!("{PAST}\r\nNats-Schedule-Target: s.publish\r\nNats-Schedule-Source: ");
         for wrong in ["s.schedule", "s.publish", "s.*", "s.>"] {
-            let id = log.publish_with(&mut one, "s.schedule", &format!("{from}{wrong}"), "");
+            let id = pair.publish_with("s.schedule", &format!("{from}{wrong}"), "").answer();
             let why = "message schedules source is invalid";
-            assert_eq!(one.answer(id), error(400, 10203, why), "{wrong}");
+            assert_eq!(id, error(400, 10203, why), "{wrong}");
         }
-        let id = log.publish_with(&mut one, "s.schedule", &format!("{from}s.data"), "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!((one.answer(id), span(&two)), (&*ack(2), (2, 1, 2)));
-        pass(&mut log, &mut one, &mut two, 2);
-        assert_eq!(span(&two), (2, 1, 3), "the source and what was sent");
-        let (subject, header, body) = message(&two, 3);
+        let id = pair.publish_with("s.schedule", &format!("{from}s.data"), "").commit();
+        assert_eq!((id, pair.two.span()), (ack(2), (2, 1, 2)));
+        pair.run_for_ms(2000);
+        assert_eq!(pair.two.span(), (2, 1, 3), "the source and what was sent");
+        let (subject, header, body) = pair.two.message(3);
         let expected = "NATS/1.0\r\nHeader: Value\r\nNats-Scheduler: s.schedule\r\n\
             Nats-Schedule-Next: purge\r\n\r\n";
         assert_eq!((&*subject, &*header, &*body), ("s.publish", expected, "data"));
-        assert_same(&one, &two);
+        pair.assert_same();
     }
 }
 
@@ -103,14 +99,13 @@ fn jetstream_cluster_scheduled_message_subject_sourcing() {
 #[test]
 fn jetstream_cluster_scheduled_delayed_message_reversed_header_order() {
     for storage in STORAGES {
-        let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..scheduling() });
+        let mut pair = Pair::new(&StreamConfig { storage, ..scheduling() });
         let fields = format!("Nats-Schedule-Target: s.publish\r\n{PAST}");
-        log.publish_with(&mut one, "s.schedule", &fields, "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        pass(&mut log, &mut one, &mut two, 2);
-        assert_eq!(span(&two), (1, 2, 2));
-        assert_eq!(message(&two, 2).0, "s.publish");
-        assert_same(&one, &two);
+        pair.publish_with("s.schedule", &fields, "").commit();
+        pair.run_for_ms(2000);
+        assert_eq!(pair.two.span(), (1, 2, 2));
+        assert_eq!(pair.two.message(2).0, "s.publish");
+        pair.assert_same();
     }
 }
 
@@ -118,22 +113,18 @@ fn jetstream_cluster_scheduled_delayed_message_reversed_header_order() {
 #[test]
 fn jetstream_cluster_scheduled_interval_message() {
     for storage in STORAGES {
-        let config = StreamConfig { storage, allow_msg_ttl: false, ..scheduling() };
-        let (mut one, mut two, mut log) = two(&config);
+        let mut pair = Pair::new(&StreamConfig { storage, allow_msg_ttl: false, ..scheduling() });
         let fields = "Nats-Schedule: @every 1s\r\nNats-Schedule-Target: s.publish";
-        let id = log.publish_with(&mut one, "s.schedule", fields, "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(one.answer(id), ack(1));
-        pass(&mut log, &mut one, &mut two, 6);
-        let sent = two.kept().len() - 1;
+        assert_eq!(pair.publish_with("s.schedule", fields, "").commit(), ack(1));
+        pair.run_for_ms(6000);
+        let sent = pair.two.kept().len() - 1;
         assert!(sent >= 3, "{sent} in six seconds");
-        assert_same(&one, &two);
-        log.delete(&mut one, 1);
-        log.commit_to(&mut [&mut one, &mut two]);
-        let sent = two.kept().len();
-        pass(&mut log, &mut one, &mut two, 4);
-        assert_eq!(two.kept().len(), sent, "nothing more is sent");
-        assert_same(&one, &two);
+        pair.assert_same();
+        pair.delete(1).commit();
+        let sent = pair.two.kept().len();
+        pair.run_for_ms(4000);
+        assert_eq!(pair.two.kept().len(), sent, "nothing more is sent");
+        pair.assert_same();
     }
 }
 
@@ -141,24 +132,19 @@ fn jetstream_cluster_scheduled_interval_message() {
 #[test]
 fn jetstream_scheduled_message_not_triggering() {
     for storage in STORAGES {
-        let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..scheduling() });
-        let later =
-            |one: &Replica, seconds| format!("{}\r\nNats-Schedule-Target: s.msg", at(one, seconds));
-        let fields = later(&one, 3600);
-        log.publish_with(&mut one, "s.first", &fields, "");
-        let fields = later(&one, 1);
-        let soon = log.publish_with(&mut one, "s.validate", &fields, "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        assert_eq!(one.answer(soon), ack(2));
+        let mut pair = Pair::new(&StreamConfig { storage, ..scheduling() });
+        pair.publish_with("s.first", &schedule(&pair.one, 3600, "s.msg"), "");
+        let soon = pair.publish_with("s.validate", &schedule(&pair.one, 1, "s.msg"), "").commit();
+        assert_eq!(soon, ack(2));
         for number in 0..30 {
-            let fields = later(&one, 3600);
-            log.publish_with(&mut one, &format!("s.{number}"), &fields, "");
-            one.pass(&mut log, Duration::from_millis(100));
-            log.commit_to(&mut [&mut one, &mut two]);
+            let fields = schedule(&pair.one, 3600, "s.msg");
+            pair.publish_with(&format!("s.{number}"), &fields, "");
+            pair.pass(Duration::from_millis(100));
+            pair.commit();
         }
-        assert!(!two.kept().contains(&2), "it was sent, and its schedule is gone");
-        assert!(two.kept().contains(&1));
-        assert_same(&one, &two);
+        assert!(!pair.two.kept().contains(&2), "it was sent, and its schedule is gone");
+        assert!(pair.two.kept().contains(&1));
+        pair.assert_same();
     }
 }
 
@@ -166,23 +152,14 @@ fn jetstream_scheduled_message_not_triggering() {
 #[test]
 fn jetstream_scheduled_message_not_deactivated() {
     for storage in STORAGES {
-        let (mut one, mut two, mut log) = two(&StreamConfig { storage, ..scheduling() });
-        let to =
-            |one: &Replica, target| format!("{}\r\nNats-Schedule-Target: {target}", at(one, 1));
-        let fields = to(&one, "s.msg1");
-        log.publish_with(&mut one, "s.schedule", &fields, "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        pass(&mut log, &mut one, &mut two, 3);
-        let subjects = |replica: &Replica| -> Vec<String> {
-            replica.kept().iter().map(|sequence| message(replica, *sequence).0).collect()
-        };
-        assert_eq!(subjects(&two), ["s.msg1"]);
-        let fields = to(&one, "s.msg2");
-        log.publish_with(&mut one, "s.schedule", &fields, "");
-        log.publish(&mut one, "s.schedule", "");
-        log.commit_to(&mut [&mut one, &mut two]);
-        pass(&mut log, &mut one, &mut two, 4);
-        assert!(!subjects(&two).contains(&"s.msg2".to_string()), "{:?}", subjects(&two));
-        assert_same(&one, &two);
+        let mut pair = Pair::new(&StreamConfig { storage, ..scheduling() });
+        pair.publish_with("s.schedule", &schedule(&pair.one, 1, "s.msg1"), "").commit();
+        pair.run_for_ms(3000);
+        assert_eq!(pair.two.subjects(), ["s.msg1"]);
+        pair.publish_with("s.schedule", &schedule(&pair.one, 1, "s.msg2"), "");
+        pair.publish("s.schedule", "").commit();
+        pair.run_for_ms(4000);
+        assert!(!pair.two.subjects().contains(&"s.msg2".to_string()), "{:?}", pair.two.subjects());
+        pair.assert_same();
     }
 }
