@@ -1,8 +1,7 @@
 //! Consumers on simulated clusters: what is said to be done is done for good.
 
 use jetwake::config::GroupKind;
-use jetwake::consumer::Wish;
-use jetwake::event::Request;
+use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::{GroupId, Sequence};
 use jetwake::time::Duration;
 use jetwake::wire::{AckPolicy, ConsumerConfig};
@@ -29,10 +28,11 @@ fn who_leads_no_longer_acknowledges_nothing() {
         cluster.leader(GROUP) != Some(old)
     });
     let new = cluster.leader(GROUP).expect("another leads");
-    let delivery = cluster.ask(new, GROUP, Request::Consumer(Wish::Deliver { sequence: one }));
+    let delivery =
+        cluster.ask(new, GROUP, Request::Consumer(ConsumerAction::Deliver { sequence: one }));
     cluster.run_for(moment);
     assert!(cluster.answer_to(delivery).is_some());
-    let wish = Wish::Acknowledge { sequence: one, delivery: one };
+    let wish = ConsumerAction::Acknowledge { sequence: one, delivery: one };
     let acknowledgement = cluster.ask(old, GROUP, Request::Consumer(wish));
     cluster.run_for(moment);
     assert_eq!(cluster.answer_to(acknowledgement), None, "nobody stands behind it");

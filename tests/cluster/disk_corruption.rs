@@ -3,7 +3,7 @@
 //! it found.
 
 use jetwake::config::{GroupKind, MetaConfig};
-use jetwake::event::Standing;
+use jetwake::event::RecoveryStatus;
 use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::raft::Status;
 use jetwake::time::Duration;
@@ -27,7 +27,7 @@ fn busy(seed: u64, setup: Setup) -> Cluster {
     cluster
 }
 
-fn standing(cluster: &Cluster, machine: Machine) -> Standing {
+fn standing(cluster: &Cluster, machine: Machine) -> RecoveryStatus {
     let node = cluster.process(machine).node.as_ref().expect("its process runs");
     node.status(GROUP).expect("it has the group").standing
 }
@@ -47,7 +47,7 @@ fn follower_is_repaired(cluster: &mut Cluster, rot: Rot) {
     cluster.isolate(follower);
     cluster.restart(follower);
     cluster.run_for(seconds(2));
-    assert_ne!(standing(cluster, follower), Standing::Whole, "{rot:?}");
+    assert_ne!(standing(cluster, follower), RecoveryStatus::Whole, "{rot:?}");
     assert!(acknowledged(cluster) > before, "the others go on");
     cluster.mend();
     cluster.wait("the follower is whole again", seconds(5), |cluster| {
@@ -135,7 +135,7 @@ fn assigned_streams_stay(cluster: &mut Cluster, rot: Rot, leads: bool) {
     cluster.isolate(machine);
     cluster.restart(machine);
     cluster.run_for(seconds(5));
-    assert_ne!(standing(cluster, machine), Standing::Whole, "{rot:?}");
+    assert_ne!(standing(cluster, machine), RecoveryStatus::Whole, "{rot:?}");
     assert_eq!(streams_held(cluster, machine), before, "{rot:?}: alone it erases nothing");
     cluster.mend();
     cluster.settle_soundly();
@@ -193,7 +193,7 @@ fn messages_are_mended(cluster: &mut Cluster, rot: Rot) {
     cluster.run_for(seconds(2));
     let node = cluster.process(follower).node.as_ref().expect("its process runs");
     let status = node.status(GROUP).expect("it has the group");
-    assert_eq!(status.standing, Standing::Whole, "no promise rests on a store");
+    assert_eq!(status.standing, RecoveryStatus::Whole, "no promise rests on a store");
     assert!(!status.found.is_empty(), "{rot:?}: it says what it found");
     assert!(!cluster.is_healthy(GROUP));
     cluster.mend();

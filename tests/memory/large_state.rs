@@ -4,19 +4,16 @@
 //! The state is made on the fly wherever it is needed, and held against that wherever it arrives, so
 //! what is measured is what the two cores take, with all that is on its way between them.
 
-use std::collections::VecDeque;
-
 use allocation_counter::measure;
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, Command, Destination, LogChange, SnapshotFile};
-use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{CheckpointStep, Event, MachineSays, Opened, Request};
-use jetwake::ids::{CheckpointId, GroupId, GroupName, Index, PeerId, RequestId};
-use jetwake::limits::{Limits, Timers};
-use jetwake::node::Node;
+use jetwake::command::{CheckpointUpdate, Command, LogChange, SnapshotFile};
+use jetwake::config::GroupKind;
+use jetwake::event::{CheckpointStep, Event, Request, StateMachineEvent};
+use jetwake::ids::{CheckpointId, GroupId, Index};
 use jetwake::raft::Status;
-use jetwake::subject::Subject;
-use jetwake::time::Time;
+use jetwake::time::Duration;
+
+use crate::cluster::{Cluster, Hooks};
 
 const GROUP: GroupId = GroupId(0);
 const MIB: u64 = 1 << 20;
@@ -95,233 +92,111 @@ impl File {
     }
 }
 
-/// A member, its disk and its machine.
+/// A member's snapshot files and state machine.
+#[derive(Default)]
 struct Member {
-    node: Node,
-    me: PeerId,
     parts: File,
     current: File,
-    /// What it is told next.
-    events: VecDeque<Event>,
-    /// The checkpoint that is made: what was handed in and what is written.
+    /// The checkpoint in progress, with the bytes that were passed to the node and those written.
     making: Option<(CheckpointId, u64, u64)>,
-    /// Bytes of the state that the machine took on.
+    /// The bytes of the state that the state machine has restored.
     taken: u64,
     durable: bool,
 }
 
-impl Member {
-    fn new(name: &str) -> Self {
-        let group = GroupConfig {
-            name: GroupName::new("G").expect("a letter is a name"),
-            members: ["n1", "n2"].map(String::from).to_vec(),
-            kind: GroupKind::Plain,
-        };
-        let config = Config {
-            name: name.into(),
-            domain: String::new(),
-            seed: u64::from(name.as_bytes()[1]),
-            limits: Limits::default(),
-            timers: Timers::default(),
-            groups: vec![group],
-        };
-        let disk = Opened::default();
-        Self {
-            node: Node::new(config).expect("it works"),
-            me: PeerId::from_name(name),
-            parts: File::default(),
-            current: File::default(),
-            events: VecDeque::from([Event::Opened { group: GROUP, disk }]),
-            making: None,
-            taken: 0,
-            durable: false,
-        }
-    }
+/// The two members of a group.
+type Pair = Cluster<[Member; 2]>;
 
-    fn status(&self) -> Status {
-        self.node.status(GROUP).expect("it has one group")
-    }
-
-    fn write(&mut self, change: LogChange) {
-        match change {
-            LogChange::SnapshotPart { offset, part } => self.parts.write(offset, &part),
-            LogChange::PlaceSnapshot { length, .. } => {
-                assert_eq!(self.parts.length, length);
-                self.current = std::mem::take(&mut self.parts);
-            }
-            LogChange::Snapshot { .. } => panic!("it is not small"),
-            _ => {}
-        }
-    }
-
-    fn checkpoint(&mut self, step: CheckpointStep) {
-        let says = MachineSays::Checkpoint(step);
-        self.events.push_back(Event::Machine { group: GROUP, says });
-    }
-
-    /// Hands in as much of the state as may wait for the disk.
-    fn make(&mut self) {
-        let Some((id, mut handed, written)) = self.making else { return };
-        while handed < STATE && handed + MIB <= written + 4 * MIB {
-            self.checkpoint(CheckpointStep::Write { id, part: state(handed, MIB).into() });
-            handed += MIB;
-            if handed == STATE {
-                self.checkpoint(CheckpointStep::Finish(id));
-            }
-        }
-        self.making = Some((id, handed, written));
-    }
-
-    fn hear(&mut self, news: CheckpointNews) {
-        match news {
-            CheckpointNews::Begun { id, .. } => self.making = Some((id, 0, 0)),
-            CheckpointNews::Written { bytes, .. } => {
-                if let Some(making) = &mut self.making {
-                    making.2 = bytes;
-                }
-            }
-            CheckpointNews::Durable { .. } => self.durable = true,
-            other => panic!("{other:?}"),
-        }
-        self.make();
-    }
-
-    /// Performs a command; a message is given back.
-    fn perform(
-        &mut self,
-        command: Command,
-    ) -> Option<(Destination, Subject, Option<Subject>, Bytes)> {
-        match command {
-            Command::Send { to, subject, reply, payload } => {
-                return Some((to, subject, reply, payload));
-            }
+impl Hooks for [Member; 2] {
+    /// Replaces the in-memory disk, which would hold the whole state.
+    fn intercept(pair: &mut Pair, at: usize, command: Command) -> Option<Command> {
+        let member = &mut pair[at];
+        let event = match command {
             Command::Write { id, change, .. } => {
-                self.write(change);
-                self.events.push_back(Event::Written { through: id });
+                match change {
+                    LogChange::SnapshotPart { offset, part } => member.parts.write(offset, &part),
+                    LogChange::PlaceSnapshot { length, .. } => {
+                        assert_eq!(member.parts.length, length);
+                        member.current = std::mem::take(&mut member.parts);
+                    }
+                    LogChange::Snapshot { .. } => panic!("the state is written in one piece"),
+                    _ => {}
+                }
+                Event::Written { through: id }
             }
             Command::LoadSnapshot { id, file, offset, bytes, .. } => {
-                let file = match file {
-                    SnapshotFile::Current => &self.current,
-                    SnapshotFile::Parts => &self.parts,
-                };
-                let part = file.read(offset, bytes.get());
-                self.events.push_back(Event::SnapshotLoaded { load: id, part });
+                let file =
+                    if file == SnapshotFile::Parts { &member.parts } else { &member.current };
+                Event::SnapshotLoaded { load: id, part: file.read(offset, bytes.get()) }
             }
-            Command::Apply { index, .. } => {
-                self.events.push_back(Event::Applied { group: GROUP, through: index });
-            }
+            Command::Apply { index, .. } => Event::Applied { group: GROUP, through: index },
             Command::ApplySnapshotPart { index, offset, part, last, .. } => {
-                assert_eq!(offset, self.taken);
+                assert_eq!(offset, member.taken);
                 assert_state(offset, &part);
-                self.taken += part.len() as u64;
-                let says = MachineSays::TookPart { index, through: self.taken };
-                self.events.push_back(match last {
-                    true => Event::Applied { group: GROUP, through: index },
-                    false => Event::Machine { group: GROUP, says },
-                });
+                member.taken += part.len() as u64;
+                let says = StateMachineEvent::TookPart { index, through: member.taken };
+                let applied = Event::Applied { group: GROUP, through: index };
+                if last { applied } else { Event::Machine { group: GROUP, says } }
             }
-            Command::Checkpoint { news, .. } => self.hear(news),
-            Command::ApplySnapshot { .. } => panic!("it is not small"),
-            _ => {}
-        }
+            Command::ApplySnapshot { .. } => panic!("the state is applied in one piece"),
+            other => return Some(other),
+        };
+        pair.queue(at, event);
         None
     }
-}
 
-/// The two members of a group.
-struct Pair {
-    members: [Member; 2],
-    now: Time,
+    /// Passes as much of the state to the node as may wait for the disk.
+    fn perform(pair: &mut Pair, at: usize, command: Command) {
+        let Command::Checkpoint { news, .. } = command else { return };
+        let (id, mut passed, written) = match (news, pair[at].making) {
+            (CheckpointUpdate::Begun { id, .. }, _) => (id, 0, 0),
+            (CheckpointUpdate::Written { bytes, .. }, Some((id, passed, _))) => (id, passed, bytes),
+            (CheckpointUpdate::Durable { .. }, _) => return pair[at].durable = true,
+            other => panic!("{other:?}"),
+        };
+        while passed < STATE && passed + MIB <= written + 4 * MIB {
+            pair.checkpoint(at, CheckpointStep::Write { id, part: state(passed, MIB).into() });
+            passed += MIB;
+            if passed == STATE {
+                pair.checkpoint(at, CheckpointStep::Finish(id));
+            }
+        }
+        pair[at].making = Some((id, passed, written));
+    }
 }
 
 impl Pair {
-    /// Everything that follows, at once.
-    fn run(&mut self) {
-        loop {
-            let mut idle = true;
-            for at in 0..2 {
-                if let Some(event) = self.members[at].events.pop_front() {
-                    self.members[at].node.handle(self.now, event);
-                    idle = false;
-                }
-                while let Some(command) = self.members[at].node.poll() {
-                    idle = false;
-                    if let Some(message) = self.members[at].perform(command) {
-                        self.send(at, message);
-                    }
-                }
-            }
-            if idle {
-                return;
-            }
-        }
+    fn checkpoint(&mut self, at: usize, step: CheckpointStep) {
+        self.queue(at, Event::Machine { group: GROUP, says: StateMachineEvent::Checkpoint(step) });
     }
 
-    fn send(&mut self, from: usize, message: (Destination, Subject, Option<Subject>, Bytes)) {
-        let (to, subject, reply, payload) = message;
-        let other = 1 - from;
-        let reaches = match to {
-            Destination::Peers(peers) => peers.contains(&self.members[other].me),
-            Destination::Subscribers => true,
-        };
-        if reaches {
-            let from = Some(self.members[from].me);
-            let event = Event::Received { from, subject, reply, payload };
-            self.members[other].events.push_back(event);
-        }
+    fn status(&self, at: usize) -> Status {
+        self.node(at).status(GROUP).expect("the group exists")
     }
 
-    /// Time passes until this is so.
-    fn until(&mut self, what: &str, so: impl Fn(&Self) -> bool) {
-        for _ in 0..10_000 {
-            self.run();
-            if so(self) {
-                return;
-            }
-            let deadlines = self.members.iter().filter_map(|member| member.node.deadline());
-            let next = deadlines.map(|(at, _)| at).min().expect("somebody waits for something");
-            self.now = self.now.max(next);
-            for member in &mut self.members {
-                member.node.handle(self.now, Event::DeadlineReached);
-            }
-        }
-        panic!("it never came about that {what}");
+    #[track_caller]
+    fn until(&mut self, holds: impl Fn(&Self) -> bool) {
+        assert!(self.wait_within(Duration::from_secs(60), holds), "a minute has passed");
     }
 }
 
 #[test]
 fn a_state_of_a_gigabyte_passes_through_two_cores_in_little_memory() {
-    let members = ["n1", "n2"].map(Member::new);
-    let mut pair = Pair { members, now: Time::ZERO };
-    pair.until("one leads and has applied its first record", |pair| {
-        pair.members.iter().any(|member| {
-            member
-                .node
-                .status(GROUP)
-                .is_some_and(|s| s.leader_since.is_some() && s.commit > Index::ZERO)
-        })
-    });
-    let leads = |member: &Member| member.status().leader_since.is_some();
-    if leads(&pair.members[1]) {
-        pair.members.swap(0, 1);
-    }
-    let payload = Bytes::from_static(b"an entry");
-    let publish = Request::Publish { subject: Bytes::new(), header: Bytes::new(), payload };
-    let event = Event::Request { id: RequestId::new(1), group: GROUP, request: publish };
-    pair.members[0].events.push_back(event);
-    pair.run();
-    pair.until("it is committed", |pair| pair.members[0].status().machine_applied.get() >= 2);
+    let mut pair = Pair::stopped(2, [("G".into(), GroupKind::Plain)]);
+    (0..2).for_each(|at| pair.start_empty(at));
+    let leads = |status: Status| status.leader_since.is_some() && status.commit > Index::ZERO;
+    pair.until(|pair| (0..2).any(|at| leads(pair.status(at))));
+    let (leader, follower) = if leads(pair.status(0)) { (0, 1) } else { (1, 0) };
+    pair.ask(leader, GROUP, Request::Propose { entry: "an entry".into() });
+    pair.until(|pair| pair.status(leader).machine_applied.get() >= 2);
 
     let made = measure(|| {
-        pair.members[0].checkpoint(CheckpointStep::Begin { force: true });
-        pair.until("the snapshot is durable", |pair| pair.members[0].durable);
+        pair.checkpoint(leader, CheckpointStep::Begin { force: true });
+        pair.until(|pair| pair[leader].durable);
     });
-    // The follower's disk is new: it lacks everything.
-    let name = if pair.members[1].me == PeerId::from_name("n1") { "n1" } else { "n2" };
-    pair.members[1] = Member::new(name);
-    let moved = measure(|| {
-        pair.until("the follower has applied it", |pair| pair.members[1].taken == STATE);
-    });
+    pair[follower] = Member::default();
+    pair.start_empty(follower);
+    let moved = measure(|| pair.until(|pair| pair[follower].taken == STATE));
     println!(
         "peak of {} bytes while it is made, of {} while it moves, of the {BOUND} allowed",
         made.bytes_max, moved.bytes_max

@@ -1,6 +1,8 @@
 //! Memory use, measured by a counting allocator.
 
 mod catchup_scale;
+#[path = "../support/cluster.rs"]
+mod cluster;
 #[path = "../golden/formats.rs"]
 mod formats;
 #[path = "../golden/mod.rs"]

@@ -61,9 +61,9 @@ fn a_stream_and_its_mirrors_are_ranked_by_the_askers_clusters() {
 #[test]
 fn a_client_is_told_of_a_mirror_on_other_servers() {
     let mut servers = Servers::led(3);
-    assert_eq!(servers.api("STREAM.CREATE.SOURCE", r#"{"name":"SOURCE"}"#)["did_create"], true);
+    servers.create_stream("SOURCE", r#"{"name":"SOURCE"}"#);
     assert_eq!(servers.api("STREAM.INFO.SOURCE", "")["alternates"], json!(null));
-    let elsewhere = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let elsewhere = servers.meta_follower();
     let mut mirror = in_cluster("MIRROR", "C2", Some("SOURCE"));
     mirror.client = Some(ClientInfo { account: "$G".into(), ..ClientInfo::default() });
     mirror.group.name = "S-R1F-m".into();

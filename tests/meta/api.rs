@@ -1,26 +1,19 @@
 //! Streams and consumers from their creation to their removal, by JetStream's API.
 
 use bytes::Bytes;
-use jetwake::consumer::Wish;
-use jetwake::event::Request;
+use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::json;
 
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, stream_config};
 
 fn stream(name: &str, more: &str) -> String {
-    format!(r#"{{"name":"{name}","subjects":["{name}.>"],"num_replicas":3{more}}}"#)
+    stream_config(name, 3, more)
 }
 
 fn create(servers: &mut Servers, name: &str) {
-    let answer = servers.api(&format!("STREAM.CREATE.{name}"), &stream(name, ""));
-    assert_eq!(answer["did_create"], true, "{answer}");
-}
-
-fn everywhere(servers: &Servers, so: impl Fn(usize) -> bool) -> bool {
-    let _ = servers;
-    (0..3).all(so)
+    servers.create_stream(name, &stream(name, ""));
 }
 
 /// Red when `Node::follow_assignments` opens nothing, or a removal erases nothing.
@@ -35,7 +28,7 @@ fn a_stream_lives_from_its_creation_to_its_removal() {
     assert_eq!(answer["cluster"]["name"], "C");
     assert_eq!(servers.publish("S", "S.a", "one")["seq"], 1);
     servers.wait(Duration::from_secs(2));
-    assert!(everywhere(&servers, |at| servers.stored(at, "S") == Some(1)));
+    assert!((0..3).all(|at| servers.stored(at, "S") == Some(1)));
 
     // The same again is no error, and changes nothing.
     let again = servers.api("STREAM.CREATE.S", &stream("S", ""));
@@ -45,7 +38,7 @@ fn a_stream_lives_from_its_creation_to_its_removal() {
     servers.restart_as_they_are();
     assert_eq!(servers.publish("S", "S.a", "two")["seq"], 2, "it goes on after a restart");
     servers.wait(Duration::from_secs(2));
-    assert!(everywhere(&servers, |at| servers.stored(at, "S") == Some(2)));
+    assert!((0..3).all(|at| servers.stored(at, "S") == Some(2)));
     servers.restart();
     assert_eq!(servers.publish("S", "S.a", "three")["seq"], 3, "and from a snapshot");
     let info = servers.api("STREAM.INFO.S", "");
@@ -55,11 +48,11 @@ fn a_stream_lives_from_its_creation_to_its_removal() {
     let answer = servers.api("STREAM.DELETE.S", "");
     assert_eq!(answer["success"], true, "{answer}");
     servers.wait(Duration::from_secs(2));
-    assert!(everywhere(&servers, |at| servers.on_disk(at).is_empty()));
-    assert!(everywhere(&servers, |at| servers.group(at, "S").is_none()));
+    assert!((0..3).all(|at| servers.on_disk(at).is_empty()));
+    assert!((0..3).all(|at| servers.group(at, "S").is_none()));
     assert_eq!(servers.refused("STREAM.INFO.S", ""), Some(10059));
     servers.restart();
-    assert!(everywhere(&servers, |at| servers.opened(at).is_empty()));
+    assert!((0..3).all(|at| servers.opened(at).is_empty()));
     create(&mut servers, "S");
     assert_eq!(servers.publish("S", "S.a", "anew")["seq"], 1, "nothing of the old one is left");
     assert_eq!(servers.complaints, [""; 0]);
@@ -74,7 +67,7 @@ fn a_server_that_was_away_catches_up_with_what_was_assigned() {
         servers.publish(name, &format!("{name}.a"), "one");
     }
     servers.wait(Duration::from_secs(3));
-    let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let away = servers.meta_follower();
     let before = servers.on_disk(away);
     assert_eq!(before.len(), 3);
     servers.stop(away);
@@ -87,9 +80,7 @@ fn a_server_that_was_away_catches_up_with_what_was_assigned() {
     create(&mut servers, "ANEW");
     create(&mut servers, "NEW");
     // What the others have is in a snapshot, and no longer in their log.
-    for at in (0..3).filter(|at| *at != away) {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    servers.snapshot_meta(servers.others(away));
     servers.start(away);
     servers.wait(Duration::from_secs(20));
     for name in ["KEPT", "ANEW", "NEW"] {
@@ -117,20 +108,17 @@ fn what_is_gone_is_erased_by_a_server_that_starts_twice() {
     let mut servers = Servers::led(3);
     create(&mut servers, "GONE");
     servers.wait(Duration::from_secs(2));
-    let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let away = servers.meta_follower();
     servers.stop(away);
     assert_eq!(servers.api("STREAM.DELETE.GONE", "")["success"], true);
-    for at in (0..3).filter(|at| *at != away) {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    servers.snapshot_meta(servers.others(away));
     create(&mut servers, "NEW");
     servers.wait(Duration::from_secs(2));
     assert_eq!(servers.on_disk(away).len(), 1);
     servers.start(away);
     servers.wait_for("a snapshot", |servers| servers.has_meta_snapshot(away));
     assert!(servers.group(away, "NEW").is_none(), "it would be too late");
-    servers.stop(away);
-    servers.start(away);
+    servers.restart_each([away]);
     servers.wait(Duration::from_secs(20));
     assert!(servers.group(away, "NEW").is_some());
     assert_eq!(servers.on_disk(away).len(), 1, "{:?}", servers.on_disk(away));
@@ -144,14 +132,12 @@ fn a_server_that_was_cut_off_is_told_by_a_snapshot_what_is_gone() {
     create(&mut servers, "KEPT");
     create(&mut servers, "GONE");
     servers.wait(Duration::from_secs(2));
-    let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let away = servers.meta_follower();
     servers.cut_off(away, true);
     servers.wait(Duration::from_secs(1));
     assert_eq!(servers.api("STREAM.DELETE.GONE", "")["success"], true);
     create(&mut servers, "NEW");
-    for at in (0..3).filter(|at| *at != away) {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    servers.snapshot_meta(servers.others(away));
     assert!(servers.group(away, "GONE").is_some());
     servers.cut_off(away, false);
     servers.wait(Duration::from_secs(20));
@@ -184,7 +170,7 @@ fn what_was_removed_while_a_server_was_dying_is_erased_when_it_comes_back() {
     let mut servers = Servers::led(3);
     create(&mut servers, "A");
     servers.wait(Duration::from_secs(2));
-    let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let away = servers.meta_follower();
     servers.stop(away);
     assert_eq!(servers.on_disk(away).len(), 1);
     assert_eq!(servers.api("STREAM.DELETE.A", "")["success"], true);
@@ -200,10 +186,8 @@ fn a_server_alone_begins_with_what_its_disk_says() {
     let mut servers = Servers::led(3);
     create(&mut servers, "A");
     servers.wait(Duration::from_secs(2));
-    servers.ask(0, META, Request::Snapshot);
-    for at in 0..3 {
-        servers.stop(at);
-    }
+    servers.snapshot_meta([0]);
+    servers.stop_each(0..3);
     servers.start(0);
     servers.wait(Duration::from_secs(5));
     assert_eq!(servers.group(0, "A"), None, "others may know more");
@@ -219,7 +203,7 @@ fn a_server_alone_begins_with_what_its_log_says_to_be_committed() {
         create(&mut servers, name);
         servers.wait(Duration::from_secs(2));
     }
-    (0..3).for_each(|at| servers.stop(at));
+    servers.stop_each(0..3);
     servers.start(0);
     servers.wait(Duration::from_secs(11));
     assert!(servers.group(0, "A").is_some(), "no later record says so of B");
@@ -288,10 +272,10 @@ fn a_new_stream_takes_a_message_as_soon_as_it_is_led() {
 #[test]
 fn two_wishes_that_come_together_do_not_both_come_true() {
     let mut servers = Servers::led(3);
-    let leader = servers.leader().expect("it is led");
+    let leader = servers.meta_leader();
     // The followers are gone: nothing is committed.
-    let others: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    others.iter().for_each(|at| servers.stop(*at));
+    let others = servers.others(leader);
+    servers.stop_each(others.clone());
     let first = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
     let overlapping = r#"{"name":"B","subjects":["A.b"]}"#;
     let second = servers.ask(leader, META, api("STREAM.CREATE.B", overlapping));
@@ -301,7 +285,7 @@ fn two_wishes_that_come_together_do_not_both_come_true() {
     let gone = servers.ask(leader, META, api("STREAM.DELETE.A", ""));
     let second = servers.ask(leader, META, api("STREAM.CREATE.B", overlapping));
     assert_eq!(servers.answer(second), None, "A is as good as removed");
-    others.iter().for_each(|at| servers.start(*at));
+    servers.start_each(others);
     servers.wait(Duration::from_secs(20));
     for id in [first, gone, second] {
         assert!(servers.answer(id).is_some());
@@ -313,13 +297,13 @@ fn two_wishes_that_come_together_do_not_both_come_true() {
 #[test]
 fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
     let mut servers = Servers::led(3);
-    let leader = servers.leader().expect("it is led");
-    let others: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    others.iter().for_each(|at| servers.stop(*at));
+    let leader = servers.meta_leader();
+    let others = servers.others(leader);
+    servers.stop_each(others.clone());
     let payload = crate::consumer("ELSEWHERE", "d").encode_remove();
     servers.ask(leader, META, Request::Forward { payload });
     let wish = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
-    others.iter().for_each(|at| servers.start(*at));
+    servers.start_each(others);
     servers.wait(Duration::from_secs(5));
     let told = servers.answer(wish).expect("it is told");
     assert_eq!(told["did_create"], true, "{told}");
@@ -329,8 +313,8 @@ fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
 #[test]
 fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
     let mut servers = Servers::led(3);
-    let leader = servers.leader().expect("it is led");
-    (0..3).filter(|at| *at != leader).for_each(|at| servers.stop(at));
+    let leader = servers.meta_leader();
+    servers.stop_each(servers.others(leader));
     let id = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
     servers.wait(Duration::from_secs(30));
     let told = servers.answer(id).expect("it is told");
@@ -344,7 +328,7 @@ fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
 #[test]
 fn what_no_member_could_apply_is_not_proposed() {
     let mut servers = Servers::led(3);
-    let leader = servers.leader().expect("it is led");
+    let leader = servers.meta_leader();
     for entry in [&b"\x04nothing of mine"[..], b"\x00{", b"", b"\xff"] {
         let payload = Bytes::copy_from_slice(entry);
         let id = servers.ask(leader, META, Request::Forward { payload });
@@ -360,19 +344,14 @@ fn what_no_member_could_apply_is_not_proposed() {
 fn consumers_are_created_changed_told_of_and_removed() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
-    let wish = |more: &str| {
-        format!(
-            r#"{{"stream_name":"S","config":{{"durable_name":"d","ack_policy":"explicit"{more}}}}}"#
-        )
-    };
-    let answer = servers.api("CONSUMER.CREATE.S.d", &wish(""));
+    let answer = servers.create_consumer("S", "d", "");
     assert_eq!(answer["type"], "io.nats.jetstream.api.v1.consumer_create_response");
     assert_eq!((&answer["name"], &answer["stream_name"]), (&json!("d"), &json!("S")), "{answer}");
     assert_eq!(answer["config"]["max_ack_pending"], 1000);
-    let answer = servers.api("CONSUMER.CREATE.S.d", &wish(r#","description":"mine""#));
+    let answer = servers.create_consumer("S", "d", r#","description":"mine""#);
     assert_eq!(answer["config"]["description"], "mine");
     servers.restart();
-    servers.wait_for("a leader", |servers| servers.consumer_leader("S", "d").is_some());
+    servers.await_consumer_leader("S", "d");
     let info = servers.api("CONSUMER.INFO.S.d", "");
     assert_eq!(info["config"]["description"], "mine", "{info}");
     let names = servers.api("CONSUMER.NAMES.S", "");
@@ -437,27 +416,24 @@ fn streams_are_named_and_listed_in_parts() {
     assert_eq!(list["missing"], json!(null));
 }
 
-/// A step of a consumer, asked of its leader.
-fn step(servers: &mut Servers, wish: Wish) -> serde_json::Value {
-    servers.step("S", "d", wish)
-}
-
 /// Red when a consumer's group is not opened, replicates nothing, or forgets its state.
 #[test]
 fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","ack_policy":"explicit"}}"#;
-    servers.api("CONSUMER.CREATE.S.d", wish);
+
+    servers.create_consumer("S", "d", "");
     let at = Sequence::new;
-    let deliver = |sequence| Wish::Deliver { sequence: at(sequence) };
-    let acknowledge =
-        |sequence, delivery| Wish::Acknowledge { sequence: at(sequence), delivery: at(delivery) };
+    let deliver = |sequence| ConsumerAction::Deliver { sequence: at(sequence) };
+    let acknowledge = |sequence, delivery| ConsumerAction::Acknowledge {
+        sequence: at(sequence),
+        delivery: at(delivery),
+    };
     let first = json!({ "consumer_seq": 1, "stream_seq": 1, "deliveries": 1 });
-    assert_eq!(step(&mut servers, deliver(1)), first);
-    step(&mut servers, deliver(2));
-    assert_eq!(step(&mut servers, deliver(1))["deliveries"], 2);
-    assert_eq!(step(&mut servers, acknowledge(1, 1))["success"], true);
+    assert_eq!(servers.step("S", "d", deliver(1)), first);
+    servers.step("S", "d", deliver(2));
+    assert_eq!(servers.step("S", "d", deliver(1))["deliveries"], 2);
+    assert_eq!(servers.step("S", "d", acknowledge(1, 1))["success"], true);
     let told = |servers: &mut Servers| {
         let info = servers.api("CONSUMER.INFO.S.d", "");
         let pair = |field: &str| {
@@ -470,13 +446,13 @@ fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     assert_eq!(told(&mut servers), expected);
     // From the log, and from a snapshot of it.
     servers.restart_as_they_are();
-    servers.wait_for("a leader", |servers| servers.consumer_leader("S", "d").is_some());
+    servers.await_consumer_leader("S", "d");
     servers.wait(Duration::from_secs(2));
     assert_eq!(told(&mut servers), expected);
     (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "d"));
     servers.restart();
-    assert_eq!(step(&mut servers, deliver(2))["deliveries"], 2);
-    assert_eq!(step(&mut servers, acknowledge(2, 2))["success"], true);
+    assert_eq!(servers.step("S", "d", deliver(2))["deliveries"], 2);
+    assert_eq!(servers.step("S", "d", acknowledge(2, 2))["success"], true);
     servers.wait(Duration::from_secs(2));
     let expected = ((Some(4), Some(2)), (Some(4), Some(2)), Some(0));
     assert_eq!(told(&mut servers), expected);
@@ -493,12 +469,9 @@ fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
     for (most, again) in [(1, 0), (2, 1)] {
-        let config =
-            format!(r#"{{"durable_name":"d","ack_policy":"explicit","max_deliver":{most}}}"#);
-        let wish = format!(r#"{{"stream_name":"S","config":{config}}}"#);
-        servers.api("CONSUMER.CREATE.S.d", &wish);
+        servers.create_consumer("S", "d", &format!(r#","max_deliver":{most}"#));
         for _ in 0..=most {
-            step(&mut servers, Wish::Deliver { sequence: Sequence::new(1) });
+            servers.step("S", "d", ConsumerAction::Deliver { sequence: Sequence::new(1) });
         }
         let info = servers.api("CONSUMER.INFO.S.d", "");
         assert_eq!(
@@ -514,30 +487,30 @@ fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
 fn a_consumer_pauses_until_it_is_told_to_go_on() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","ack_policy":"explicit"}}"#;
-    servers.api("CONSUMER.CREATE.S.d", wish);
-    let deliver = |sequence| Wish::Deliver { sequence: Sequence::new(sequence) };
-    assert_eq!(step(&mut servers, deliver(1))["deliveries"], 1);
+
+    servers.create_consumer("S", "d", "");
+    let deliver = |sequence| ConsumerAction::Deliver { sequence: Sequence::new(sequence) };
+    assert_eq!(servers.step("S", "d", deliver(1))["deliveries"], 1);
     let told = servers.api("CONSUMER.PAUSE.S.d", r#"{"pause_until":"2100-01-01T00:00:00Z"}"#);
     assert_eq!(
         (&told["paused"], &told["pause_until"]),
         (&json!(true), &json!("2100-01-01T00:00:00Z"))
     );
     servers.wait(Duration::from_secs(1));
-    assert_eq!(step(&mut servers, deliver(2))["error"]["err_code"], 10008);
+    assert_eq!(servers.step("S", "d", deliver(2))["error"]["err_code"], 10008);
     let info = servers.api("CONSUMER.INFO.S.d", "");
     assert_eq!(
         (&info["paused"], &info["config"]["metadata"]["_nats.req.level"]),
         (&json!(true), &json!("1"))
     );
     // A change of the consumer leaves the pause as it is, and so does a restart.
-    servers.api("CONSUMER.CREATE.S.d", wish);
+    servers.create_consumer("S", "d", "");
     servers.restart();
-    assert_eq!(step(&mut servers, deliver(2))["error"]["err_code"], 10008);
+    assert_eq!(servers.step("S", "d", deliver(2))["error"]["err_code"], 10008);
     let told = servers.api("CONSUMER.PAUSE.S.d", "");
     assert_eq!((&told["paused"], &told["error"]), (&json!(false), &json!(null)), "{told}");
     servers.wait(Duration::from_secs(1));
-    assert_eq!(step(&mut servers, deliver(2))["deliveries"], 1);
+    assert_eq!(servers.step("S", "d", deliver(2))["deliveries"], 1);
     let told = servers.api("CONSUMER.PAUSE.S.e", "");
     assert_eq!((&told["error"]["err_code"], &told["paused"]), (&json!(10014), &json!(false)));
 }
@@ -552,15 +525,10 @@ fn a_new_stream_is_led_by_whom_its_assignment_prefers_and_soon() {
         create(&mut servers, &name);
         servers.wait(Duration::from_millis(3500));
         let leader = servers.stream_leader(&name).expect("it has a leader after three heartbeats");
-        let at = servers.leader().expect("it is led");
-        servers.ask(at, META, Request::Snapshot);
-        let data = servers.meta_snapshot(at);
-        let limits = jetwake::limits::Limits::default();
-        let snapshot = jetwake::wire::MetaSnapshot::decode(&data, &limits).expect("it is whole");
+        let snapshot = servers.meta_snapshot();
         let stream = snapshot.streams.iter().find(|stream| stream.stream.config.name == name);
         let preferred = stream.expect("it is assigned").stream.group.preferred;
-        let id = jetwake::ids::PeerId::from_name(&format!("n{}", leader + 1));
-        assert_eq!(preferred, Some(id));
+        assert_eq!(preferred, Some(servers.peer(leader)));
         leaders.insert(leader);
     }
     assert!(leaders.len() > 1, "not always the same");

@@ -12,16 +12,10 @@ use jetwake::wire::{
 };
 use serde_json::{Value, json};
 
-use crate::rig::Servers;
 use crate::rig::nats::json;
+use crate::rig::{Servers, ok};
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn ok(servers: &mut Servers, subject: &str, request: Value) -> Value {
-    let response = servers.js(subject, &request.to_string());
-    assert_eq!(response["error"], Value::Null, "{subject}");
-    response
-}
 
 fn text(bytes: &[u8]) -> &str {
     std::str::from_utf8(bytes).expect("it is text")
@@ -36,17 +30,8 @@ fn config(more: Value) -> Value {
 
 fn with_stream(more: Value) -> Servers {
     let mut servers = Servers::serving(3);
-    ok(&mut servers, "STREAM.CREATE.S", config(more));
+    servers.js_create(config(more));
     servers
-}
-
-fn add_consumer(servers: &mut Servers, name: &str, mut config: Value) {
-    config["ack_policy"] = "explicit".into();
-    ok(
-        servers,
-        &format!("CONSUMER.CREATE.S.{name}"),
-        json!({"stream_name": "S", "config": config}),
-    );
 }
 
 /// Pulls up to `batch` messages, and returns their ack subjects.
@@ -115,7 +100,8 @@ fn sequences(archive: &[u8]) -> Vec<u64> {
 
 /// Requests a restore, and returns the subject for its chunks.
 fn begin_restore(servers: &mut Servers, config: &Value) -> String {
-    let response = ok(servers, "STREAM.RESTORE.S", json!({"config": config, "state": {}}));
+    let response =
+        ok(servers.js("STREAM.RESTORE.S", &json!({"config": config, "state": {}}).to_string()));
     response["deliver_subject"].as_str().expect("a subject").into()
 }
 
@@ -191,14 +177,12 @@ fn a_restored_stream_has_the_sequences_times_gaps_and_consumers_of_the_original(
         origin.wait(SECOND);
     }
     for sequence in [100, 105, 106, 109] {
-        ok(&mut origin, "STREAM.MSG.DELETE.S", json!({"seq": sequence}));
+        ok(origin.js("STREAM.MSG.DELETE.S", &json!({"seq": sequence}).to_string()));
     }
-    add_consumer(&mut origin, "C", json!({"durable_name": "C"}));
-    add_consumer(
-        &mut origin,
-        "E",
-        json!({"deliver_policy": "new", "inactive_threshold": 1_u64 << 40}),
-    );
+    origin.js_consumer("S", "C", json!({}));
+    let ephemeral = json!({"ack_policy": "explicit", "deliver_policy": "new", "inactive_threshold": 1_u64 << 40});
+    ok(origin
+        .js("CONSUMER.CREATE.S.E", &json!({"stream_name": "S", "config": ephemeral}).to_string()));
     let acks = pull(&mut origin, "C", 4);
     for (delivery, ack) in [(0, "+ACK"), (2, "+ACK"), (3, "-NAK")] {
         origin.client_send(&acks[delivery], "", "", ack);
@@ -272,15 +256,15 @@ fn a_restored_mirror_or_source_resumes_and_republishes_only_new_messages() {
     let republish = json!({"src": ">", "dest": "copied.>"});
     for (field, origin) in [("mirror", json!({"name": "O"})), ("sources", json!([{"name": "O"}]))] {
         let mut servers = Servers::serving(3);
-        ok(&mut servers, "STREAM.CREATE.O", json!({"name": "O", "num_replicas": 3}));
+        servers.js_create(json!({"name": "O", "num_replicas": 3}));
         let copy = config(json!({"subjects": [], field: origin, "republish": republish}));
-        ok(&mut servers, "STREAM.CREATE.S", copy);
+        servers.js_create(copy);
         servers.js_publish("O", "one");
         servers.js_publish("O", "two");
         servers.wait(2 * SECOND);
         let (config, archive) = backup(&mut servers);
         assert_eq!(sequences(&archive), [1, 2]);
-        ok(&mut servers, "STREAM.DELETE.S", json!({}));
+        ok(servers.js("STREAM.DELETE.S", "{}"));
         servers.js_publish("O", "three");
         servers.listen("copied.>", "");
         assert_eq!(restore(&mut servers, &config, &archive)["error"], Value::Null);
@@ -329,7 +313,7 @@ fn a_backup_follows_the_window_of_its_client_while_publishing_goes_on() {
     assert_eq!(received, ["100000", "100000", "100000", "0NATS/1.0 408 No Flow Response"]);
 
     begin_backup(&mut servers, request.clone());
-    ok(&mut servers, "STREAM.MSG.DELETE.S", json!({"seq": 400}));
+    ok(servers.js("STREAM.MSG.DELETE.S", &json!({"seq": 400}).to_string()));
     let (archive, _) = receive(&mut servers, |servers| drop(servers.js_publish("s.a", "later")));
     assert_eq!(sequences(&archive), (1..200).map(|number| 2 * number).collect::<Vec<_>>());
     assert_eq!(entries(&archive).len(), 201, "there is no consumer");
@@ -338,7 +322,7 @@ fn a_backup_follows_the_window_of_its_client_while_publishing_goes_on() {
     servers.set_max_payload(50_000);
     assert!(receive(&mut servers, |_| {}).1.starts_with("NATS/1.0 500 the connection"));
     begin_backup(&mut servers, request);
-    ok(&mut servers, "STREAM.DELETE.S", json!({}));
+    ok(servers.js("STREAM.DELETE.S", "{}"));
     assert!(receive(&mut servers, |_| {}).1.starts_with("NATS/1.0 500 the stream was deleted"));
 }
 
@@ -360,9 +344,9 @@ fn invalid_requests_are_refused() {
         assert_eq!(response["error"]["err_code"], code, "{subject} {request}");
     }
     // A stream that a client could mark would be removed as an abandoned restore.
-    ok(&mut servers, "STREAM.UPDATE.S", config(json!({"metadata": {"_jetwake.restore": "x"}})));
+    servers.js_configure("UPDATE", &config(json!({"metadata": {"_jetwake.restore": "x"}})));
     servers.wait(10 * SECOND);
-    add_consumer(&mut servers, "C", json!({"durable_name": "C", "num_replicas": 1}));
+    servers.js_consumer("S", "C", json!({"num_replicas": 1}));
     let host = servers.consumer_leader("S", "C").expect("a leader");
     servers.stop(host);
     servers.wait(20 * SECOND);
@@ -528,7 +512,7 @@ fn a_node_that_dies_at_any_point_leaves_the_whole_stream_or_none() {
 #[test]
 fn a_restore_does_not_apply_the_rollups_that_an_archive_only_stored() {
     let mut servers = with_stream(json!({"sources": [{"name": "O"}]}));
-    ok(&mut servers, "STREAM.CREATE.O", json!({"name": "O", "allow_rollup_hdrs": true}));
+    servers.js_create(json!({"name": "O", "allow_rollup_hdrs": true}));
     servers.js_publish("s.a", "x");
     servers.request("O", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
     servers.wait(3 * SECOND);

@@ -1,6 +1,7 @@
 //! What each step does to the state of a consumer: situations of upstream's tests of its stores.
 
-use jetwake::consumer::{Consumer, Wish};
+use jetwake::consumer::Consumer;
+use jetwake::event::ConsumerAction;
 use jetwake::ids::{Index, RequestId, Sequence};
 use jetwake::limits::Limits;
 use jetwake::time::Time;
@@ -216,12 +217,12 @@ impl Leader {
         Self(consumer, 0)
     }
 
-    fn decide(&self, wish: &Wish) -> Result<Option<ConsumerOp>, ApiError> {
+    fn decide(&self, wish: &ConsumerAction) -> Result<Option<ConsumerOp>, ApiError> {
         self.0.decide(NOW, wish, &Limits::default())
     }
 
     /// Proposes a wish, without committing it.
-    fn propose(&mut self, wish: Wish) -> ConsumerOp {
+    fn propose(&mut self, wish: ConsumerAction) -> ConsumerOp {
         let step = self.decide(&wish).expect("it may be").expect("it changes something");
         self.1 += 1;
         self.0.proposed(RequestId::new(self.1), step.clone());
@@ -234,12 +235,12 @@ fn explicit() -> ConsumerConfig {
     ConsumerConfig { ack_policy: AckPolicy::Explicit, ..config }
 }
 
-const fn deliver(sequence: u64) -> Wish {
-    Wish::Deliver { sequence: Sequence::new(sequence) }
+const fn deliver(sequence: u64) -> ConsumerAction {
+    ConsumerAction::Deliver { sequence: Sequence::new(sequence) }
 }
 
-const fn acknowledge(sequence: u64) -> Wish {
-    Wish::Acknowledge { sequence: Sequence::new(sequence), delivery: Sequence::ZERO }
+const fn acknowledge(sequence: u64) -> ConsumerAction {
+    ConsumerAction::Acknowledge { sequence: Sequence::new(sequence), delivery: Sequence::ZERO }
 }
 
 /// Red when a leader decides by what is committed, or says that something is done which it has only
@@ -277,7 +278,7 @@ fn a_leader_decides_by_what_it_has_proposed() {
 #[test]
 fn what_is_passed_over_is_done_when_it_is_committed() {
     let mut leader = Leader::of(explicit());
-    let skip = Wish::Skip { sequence: seq(9) };
+    let skip = ConsumerAction::Skip { sequence: seq(9) };
     let step = leader.propose(skip.clone());
     assert_eq!(leader.propose(skip.clone()), step);
     for number in [1, 2] {
@@ -319,7 +320,7 @@ fn a_consumer_that_pauses_delivers_nothing() {
 fn a_reset_goes_where_the_consumer_may_begin() {
     let reset = |config: ConsumerConfig, sequence: u64| -> Result<u64, ApiError> {
         let leader = Leader::of(config);
-        match leader.decide(&Wish::Reset { sequence: seq(sequence) })? {
+        match leader.decide(&ConsumerAction::Reset { sequence: seq(sequence) })? {
             Some(ConsumerOp::ResetSequence { stream, .. }) => Ok(stream.get()),
             other => panic!("{other:?}"),
         }
@@ -341,7 +342,7 @@ fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
     let policy = DeliverPolicy::ByStartSequence;
     let config = ConsumerConfig { deliver_policy: policy, opt_start_seq: 100, ..explicit() };
     let mut leader = Leader::of(config);
-    let to_floor = Wish::Reset { sequence: seq(0) };
+    let to_floor = ConsumerAction::Reset { sequence: seq(0) };
     let to = |stream| ConsumerOp::ResetSequence { stream: seq(stream), reply: <_>::default() };
     assert_eq!(leader.decide(&to_floor), Ok(Some(to(100))), "nothing is delivered");
     leader.propose(deliver(103));
@@ -357,7 +358,7 @@ fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
     leader.propose(deliver(110));
     assert_eq!(leader.decide(&to_floor), Ok(Some(to(106))), "where it began anew");
     let mut leader = Leader::of(explicit());
-    leader.propose(Wish::Skip { sequence: seq(50) });
+    leader.propose(ConsumerAction::Skip { sequence: seq(50) });
     assert_eq!(leader.decide(&to_floor), Ok(Some(to(50))), "what is before is not wanted");
 }
 
@@ -366,9 +367,9 @@ fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
 fn what_no_snapshot_could_say_is_refused() {
     let (last, beyond) = (seq((1 << 63) - 1), seq(1 << 63));
     let wishes = [
-        |sequence| Wish::Deliver { sequence },
-        |sequence| Wish::Skip { sequence },
-        |sequence| Wish::Reset { sequence },
+        |sequence| ConsumerAction::Deliver { sequence },
+        |sequence| ConsumerAction::Skip { sequence },
+        |sequence| ConsumerAction::Reset { sequence },
     ];
     for wish in wishes {
         let mut leader = Leader::of(explicit());
@@ -382,7 +383,7 @@ fn what_no_snapshot_could_say_is_refused() {
     }
     let policy = DeliverPolicy::ByStartSequence;
     let begins = ConsumerConfig { deliver_policy: policy, opt_start_seq: 1 << 63, ..explicit() };
-    let to_floor = Wish::Reset { sequence: Sequence::ZERO };
+    let to_floor = ConsumerAction::Reset { sequence: Sequence::ZERO };
     assert_eq!(Leader::of(begins).decide(&to_floor), Err(ApiError::BAD_REQUEST));
 }
 
@@ -403,9 +404,9 @@ fn what_was_given_up_is_forgotten_when_it_is_acknowledged_or_passed() {
         }
     }
     // A client answers a delivery after all.
-    let late = Wish::Acknowledge { sequence: seq(5), delivery: seq(2) };
+    let late = ConsumerAction::Acknowledge { sequence: seq(5), delivery: seq(2) };
     assert_eq!(go(late), (acks(2, 5), vec![7]));
-    let made_up = Wish::Acknowledge { sequence: seq(7), delivery: Sequence::MAX };
+    let made_up = ConsumerAction::Acknowledge { sequence: seq(7), delivery: Sequence::MAX };
     assert_eq!(go(made_up), (acks(4, 7), vec![]));
     for _ in 0..3 {
         go(deliver(8));
@@ -426,7 +427,7 @@ fn a_consumer_whose_clients_acknowledge_nothing_goes_on_and_remembers_only_so_mu
     assert_eq!(standing(&replica), ([12_000, 12_000, 0, 0], vec![]));
     assert_eq!(replica.state().redelivered.len(), 10_000);
     let to_first = ConsumerOp::ResetSequence { stream: seq(1), reply: <_>::default() };
-    assert_eq!(leader.decide(&Wish::Reset { sequence: seq(0) }), Ok(Some(to_first)));
+    assert_eq!(leader.decide(&ConsumerAction::Reset { sequence: seq(0) }), Ok(Some(to_first)));
     // What is still to be acknowledged is counted whatever else is remembered.
     let waits = [leader.propose(deliver(12_001)), delivered(12_002, 12_001, 2)];
     apply(&mut replica, &waits);
@@ -451,7 +452,7 @@ fn what_waits_is_given_up_though_a_later_delivery_of_another_message_was_acknowl
     for sequence in [1, 2, 1] {
         go(deliver(sequence));
     }
-    let later = Wish::Acknowledge { sequence: seq(1), delivery: seq(3) };
+    let later = ConsumerAction::Acknowledge { sequence: seq(1), delivery: seq(3) };
     assert_eq!(go(later), (acks(3, 1), ([3, 2, 3, 1], vec![2])));
     assert_eq!(go(deliver(2)).1, ([4, 2, 3, 1], vec![2]), "it may be delivered once more");
     let (end, there) = go(deliver(2));
@@ -494,12 +495,12 @@ proptest! {
             }
             // What a leader makes of it, so that only what a leader proposes is applied.
             let wish = match step {
-                ConsumerOp::Delivered { stream, .. } => Wish::Deliver { sequence: *stream },
+                ConsumerOp::Delivered { stream, .. } => ConsumerAction::Deliver { sequence: *stream },
                 ConsumerOp::Acks { stream, consumer } => {
-                    Wish::Acknowledge { sequence: *stream, delivery: *consumer }
+                    ConsumerAction::Acknowledge { sequence: *stream, delivery: *consumer }
                 }
-                ConsumerOp::Skip { stream } => Wish::Skip { sequence: *stream },
-                _ => Wish::Reset { sequence: step_sequence(step) },
+                ConsumerOp::Skip { stream } => ConsumerAction::Skip { sequence: *stream },
+                _ => ConsumerAction::Reset { sequence: step_sequence(step) },
             };
             let Ok(Some(made)) = wishes.decide(&wish) else { continue };
             wishes.0.proposed(RequestId::new(1), made.clone());

@@ -1,6 +1,6 @@
 //! What becomes of a wish for a consumer.
 
-use jetwake::cluster::assignments::{Assignments, StreamKey};
+use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_check::ConsumerBounds;
 use jetwake::cluster::consumer_group::wanted_peers;
 use jetwake::cluster::consumer_request::{Action, ConsumerRequest, Grounds, decide};
@@ -12,6 +12,8 @@ use jetwake::wire::{
     AckPolicy, ApiError, ConsumerAssignment, ConsumerConfig, DeliverPolicy, GoTime, PriorityPolicy,
     RaftGroup, RetentionPolicy, StreamAssignment, StreamConfig, StreamConsumerLimits,
 };
+
+use crate::{group, key};
 
 fn id(name: &str) -> PeerId {
     PeerId::from_name(name)
@@ -39,19 +41,10 @@ impl Cluster {
         };
         let mut config = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["s.>".into()]) };
         change(&mut config);
-        let peers = names[..usize::try_from(config.num_replicas).expect("three")].iter();
-        let group = RaftGroup {
-            name: "S-R3F-x".into(),
-            peers: peers.map(|name| id(name)).collect(),
-            cluster: "C".into(),
-            ..RaftGroup::default()
-        };
+        let replicas = usize::try_from(config.num_replicas).expect("a small number");
+        let group = RaftGroup { cluster: "C".into(), ..group("S-R3F-x", &names[..replicas]) };
         let mut assignments = Assignments::default();
-        assignments.assign_stream(StreamAssignment {
-            config,
-            group,
-            ..StreamAssignment::default()
-        });
+        assignments.assign_stream(StreamAssignment { config, group, ..Default::default() });
         Self {
             assignments,
             inflight: Inflight::default(),
@@ -71,7 +64,7 @@ impl Cluster {
         config: ConsumerConfig,
     ) -> Result<ConsumerAssignment, ApiError> {
         let request = ConsumerRequest {
-            stream: key(),
+            stream: key("S"),
             config,
             action,
             pedantic,
@@ -102,16 +95,14 @@ impl Cluster {
         self.assignments.assign_consumer(assignment.clone()).expect("its stream is there");
         assignment
     }
-}
 
-impl Cluster {
-    fn stream_config(&self) -> StreamConfig {
-        self.assignments.stream(&key()).expect("it is assigned").assignment.config.clone()
+    fn foresight(&self) -> Foresight<'_> {
+        Foresight { assignments: &self.assignments, inflight: &self.inflight }
     }
-}
 
-fn key() -> StreamKey {
-    StreamKey { account: "$G".into(), name: "S".into() }
+    fn stream_config(&self) -> StreamConfig {
+        self.assignments.stream(&key("S")).expect("it is assigned").assignment.config.clone()
+    }
 }
 
 fn durable(name: &str) -> ConsumerConfig {
@@ -207,7 +198,7 @@ fn an_ephemeral_consumer_gets_a_name_that_no_other_has() {
 fn what_is_in_flight_counts() {
     let mut cluster = Cluster::new(|config| config.max_consumers = 1);
     let proposed = cluster.make(durable("d")).expect("it may be made");
-    cluster.inflight.consumer_proposed(key(), "d".into(), Some(proposed.clone()));
+    cluster.inflight.consumer_proposed(key("S"), "d".into(), Some(proposed.clone()));
     assert_eq!(cluster.make(durable("e")), Err(ApiError::MAXIMUM_CONSUMERS_LIMIT));
     // The same again changes nothing, and does not count twice.
     assert!(cluster.ask(Action::Create, false, durable("d")).is_ok());
@@ -218,9 +209,9 @@ fn what_is_in_flight_counts() {
     cluster.assignments.assign_consumer(proposed).expect("its stream is there");
     cluster.inflight.first_applied();
     assert_eq!(cluster.make(durable("e")), Err(ApiError::MAXIMUM_CONSUMERS_LIMIT));
-    cluster.inflight.consumer_proposed(key(), "d".into(), None);
+    cluster.inflight.consumer_proposed(key("S"), "d".into(), None);
     assert!(cluster.make(durable("e")).is_ok(), "its removal is in flight");
-    cluster.inflight.stream_proposed(key(), None);
+    cluster.inflight.stream_proposed(key("S"), None);
     assert_eq!(cluster.make(durable("e")), Err(ApiError::STREAM_NOT_FOUND));
     cluster.inflight.clear();
     assert_eq!(cluster.make(durable("e")), Err(ApiError::MAXIMUM_CONSUMERS_LIMIT));
@@ -229,14 +220,15 @@ fn what_is_in_flight_counts() {
 #[test]
 fn with_a_stream_go_the_wishes_for_its_consumers() {
     let mut cluster = Cluster::new(|_| {});
-    let other = StreamKey { name: "OTHER".into(), ..key() };
-    for stream in [key(), other.clone()] {
+    let other = key("OTHER");
+    for stream in [key("S"), other.clone()] {
         let consumer = cluster.make(durable("d")).expect("it may be made");
         cluster.inflight.consumer_proposed(stream, "d".into(), Some(consumer));
     }
-    cluster.inflight.stream_proposed(key(), None);
-    let foresight = Foresight { assignments: &cluster.assignments, inflight: &cluster.inflight };
-    let there = [key(), other].map(|stream| foresight.consumer(&stream, "d").is_some());
+    cluster.inflight.stream_proposed(key("S"), None);
+
+    let there =
+        [key("S"), other].map(|stream| cluster.foresight().consumer(&stream, "d").is_some());
     assert_eq!(there, [false, true]);
 }
 
@@ -244,13 +236,12 @@ fn with_a_stream_go_the_wishes_for_its_consumers() {
 fn a_stream_that_is_made_anew_has_none_of_the_old_consumers() {
     let mut cluster = Cluster::new(|_| {});
     cluster.made(durable("d"));
-    let stream = cluster.assignments.stream(&key()).expect("it is there").assignment.clone();
-    cluster.inflight.stream_proposed(key(), None);
-    cluster.inflight.stream_proposed(key(), Some(stream));
+    let stream = cluster.assignments.stream(&key("S")).expect("it is there").assignment.clone();
+    cluster.inflight.stream_proposed(key("S"), None);
+    cluster.inflight.stream_proposed(key("S"), Some(stream));
     let seen = |cluster: &Cluster| {
-        let (assignments, inflight) = (&cluster.assignments, &cluster.inflight);
-        let foresight = Foresight { assignments, inflight };
-        (foresight.consumer(&key(), "d").is_some(), foresight.consumers(&key()).count())
+        let foresight = cluster.foresight();
+        (foresight.consumer(&key("S"), "d").is_some(), foresight.consumers(&key("S")).count())
     };
     assert_eq!(seen(&cluster), (false, 0));
     cluster.inflight.first_applied();
@@ -264,14 +255,11 @@ fn what_was_proposed_last_is_in_flight_until_it_is_applied() {
     let mut cluster = Cluster::new(|_| {});
     let consumer = cluster.make(durable("d")).expect("it may be made");
     let updated = ConsumerAssignment { reply: "other".into(), ..consumer.clone() };
-    cluster.inflight.consumer_proposed(key(), "d".into(), Some(consumer.clone()));
-    cluster.inflight.consumer_proposed(key(), "d".into(), Some(updated.clone()));
+    cluster.inflight.consumer_proposed(key("S"), "d".into(), Some(consumer.clone()));
+    cluster.inflight.consumer_proposed(key("S"), "d".into(), Some(updated.clone()));
     cluster.assignments.assign_consumer(consumer.clone()).expect("its stream is there");
     cluster.inflight.first_applied();
-    let seen = |cluster: &Cluster| {
-        let (assignments, inflight) = (&cluster.assignments, &cluster.inflight);
-        Foresight { assignments, inflight }.consumer(&key(), "d").cloned()
-    };
+    let seen = |cluster: &Cluster| cluster.foresight().consumer(&key("S"), "d").cloned();
     assert_eq!(seen(&cluster), Some(updated));
     cluster.inflight.first_applied();
     assert_eq!(seen(&cluster), Some(consumer));
@@ -329,7 +317,7 @@ fn a_consumer_that_is_scaled_keeps_its_leader() {
     // It has begun.
     done.group.founders.clear();
     assert!(cluster.assignments.resize_consumer(&done).is_some());
-    let there = cluster.assignments.stream(&key()).and_then(|stream| stream.consumer("d"));
+    let there = cluster.assignments.stream(&key("S")).and_then(|stream| stream.consumer("d"));
     assert_eq!(there.map(|there| &there.assignment), Some(&done));
     assert_eq!(cluster.assignments.resize_consumer(&done), None, "only once");
 }
@@ -383,6 +371,14 @@ fn refusals_are_upstreams() {
     cluster.bounds.max_request_batch = 10;
     let base = durable("d");
     let push = ConsumerConfig { deliver_subject: "out".into(), ..base.clone() };
+    let strings = |list: &[&str]| list.iter().map(ToString::to_string).collect();
+    let filters = |list: &[&str]| ConsumerConfig { filter_subjects: strings(list), ..base.clone() };
+    let overflow = |groups: &[&str]| ConsumerConfig {
+        priority_policy: PriorityPolicy::Overflow,
+        priority_groups: strings(groups),
+        ..base.clone()
+    };
+    let metadata = [("k".into(), "v".repeat(128 * 1024))].into();
     for (config, code) in [
         (ConsumerConfig { num_replicas: 4, ..base.clone() }, 10126),
         (ConsumerConfig { num_replicas: -1, ..base.clone() }, 10133),
@@ -406,58 +402,21 @@ fn refusals_are_upstreams() {
         (ConsumerConfig { inactive_threshold: 90_500_000_001, ..base.clone() }, 10153),
         (ConsumerConfig { direct: true, ..base.clone() }, 10090),
         (ConsumerConfig { direct: true, ..push.clone() }, 10091),
-        (
-            ConsumerConfig {
-                filter_subject: "s.a".into(),
-                filter_subjects: vec!["s.b".into()],
-                ..base.clone()
-            },
-            10136,
-        ),
+        (ConsumerConfig { filter_subject: "s.a".into(), ..filters(&["s.b"]) }, 10136),
         (ConsumerConfig { filter_subject: "s..a".into(), ..base.clone() }, 10052),
-        (ConsumerConfig { filter_subjects: vec!["".into()], ..base.clone() }, 10139),
-        (
-            ConsumerConfig { filter_subjects: vec!["s.a".into(), "s.*".into()], ..base.clone() },
-            10138,
-        ),
+        (filters(&[""]), 10139),
+        (filters(&["s.a", "s.*"]), 10138),
         (ConsumerConfig { opt_start_seq: 1, ..base.clone() }, 10094),
         (ConsumerConfig { deliver_policy: DeliverPolicy::LastPerSubject, ..base.clone() }, 10094),
         (ConsumerConfig { deliver_policy: DeliverPolicy::ByStartSequence, ..base.clone() }, 10094),
         (ConsumerConfig { deliver_policy: DeliverPolicy::ByStartTime, ..base.clone() }, 10094),
         (ConsumerConfig { sample_freq: "x%".into(), ..base.clone() }, 10095),
         (ConsumerConfig { name: "other".into(), ..base.clone() }, 10132),
-        (
-            ConsumerConfig {
-                metadata: [("k".into(), "v".repeat(128 * 1024))].into(),
-                ..base.clone()
-            },
-            10135,
-        ),
-        (
-            ConsumerConfig {
-                priority_policy: PriorityPolicy::Overflow,
-                priority_groups: vec!["A".into()],
-                ..push.clone()
-            },
-            10178,
-        ),
-        (ConsumerConfig { priority_policy: PriorityPolicy::Overflow, ..base.clone() }, 10159),
-        (
-            ConsumerConfig {
-                priority_policy: PriorityPolicy::Overflow,
-                priority_groups: vec!["".into()],
-                ..base.clone()
-            },
-            10161,
-        ),
-        (
-            ConsumerConfig {
-                priority_policy: PriorityPolicy::Overflow,
-                priority_groups: vec!["a b".into()],
-                ..base.clone()
-            },
-            10162,
-        ),
+        (ConsumerConfig { metadata, ..base.clone() }, 10135),
+        (ConsumerConfig { deliver_subject: "out".into(), ..overflow(&["A"]) }, 10178),
+        (overflow(&[]), 10159),
+        (overflow(&[""]), 10161),
+        (overflow(&["a b"]), 10162),
         (ConsumerConfig { priority_groups: vec!["A".into()], ..base.clone() }, 10196),
         (ConsumerConfig { priority_timeout: 1, ..base.clone() }, 10197),
     ] {

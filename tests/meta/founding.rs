@@ -2,42 +2,25 @@
 
 use jetwake::cluster::meta::Meta;
 use jetwake::config::MetaConfig;
-use jetwake::consumer::Wish;
 use jetwake::event::Request;
-use jetwake::ids::{Index, PeerId, Sequence};
+use jetwake::ids::{Index, PeerId};
 use jetwake::limits::Limits;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{
     ConsumerAssignment, MetaSnapshot, MetaStream, RaftGroup, StorageType, StreamAssignment,
 };
-use serde_json::Value;
 
-use crate::rig::{META, Servers};
+use crate::group;
+use crate::rig::{META, Servers, api, stream_config};
 
 fn create(servers: &mut Servers) {
-    let wish = r#"{"name":"S","subjects":["S.>"],"num_replicas":3}"#;
-    let told = servers.api("STREAM.CREATE.S", wish);
-    assert_eq!(told["did_create"], true, "{told}");
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","ack_policy":"explicit"}}"#;
-    let told = servers.api("CONSUMER.CREATE.S.d", wish);
-    assert_eq!(told["error"], Value::Null, "{told}");
-}
-
-fn send(servers: &mut Servers, count: usize) {
-    for _ in 0..count {
-        let told = servers.publish("S", "S.a", "x");
-        assert_eq!(told["error"], Value::Null, "{told}");
-    }
-}
-
-fn deliver(servers: &mut Servers, sequence: u64) {
-    let told = servers.step("S", "d", Wish::Deliver { sequence: Sequence::new(sequence) });
-    assert_eq!(told["stream_seq"], sequence, "{told}");
+    servers.create_stream("S", &stream_config("S", 3, ""));
+    servers.create_consumer("S", "d", "");
 }
 
 /// A server that does not lead the meta group, and the two others.
 fn follower(servers: &Servers) -> (usize, [usize; 2]) {
-    let one = (0..3).find(|at| Some(*at) != servers.leader()).expect("another");
+    let one = servers.meta_follower();
     (one, [(one + 1) % 3, (one + 2) % 3])
 }
 
@@ -61,25 +44,23 @@ fn two_of_three_begin_and_the_third_counts_when_it_returns() {
         servers.wait(Duration::from_secs(11));
         create(&mut servers);
         let asked = servers.now;
-        send(&mut servers, 5);
-        deliver(&mut servers, 1);
+        servers.fill("S", 5);
+        servers.deliver("S", 1);
         let took = servers.now.since(asked);
         assert!(took < Duration::from_secs(4), "who is preferred did not campaign first: {took:?}");
         if by_snapshot {
-            for at in others {
-                servers.ask(at, META, Request::Snapshot);
-            }
+            servers.snapshot_meta(others);
             assert!(others.iter().all(|at| servers.has_meta_snapshot(*at)));
         }
         // The one that leads the stream may be the only one that has led it.
         let leader = servers.stream_leader("S").expect("it is led");
         servers.stop(leader);
         servers.start(dead);
-        send(&mut servers, 5);
-        deliver(&mut servers, 2);
+        servers.fill("S", 5);
+        servers.deliver("S", 2);
         servers.start(leader);
         wait_for_all(&mut servers, 10);
-        deliver(&mut servers, 3);
+        servers.deliver("S", 3);
     }
 }
 
@@ -92,12 +73,12 @@ fn a_lost_disk_is_no_new_one_for_a_group_that_had_begun() {
     let (late, [has_all, lost]) = follower(&servers);
     servers.stop(late);
     create(&mut servers);
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     servers.stop(lost);
     servers.stop(has_all);
     servers.lose_disk(lost);
     servers.unreadable = Some(has_all);
-    (0..3).for_each(|at| servers.start(at));
+    servers.start_each(0..3);
     servers.wait(Duration::from_secs(60));
     assert!(servers.leader().is_some(), "all have the meta group");
     assert_eq!((servers.stream_leader("S"), servers.stored(has_all, "S")), (None, Some(5)));
@@ -118,23 +99,18 @@ fn who_starts_again_waits_for_all_unless_its_disk_says_that_the_group_was_new() 
         let (dead, others) = follower(&servers);
         servers.stop(dead);
         create(&mut servers);
-        others.iter().for_each(|at| servers.stop(*at));
+        servers.stop_each(others);
         if !written {
             others.iter().for_each(|at| servers.keep_meta_alone(*at));
         }
-        others.iter().for_each(|at| servers.start(*at));
+        servers.start_each(others);
         servers.wait(Duration::from_secs(60));
         assert!(servers.leader().is_some());
         assert_eq!(servers.stream_leader("S").is_some(), written);
         servers.start(dead);
-        send(&mut servers, 5);
+        servers.fill("S", 5);
         wait_for_all(&mut servers, 5);
     }
-}
-
-fn group(name: &str, peers: &[&str]) -> RaftGroup {
-    let peers = peers.iter().map(|name| PeerId::from_name(name)).collect();
-    RaftGroup { name: name.into(), peers, ..RaftGroup::default() }
 }
 
 fn stream(name: &str, group: RaftGroup) -> StreamAssignment {
@@ -226,15 +202,15 @@ fn a_new_group_has_a_leader_once_a_majority_has_opened_it() {
         servers.cut_off(down, true);
         servers.delay_meta(late);
         let config = format!(r#"{{"name":"{name}","num_replicas":3}}"#);
-        let leader = servers.leader().expect("a meta leader");
-        servers.ask(leader, META, crate::rig::api(&format!("STREAM.CREATE.{name}"), &config));
+        let leader = servers.meta_leader();
+        servers.ask(leader, META, api(&format!("STREAM.CREATE.{name}"), &config));
         servers.let_one_of_meta_arrive();
         servers.wait(Duration::ZERO);
         assert!(servers.group(leader, &name).is_some() && servers.group(late, &name).is_none());
         servers.let_meta_arrive();
         servers.wait(Duration::ZERO);
         let preferred = servers.assigned(leader, &name).expect("it is assigned").group.preferred;
-        let preferred = (0..3).find(|at| Some(servers.peer(*at)) == preferred);
+        let preferred = preferred.and_then(|peer| servers.index_of(peer));
         assert_eq!(servers.stream_leader(&name), preferred.filter(|at| *at != down), "{name}");
         servers.cut_off(down, false);
         servers.wait(Duration::from_secs(2));
@@ -246,12 +222,10 @@ fn a_new_group_has_a_leader_once_a_majority_has_opened_it() {
 fn a_growing_stream_admits_no_member_that_lacks_messages() {
     let mut servers = Servers::serving(5);
     create(&mut servers);
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     servers.ask_stream("S", Request::Snapshot);
     servers.loses_catchups = true;
-    let config = r#"{"name":"S","subjects":["S.>"],"num_replicas":5}"#;
-    let leader = servers.leader().expect("a meta leader");
-    servers.ask(leader, META, crate::rig::api("STREAM.UPDATE.S", config));
+    servers.ask(servers.meta_leader(), META, api("STREAM.UPDATE.S", &stream_config("S", 5, "")));
     servers.wait(Duration::from_secs(90));
     assert_eq!(servers.members_of_stream("S"), Some(3));
     servers.loses_catchups = false;

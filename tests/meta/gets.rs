@@ -5,13 +5,13 @@ use jetwake::ids::ByteCount;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::Servers;
+use crate::rig::{Servers, ok};
 
 const DIRECT: &str = "$JS.API.DIRECT.GET.S";
 
 fn create(servers: &mut Servers, more: &str) {
     let config = format!(r#"{{"name":"S","subjects":["s.>"],"allow_direct":true{more}}}"#);
-    assert_eq!(servers.js("STREAM.CREATE.S", &config)["error"], Value::Null);
+    ok(servers.js("STREAM.CREATE.S", &config));
     servers.listen("_GET", "");
 }
 
@@ -19,7 +19,6 @@ fn without_cache(count: usize) -> Servers {
     Servers::serving_with(count, |_, options| {
         options.clients.as_mut().expect("clients are served").cache = ByteCount::new(0);
     })
-    .once_led()
 }
 
 /// Messages 1 to 6, a second apart, of which 3 is deleted and 2 has a header.
@@ -86,10 +85,12 @@ fn every_replica_answers_every_form_of_direct_get() {
         ("", r#"{"multi_last":[">"],"up_to_seq":5,"seq":2,"batch":1}"#, "4 1 0, 204 EOB 1 4 5"),
         ("", r#"{"multi_last":["s.none",""]}"#, "404 No Results"),
     ] {
-        // The members of the queue group take turns.
-        for _ in 0..3 {
-            let payload = payload.replace("TIME", &time);
-            assert_eq!(get(&mut servers, suffix, &payload), expected, "{suffix} {payload}");
+        let payload = payload.replace("TIME", &time);
+        // Only the connected replica is in the queue group.
+        for at in 0..3 {
+            (0..3).for_each(|at| _ = servers.disconnect(at));
+            servers.connect(at);
+            assert_eq!(get(&mut servers, suffix, &payload), expected, "{at}: {suffix} {payload}");
         }
     }
     assert!((0..3).all(|at| servers.node(at).client_backlog() == 0));
@@ -132,8 +133,7 @@ fn a_response_above_max_payload_becomes_an_error() {
 
 #[test]
 fn a_long_batch_takes_many_reads_and_multi_last_is_limited() {
-    let mut servers =
-        Servers::serving_with(1, |config, _| config.limits.read_messages = 7).once_led();
+    let mut servers = Servers::serving_with(1, |config, _| config.limits.read_messages = 7);
     create(&mut servers, "");
     for number in 1..=1025 {
         servers.client_send(&format!("s.{}.{number}", number % 3), "", "", "x");
@@ -149,8 +149,7 @@ fn a_long_batch_takes_many_reads_and_multi_last_is_limited() {
 fn gets_wait_for_a_congested_connection_within_the_backlog() {
     let mut servers = Servers::serving_with(1, |_, options| {
         options.clients.as_mut().expect("clients are served").backlog = ByteCount::new(1500);
-    })
-    .once_led();
+    });
     create(&mut servers, "");
     servers.js_publish("s.a", "x");
     servers.client_event(0, ClientEvent::Congested(true));

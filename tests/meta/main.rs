@@ -3,6 +3,8 @@
 mod alternates;
 mod api;
 mod backup;
+#[path = "../support/cluster.rs"]
+mod cluster;
 mod consumer_steps;
 mod consumers;
 mod delivery;
@@ -29,10 +31,23 @@ mod told;
 mod upstream;
 
 use bytes::Bytes;
+use jetwake::cluster::assignments::StreamKey;
+use jetwake::ids::PeerId;
 use jetwake::limits::Limits;
 use jetwake::wire::{
-    ConsumerAssignment, ConsumerConfig, MetaOp, StorageType, StreamAssignment, StreamConfig,
+    ConsumerAssignment, ConsumerConfig, MetaOp, RaftGroup, StorageType, StreamAssignment,
+    StreamConfig,
 };
+
+/// The key of a stream in the global account.
+fn key(name: &str) -> StreamKey {
+    StreamKey { account: "$G".into(), name: name.into() }
+}
+
+fn group(name: &str, servers: &[&str]) -> RaftGroup {
+    let peers = servers.iter().map(|name| PeerId::from_name(name)).collect();
+    RaftGroup { name: name.into(), peers, ..RaftGroup::default() }
+}
 
 fn stream(name: &str, storage: StorageType) -> StreamAssignment {
     let config = StreamConfig { name: name.into(), storage, ..StreamConfig::default() };

@@ -4,15 +4,16 @@
 use allocation_counter::measure;
 use bytes::Bytes;
 use jetwake::cluster::meta::Meta;
-use jetwake::config::{Config, GroupConfig, GroupKind, MetaConfig};
-use jetwake::ids::{GroupName, Index, PeerId, RequestId};
+use jetwake::config::{GroupKind, MetaConfig};
+use jetwake::event::ClientEvent;
+use jetwake::ids::{Index, PeerId};
 use jetwake::limits::Limits;
-use jetwake::memory::MemoryDisk;
 use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
 use jetwake::wire::{ConsumerAssignment, ConsumerChange, RaftGroup, StorageType, StreamAssignment};
-use jetwake::{Command, Event, Node, Request};
+use jetwake::{Event, Request};
 
+use crate::cluster::Cluster;
 use crate::rig::{META, Servers, api};
 
 /// Red when each consumer that comes or goes lets all others of its stream be looked at.
@@ -20,10 +21,7 @@ use crate::rig::{META, Servers, api};
 fn a_consumer_comes_and_goes_whatever_others_there_are() {
     let mut servers = Servers::led(1);
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
-    let mut create = |name: &str| {
-        let wish = format!(r#"{{"stream_name":"S","config":{{"durable_name":"{name}"}}}}"#);
-        assert_eq!(servers.api(&format!("CONSUMER.CREATE.S.{name}"), &wish)["name"], name);
-    };
+    let mut create = |name: &str| assert_eq!(servers.create_consumer("S", name, "")["name"], name);
     let alone = measure(|| create("first")).count_total;
     (0..300).for_each(|number| create(&format!("c{number}")));
     let last = measure(|| create("last")).count_total;
@@ -120,12 +118,10 @@ fn clients_have_room_while_many_consumers_follow_their_stream() {
     let mut servers = Servers::led(2);
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
     for number in 0..12 {
-        let wish = format!(r#"{{"stream_name":"S","config":{{"durable_name":"c{number}"}}}}"#);
-        let made = servers.api(&format!("CONSUMER.CREATE.S.c{number}"), &wish);
-        assert_eq!(made["error"], serde_json::Value::Null, "{made}");
+        servers.create_consumer("S", &format!("c{number}"), "");
     }
     servers.restart_within(&Limits { meta_requests: 4, ..Limits::default() });
-    let leader = servers.leader().expect("it was just there");
+    let leader = servers.meta_leader();
     servers.delay_meta(1 - leader);
     let grown =
         servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":2}"#));
@@ -147,47 +143,26 @@ fn clients_have_room_while_many_consumers_follow_their_stream() {
     assert!(wishes.iter().all(|wish| servers.answer(*wish).expect("done")["success"] == true));
 }
 
-/// Runs a lone node until it has answered a request to the meta group and has nothing left to do.
-fn call(node: &mut Node, disk: &mut MemoryDisk, now: Time, request: Request) {
-    node.handle(now, Event::Request { id: RequestId::new(1), group: META, request });
-    let mut answers = Vec::new();
-    loop {
-        while let Some(command) = node.poll() {
-            if let Some(Command::Answer { answer, .. }) = disk.perform(command) {
-                answers.push(format!("{answer:?}"));
-            }
-        }
-        match disk.poll() {
-            Some(event) => node.handle(now, event),
-            None if node.deadline().is_some_and(|(due, _)| due <= now) => {
-                node.handle(now, Event::DeadlineReached);
-            }
-            None => break,
-        }
-    }
-    assert!(matches!(&answers[..], [answer] if !answer.contains("error")), "{answers:?}");
+/// Passes a request to the meta group of a single node, which must grant it without a delay.
+fn call(cluster: &mut Cluster<()>, request: Request) {
+    let id = cluster.ask(0, META, request);
+    cluster.wait(Duration::ZERO);
+    let answer = format!("{:?}", cluster.answers.remove(&id).expect("an answer"));
+    assert!(!answer.contains("error") && cluster.answers.is_empty(), "{answer}");
 }
 
 /// Clients create and delete ordered consumers all the time, and each one is a group.
 #[test]
 fn deleted_streams_and_consumers_leave_no_memory_behind() {
     let kind = GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() });
-    let (name, members) = (GroupName::new("_meta_").unwrap(), vec!["n1".into()]);
-    let (domain, limits, timers) = Default::default();
-    let groups = vec![GroupConfig { name, members, kind }];
-    let config = Config { name: "n1".into(), domain, seed: 1, limits, timers, groups };
-    let (mut disk, mut now) = (MemoryDisk::new(), Time::from_nanos(1 << 60));
-    disk.start(&config);
-    let mut node = Node::new(config).unwrap();
-    let mut options = jetwake::Options::default();
+    let mut cluster = Cluster::<()>::stopped(1, [("_meta_".into(), kind)]);
+    let options = cluster.servers[0].options.insert(Default::default());
     (options.server, options.clients) = (Some(Default::default()), Some(Default::default()));
-    node.handle(now, Event::Options(Box::new(options)));
-    node.handle(now, disk.poll().expect("the meta group opens"));
-    node.handle(
-        now,
-        Event::Client(jetwake::event::ClientEvent::Connected { max_payload: 1 << 20 }),
-    );
-    call(&mut node, &mut disk, now, Request::Observe { observer: false });
+    cluster.now = Time::from_nanos(1 << 60);
+    cluster.create_node(0);
+    cluster.open_disk(0);
+    cluster.handle(0, Event::Client(ClientEvent::Connected { max_payload: 1 << 20 }));
+    call(&mut cluster, Request::Observe { observer: false });
     let mut churn = |numbers: std::ops::Range<u32>| {
         for number in numbers {
             let (stream, durable) = (format!("S{number}"), r#""config":{"durable_name":"c"}"#);
@@ -199,14 +174,14 @@ fn deleted_streams_and_consumers_leave_no_memory_behind() {
                 ),
                 (format!("STREAM.DELETE.{stream}"), String::new()),
             ] {
-                call(&mut node, &mut disk, now, api(&subject, &body));
+                call(&mut cluster, api(&subject, &body));
             }
-            now = now + Duration::from_secs(1);
+            cluster.now = cluster.now + Duration::from_secs(1);
         }
-        call(&mut node, &mut disk, now, Request::Snapshot);
+        call(&mut cluster, Request::Snapshot);
     };
     churn(1000..1150);
     let kept = measure(|| churn(1150..1300)).bytes_current;
     assert!(kept < 1000, "300 groups left {kept} bytes");
-    assert_eq!(node.groups().collect::<Vec<_>>(), [META]);
+    assert_eq!(cluster.node(0).groups().collect::<Vec<_>>(), [META]);
 }

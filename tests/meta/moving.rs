@@ -1,20 +1,35 @@
 //! The replicas of a stream that runs: more of them, fewer, and on other servers, while its messages change
 //! and servers stop.
 
-use jetwake::consumer::Wish;
-use jetwake::event::Request;
+use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::Value;
 
-use crate::rig::{META, Servers};
+use crate::rig::{Servers, ok, stream_config};
 
 /// Servers, each with its number as a tag, and a stream with so many replicas.
 pub(super) fn started(servers: usize, replicas: usize) -> Servers {
     let mut servers = Servers::led(servers);
     tag(&mut servers);
-    let told = servers.api("STREAM.CREATE.S", &stream(replicas, ""));
-    assert_eq!(told["did_create"], true, "{told}");
+    servers.create_stream("S", &stream(replicas, ""));
+    servers
+}
+
+/// Servers with a stream of five messages on all of them.
+fn filled(count: usize) -> Servers {
+    let mut servers = started(count, count);
+    servers.fill("S", 5);
+    wait_for_places(&mut servers, count, 5);
+    servers
+}
+
+/// Servers with a stream of so many messages on three of those that have the tag `low`.
+pub(super) fn on_low_servers(count: usize, messages: usize) -> Servers {
+    let mut servers = started(count, 3);
+    ok(place(&mut servers, 3, "low"));
+    servers.fill("S", messages);
+    wait_for_places(&mut servers, 3, messages);
     servers
 }
 
@@ -26,7 +41,7 @@ fn tag(servers: &mut Servers) {
 }
 
 pub(super) fn stream(replicas: usize, more: &str) -> String {
-    format!(r#"{{"name":"S","subjects":["S.>"],"num_replicas":{replicas}{more}}}"#)
+    stream_config("S", replicas, more)
 }
 
 /// Wants so many replicas.
@@ -41,45 +56,13 @@ pub(super) fn place(servers: &mut Servers, replicas: usize, tag: &str) -> Value 
     servers.api("STREAM.UPDATE.S", &stream(replicas, &placement))
 }
 
-pub(super) fn send(servers: &mut Servers, count: usize) {
-    for _ in 0..count {
-        let told = servers.publish("S", "S.a", "x");
-        assert_eq!(told["error"], Value::Null, "{told}");
-    }
-}
-
-/// The log no longer has what the stream has: whoever comes has to ask for the messages.
-pub(super) fn shorten_log(servers: &mut Servers) {
-    let taken = servers.ask_stream("S", Request::Snapshot);
-    assert!(taken["compacted"].as_u64().is_some_and(|index| index > 0), "{taken}");
-}
-
-/// The servers on which the stream runs.
-pub(super) fn places(servers: &Servers) -> Vec<usize> {
-    (0..servers.count()).filter(|at| servers.group(*at, "S").is_some()).collect()
-}
-
-/// The servers whose disk has something of the stream.
-fn copies(servers: &Servers) -> Vec<usize> {
-    let has = |at: &usize| servers.on_disk(*at).iter().any(|name| name.starts_with("S-"));
-    (0..servers.count()).filter(has).collect()
-}
-
 /// Waits until the stream is on so many servers and nowhere else, each with all messages.
 pub(super) fn wait_for_places(servers: &mut Servers, count: usize, messages: usize) {
     servers.wait_for("the stream's places", |servers| {
-        let places = places(servers);
-        places.len() == count
-            && copies(servers) == places
-            && servers.members_of_stream("S") == Some(count)
-            && places.iter().all(|at| servers.stored(*at, "S") == Some(messages))
+        servers.is_replicated("S", count, messages) && servers.copies("S-") == servers.hosts("S")
     });
-    servers.wait(Duration::from_secs(3));
-    let places = places(servers);
-    let infos: Vec<_> =
-        places.iter().map(|at| servers.stream_info(*at, "S")["state"].clone()).collect();
-    assert!(infos.iter().all(|info| *info == infos[0]), "{infos:?}");
-    assert!((0..servers.count()).all(|at| servers.healthy(at)));
+    servers.common_state("S", Duration::from_secs(3));
+    assert!(servers.all_healthy());
     assert_eq!(servers.complaints, [""; 0]);
 }
 
@@ -90,13 +73,13 @@ fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
         let mut servers = started(5, 1);
         let mut messages = 0;
         for replicas in [3, 5, 3, 1, 5, 1] {
-            send(&mut servers, 10);
+            servers.fill("S", 10);
             messages += 10;
             if shorten {
-                shorten_log(&mut servers);
+                servers.compact("S");
             }
             want(&mut servers, replicas);
-            send(&mut servers, 5);
+            servers.fill("S", 5);
             messages += 5;
             wait_for_places(&mut servers, replicas, messages);
         }
@@ -110,26 +93,27 @@ fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
 fn nobody_goes_before_those_that_stay_have_the_messages() {
     for replicas in [1, 3] {
         let mut servers = started(6, replicas);
-        let told = place(&mut servers, replicas, "low");
-        assert_eq!(told["error"], Value::Null, "{told}");
-        send(&mut servers, 20);
+        ok(place(&mut servers, replicas, "low"));
+        servers.fill("S", 20);
         wait_for_places(&mut servers, replicas, 20);
-        let before = places(&servers);
+        let before = servers.hosts("S");
         assert!(before.iter().all(|at| *at < 3), "{before:?}");
-        shorten_log(&mut servers);
+        servers.compact("S");
         servers.loses_catchups = true;
-        let told = place(&mut servers, replicas, "high");
-        assert_eq!(told["error"], Value::Null, "{told}");
+        ok(place(&mut servers, replicas, "high"));
         servers.wait(Duration::from_secs(60));
-        send(&mut servers, 1);
-        let now = places(&servers);
+        servers.fill("S", 1);
+        let now = servers.hosts("S");
         assert!(before.iter().all(|at| now.contains(at)), "{before:?} {now:?}");
         assert!(before.iter().all(|at| servers.stored(*at, "S") == Some(21)), "{now:?}");
         // Nor when those that have them start again meanwhile.
-        before.iter().for_each(|at| servers.stop(*at));
-        before.iter().for_each(|at| servers.start(*at));
+        servers.restart_each(before.clone());
         servers.wait(Duration::from_secs(60));
-        assert!(before.iter().all(|at| copies(&servers).contains(at)), "{:?}", copies(&servers));
+        assert!(
+            before.iter().all(|at| servers.copies("S-").contains(at)),
+            "{:?}",
+            servers.copies("S-")
+        );
         // Nor when one of them is away for longer.
         for at in &before {
             servers.stop(*at);
@@ -142,7 +126,7 @@ fn nobody_goes_before_those_that_stay_have_the_messages() {
         servers.wait_for("the members", |servers| servers.members_of_stream("S") == Some(members));
         servers.loses_catchups = false;
         wait_for_places(&mut servers, replicas, 21);
-        assert!(places(&servers).iter().all(|at| *at >= 3), "{:?}", places(&servers));
+        assert!(servers.hosts("S").iter().all(|at| *at >= 3), "{:?}", servers.hosts("S"));
         assert_eq!(servers.publish("S", "S.a", "x")["seq"], 22);
     }
 }
@@ -150,17 +134,11 @@ fn nobody_goes_before_those_that_stay_have_the_messages() {
 /// Who comes asks every member what it may have promised before it counts.
 #[test]
 fn a_server_that_is_gone_for_good_keeps_nobody_from_taking_its_place() {
-    let mut servers = started(6, 3);
-    place(&mut servers, 3, "low");
-    send(&mut servers, 5);
-    wait_for_places(&mut servers, 3, 5);
-    shorten_log(&mut servers);
-    let leads = [servers.stream_leader("S"), servers.leader()];
-    let lost = (0..3).find(|at| !leads.contains(&Some(*at))).expect("one leads nothing");
-    servers.stop(lost);
+    let mut servers = on_low_servers(6, 5);
+    servers.compact("S");
+    servers.stop(servers.follower("S"));
     servers.wait(Duration::from_secs(12));
-    let told = place(&mut servers, 3, "high");
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(place(&mut servers, 3, "high"));
     let members = |servers: &mut Servers| {
         let info = servers.stream_info(servers.stream_leader("S").expect("a leader"), "S");
         info["jetwake"]["members"].as_array().expect("the members").clone()
@@ -175,22 +153,18 @@ fn a_server_that_is_gone_for_good_keeps_nobody_from_taking_its_place() {
             && servers.stream_leader("S").is_some_and(|at| at >= 3)
             && (3..6).all(|at| servers.stored(at, "S") == Some(5))
     });
-    send(&mut servers, 1);
+    servers.fill("S", 1);
 }
 
 /// Nobody waits for it.
 #[test]
 fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
-    let mut servers = started(8, 3);
-    place(&mut servers, 3, "low");
-    send(&mut servers, 5);
-    wait_for_places(&mut servers, 3, 5);
+    let mut servers = on_low_servers(8, 5);
     (5..8).for_each(|at| servers.tag(at, &["gone"]));
-    (5..8).for_each(|at| servers.stop(at));
-    let told = place(&mut servers, 3, "gone");
-    assert_eq!(told["error"], Value::Null, "{told}");
+    servers.stop_each(5..8);
+    ok(place(&mut servers, 3, "gone"));
     let leads = servers.stream_leader("S").expect("it is led");
-    let late = places(&servers).into_iter().find(|at| *at != leads && *at < 5).expect("another");
+    let late = servers.hosts("S").into_iter().find(|at| *at != leads && *at < 5).expect("another");
     servers.cut_off(late, true);
     servers.wait(Duration::from_secs(40));
     servers.cut_off(late, false);
@@ -202,20 +176,15 @@ fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
 #[test]
 fn who_was_away_when_it_was_let_go_erases_its_copy() {
     for by_snapshot in [false, true] {
-        let mut servers = started(3, 3);
-        send(&mut servers, 5);
-        wait_for_places(&mut servers, 3, 5);
-        let leads = servers.stream_leader("S").expect("it is led");
-        let away = (0..3).find(|at| *at != leads && Some(*at) != servers.leader()).expect("one");
+        let mut servers = filled(3);
+        let away = servers.follower("S");
         servers.cut_off(away, true);
         servers.wait(Duration::from_secs(12));
         want(&mut servers, 1);
         servers.wait(Duration::from_secs(10));
-        assert_eq!(copies(&servers).len(), 2, "{:?}", copies(&servers));
+        assert_eq!(servers.copies("S-").len(), 2, "{:?}", servers.copies("S-"));
         if by_snapshot {
-            for at in (0..3).filter(|at| *at != away) {
-                servers.ask(at, META, Request::Snapshot);
-            }
+            servers.snapshot_meta(servers.others(away));
         }
         servers.cut_off(away, false);
         wait_for_places(&mut servers, 1, 5);
@@ -225,15 +194,11 @@ fn who_was_away_when_it_was_let_go_erases_its_copy() {
 /// Red when a move that is under way takes another, or when servers are replaced and more are wanted at once.
 #[test]
 fn a_stream_is_moved_once_at_a_time_and_by_itself() {
-    let mut servers = started(6, 3);
-    let told = place(&mut servers, 3, "low");
-    assert_eq!(told["error"], Value::Null, "{told}");
-    send(&mut servers, 1);
-    wait_for_places(&mut servers, 3, 1);
-    shorten_log(&mut servers);
+    let mut servers = on_low_servers(6, 1);
+    servers.compact("S");
     servers.loses_catchups = true;
     assert_eq!(place(&mut servers, 1, "high")["error"]["err_code"], 10123);
-    assert_eq!(place(&mut servers, 3, "high")["error"], Value::Null);
+    ok(place(&mut servers, 3, "high"));
     let again = place(&mut servers, 3, "low");
     assert_eq!(again["error"]["err_code"], 10124, "{again}");
     assert_eq!(again["error"]["description"], "stream move already in progress: total peers: 6");
@@ -252,16 +217,16 @@ fn waiting_for_one_that_is_gone() -> Servers {
         servers.tag(at, &tags);
     }
     place(&mut servers, 3, "low");
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     wait_for_places(&mut servers, 3, 5);
-    shorten_log(&mut servers);
+    servers.compact("S");
     servers.stop(5);
     servers.wait(Duration::from_secs(12));
-    assert_eq!(place(&mut servers, 3, "high")["error"], Value::Null);
+    ok(place(&mut servers, 3, "high"));
     servers.wait_for("the others", |servers| servers.members_of_stream("S") == Some(5));
     servers.wait(Duration::from_secs(60));
-    assert_eq!(places(&servers), [0, 1, 2, 3, 4], "all wait for the last one");
-    send(&mut servers, 1);
+    assert_eq!(servers.hosts("S"), [0, 1, 2, 3, 4], "all wait for the last one");
+    servers.fill("S", 1);
     servers
 }
 
@@ -270,12 +235,11 @@ fn waiting_for_one_that_is_gone() -> Servers {
 fn a_move_to_a_server_that_is_gone_for_good_can_be_changed() {
     for (tag, wanted) in [("low", [0, 1, 2]), ("mixed", [1, 3, 4])] {
         let mut servers = waiting_for_one_that_is_gone();
-        let told = place(&mut servers, 3, tag);
-        assert_eq!(told["error"], Value::Null, "{told}");
-        servers.wait_for("the end of the move", |servers| places(servers) == wanted);
+        ok(place(&mut servers, 3, tag));
+        servers.wait_for("the end of the move", |servers| servers.hosts("S") == wanted);
         servers.start(5);
         wait_for_places(&mut servers, 3, 6);
-        assert_eq!(places(&servers), wanted);
+        assert_eq!(servers.hosts("S"), wanted);
     }
 }
 
@@ -284,7 +248,7 @@ fn a_move_to_a_server_that_is_gone_for_good_can_be_changed() {
 fn a_move_to_a_server_that_is_gone_for_good_ends_when_any_will_do() {
     let mut servers = waiting_for_one_that_is_gone();
     want(&mut servers, 3);
-    servers.wait_for("the end of the move", |servers| places(servers).len() == 3);
+    servers.wait_for("the end of the move", |servers| servers.hosts("S").len() == 3);
     servers.start(5);
     wait_for_places(&mut servers, 3, 6);
 }
@@ -292,23 +256,16 @@ fn a_move_to_a_server_that_is_gone_for_good_ends_when_any_will_do() {
 /// Red when a consumer stays where its stream is no more, or forgets what it delivered.
 #[test]
 fn consumers_follow_their_stream() {
-    let mut servers = started(6, 3);
-    place(&mut servers, 3, "low");
-    wait_for_places(&mut servers, 3, 0);
+    let mut servers = on_low_servers(6, 0);
     for (name, replicas) in [("all", 0), ("one", 1), ("three", 3)] {
-        let wish = format!(
-            r#"{{"stream_name":"S","config":{{"durable_name":"{name}","ack_policy":"explicit","num_replicas":{replicas}}}}}"#
-        );
-        let told = servers.api(&format!("CONSUMER.CREATE.S.{name}"), &wish);
-        assert_eq!(told["error"], Value::Null, "{told}");
-        let told = servers.step("S", name, Wish::Deliver { sequence: Sequence::new(1) });
+        servers.create_consumer("S", name, &format!(r#","num_replicas":{replicas}"#));
+        let told = servers.step("S", name, ConsumerAction::Deliver { sequence: Sequence::new(1) });
         assert_eq!(told["stream_seq"], 1, "{told}");
     }
     let wait = |servers: &mut Servers, [all, one, three]: [usize; 3], from: usize| {
         for (name, replicas) in [("all", all), ("one", one), ("three", three)] {
             servers.wait_for(name, |servers| {
-                let runs = |at: &usize| servers.consumer_runs(*at, "S", name);
-                let places: Vec<_> = (0..6).filter(runs).collect();
+                let places = servers.consumer_hosts("S", name);
                 places.len() == replicas
                     && places.iter().all(|at| *at >= from && servers.group(*at, "S").is_some())
                     && servers.members_of_consumer("S", name) == Some(replicas)
@@ -318,7 +275,7 @@ fn consumers_follow_their_stream() {
         }
     };
     wait(&mut servers, [3, 1, 3], 0);
-    assert_eq!(place(&mut servers, 3, "high")["error"], Value::Null);
+    ok(place(&mut servers, 3, "high"));
     wait_for_places(&mut servers, 3, 0);
     wait(&mut servers, [3, 1, 3], 3);
     want(&mut servers, 1);
@@ -336,7 +293,7 @@ fn consumers_follow_their_stream() {
 fn each_change_of_servers_has_a_number_and_names_nobody_to_lead() {
     let mut servers = started(3, 3);
     let wish = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
-    assert_eq!(servers.api("CONSUMER.CREATE.S.d", wish)["error"], Value::Null);
+    ok(servers.api("CONSUMER.CREATE.S.d", wish));
     let groups = |servers: &Servers| {
         let stream = servers.assigned(0, "S").expect("it is assigned").group;
         let consumer = servers.assigned_consumer(0, "S", "d").expect("it is assigned").group;
@@ -353,12 +310,12 @@ fn each_change_of_servers_has_a_number_and_names_nobody_to_lead() {
 #[test]
 fn a_change_of_mind_in_the_middle_is_followed() {
     let mut servers = started(5, 5);
-    send(&mut servers, 10);
-    shorten_log(&mut servers);
+    servers.fill("S", 10);
+    servers.compact("S");
     for replicas in [1, 3, 1, 5, 3, 5, 1] {
         want(&mut servers, replicas);
         servers.wait(Duration::from_millis(300));
-        send(&mut servers, 1);
+        servers.fill("S", 1);
     }
     wait_for_places(&mut servers, 1, 17);
     want(&mut servers, 3);
@@ -367,22 +324,14 @@ fn a_change_of_mind_in_the_middle_is_followed() {
     wait_for_places(&mut servers, 5, 17);
 }
 
-/// A server that is a follower of the stream and of the meta group.
-fn follower(servers: &Servers) -> usize {
-    let leads = |at: &usize| [servers.stream_leader("S"), servers.leader()].contains(&Some(*at));
-    (0..servers.count()).find(|at| !leads(at)).expect("one of three")
-}
-
 /// Red when what the meta group says of the past erases a copy that counts again.
 #[test]
 fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
-    let mut servers = started(3, 3);
-    send(&mut servers, 5);
-    wait_for_places(&mut servers, 3, 5);
+    let mut servers = filled(3);
     // The last server stays, so a follower is one that goes.
     let stays = servers.assigned_servers(0, "S")[2];
     hand_over(&mut servers, stays);
-    let late = follower(&servers);
+    let late = servers.follower("S");
     servers.behind.insert(late);
     for replicas in [1, 3] {
         want(&mut servers, replicas);
@@ -390,7 +339,7 @@ fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
         servers.wait_for("the members", members);
         servers.wait(Duration::from_secs(2));
     }
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     assert_eq!(servers.stored(late, "S"), Some(10), "it acknowledges what it is sent");
     servers.behind.clear();
     wait_for_places(&mut servers, 3, 10);
@@ -406,20 +355,17 @@ fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
     let mut servers = Servers::led(4);
     tag(&mut servers);
     let low = r#","placement":{"tags":["low"]}"#;
-    let told = servers.api("STREAM.CREATE.S", &stream(2, low));
-    assert_eq!(told["did_create"], true, "{told}");
-    send(&mut servers, 5);
+    servers.create_stream("S", &stream(2, low));
+    servers.fill("S", 5);
     wait_for_places(&mut servers, 2, 5);
-    let leads = servers.leader().expect("it is led");
-    servers.ask(leads, META, Request::StepDown { to: Some(servers.peer(2)) });
-    servers.wait_for("another leader", |servers| servers.leader() == Some(2));
+    servers.transfer_meta(2);
     let [late, stays] = servers.assigned_servers(2, "S")[..] else { panic!("it has two replicas") };
     hand_over(&mut servers, stays);
     servers.delay_meta(late);
-    assert_eq!(place(&mut servers, 1, "low")["error"], Value::Null);
+    ok(place(&mut servers, 1, "low"));
     servers.wait_for("the end", |servers| servers.assigned_servers(2, "S") == [stays]);
     servers.loses_additions = true;
-    assert_eq!(place(&mut servers, 2, "low")["error"], Value::Null);
+    ok(place(&mut servers, 2, "low"));
     servers.wait_for("a change of members", |servers| servers.members_of_stream("S").is_none());
     servers.let_meta_arrive();
     servers.stop(stays);
@@ -435,12 +381,8 @@ fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
 /// Red when it does that again.
 #[test]
 fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
-    let mut servers = started(3, 3);
-    send(&mut servers, 5);
-    wait_for_places(&mut servers, 3, 5);
-    for at in 0..3 {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    let mut servers = filled(3);
+    servers.snapshot_meta(0..3);
     want(&mut servers, 1);
     wait_for_places(&mut servers, 1, 5);
     want(&mut servers, 3);
@@ -451,7 +393,7 @@ fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
     servers.behind.insert(late);
     servers.start(late);
     servers.wait(Duration::from_secs(20));
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     assert_eq!(servers.stored(late, "S"), Some(10), "it runs");
     servers.behind.clear();
     wait_for_places(&mut servers, 3, 10);
@@ -467,12 +409,10 @@ fn who_cannot_read_its_copy_does_not_erase_it() {
     let mut servers = started(3, 3);
     want(&mut servers, 1);
     wait_for_places(&mut servers, 1, 0);
-    for at in 0..3 {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    servers.snapshot_meta(0..3);
     want(&mut servers, 3);
     wait_for_places(&mut servers, 3, 0);
-    send(&mut servers, 5);
+    servers.fill("S", 5);
     let went = |at: &usize| servers.erased(*at) == 1 && servers.leader() != Some(*at);
     let late = (0..3).find(went).expect("two were let go");
     servers.stop(late);
@@ -495,10 +435,8 @@ fn who_cannot_read_its_copy_does_not_erase_it() {
 #[test]
 fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
     for misses_it in [false, true] {
-        let mut servers = started(5, 5);
-        send(&mut servers, 5);
-        wait_for_places(&mut servers, 5, 5);
-        let meta = servers.leader().expect("it is led");
+        let mut servers = filled(5);
+        let meta = servers.meta_leader();
         let order = servers.assigned_servers(meta, "S");
         let other = |at: &usize| *at != meta;
         let goes = order[..2].iter().copied().find(other).expect("one of two");
@@ -512,7 +450,7 @@ fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
         hand_over(&mut servers, leads);
         // It wants back who was let go, and one of them is there.
         servers.wait_for("four members", |servers| servers.members_of_stream("S") == Some(4));
-        send(&mut servers, 5);
+        servers.fill("S", 5);
         servers.behind.remove(&goes);
         servers.wait(Duration::from_secs(5));
         assert_eq!((servers.erased(goes), servers.stored(goes, "S")), (0, Some(10)));
@@ -547,17 +485,17 @@ fn hand_over(servers: &mut Servers, to: usize) {
 #[test]
 fn what_was_removed_does_not_begin_anew_where_nobody_leads_the_meta_group() {
     let mut servers = started(3, 1);
-    let [has_it] = places(&servers)[..] else { panic!("it has one replica") };
-    servers.ask(has_it, META, Request::Snapshot);
+    let [has_it] = servers.hosts("S")[..] else { panic!("it has one replica") };
+    servers.snapshot_meta([has_it]);
     assert_eq!(servers.api("STREAM.DELETE.S", "")["success"], true);
     servers.wait(Duration::from_secs(2));
     servers.stop(has_it);
     servers.behind.insert(has_it);
     servers.start(has_it);
     servers.wait(Duration::from_secs(30));
-    assert_eq!((places(&servers), servers.stream_leader("S")), (vec![has_it], None));
+    assert_eq!((servers.hosts("S"), servers.stream_leader("S")), (vec![has_it], None));
     servers.behind.clear();
-    servers.wait_for("the end of it", |servers| copies(servers).is_empty());
+    servers.wait_for("the end of it", |servers| servers.copies("S-").is_empty());
 }
 
 /// Seed 4648 of three machines, before: a server was the only one of a group, was let go, and is to come back. It
@@ -566,19 +504,19 @@ fn what_was_removed_does_not_begin_anew_where_nobody_leads_the_meta_group() {
 #[test]
 fn who_was_alone_once_does_not_begin_the_group_anew() {
     let mut servers = started(4, 1);
-    assert_eq!(place(&mut servers, 1, "n2")["error"], Value::Null);
-    send(&mut servers, 10);
+    ok(place(&mut servers, 1, "n2"));
+    servers.fill("S", 10);
     wait_for_places(&mut servers, 1, 10);
-    let alone = servers.meta_log(2);
+    let alone = servers.disk(2).clone();
     servers.tag(3, &["new"]);
-    assert_eq!(place(&mut servers, 1, "new")["error"], Value::Null);
+    ok(place(&mut servers, 1, "new"));
     wait_for_places(&mut servers, 1, 10);
-    assert_eq!(places(&servers), [3]);
+    assert_eq!(servers.hosts("S"), [3]);
     servers.loses_additions = true;
     servers.tag(2, &["new"]);
-    assert_eq!(place(&mut servers, 2, "new")["error"], Value::Null);
+    ok(place(&mut servers, 2, "new"));
     servers.stop(2);
-    servers.put_back(2, alone);
+    servers.restore_meta(2, alone);
     // It hears of nobody who leads the meta group for so long that it begins with what its disk says.
     servers.behind.insert(2);
     servers.start(2);

@@ -1,43 +1,30 @@
 //! What else happens while a stream is moved: its consumers are changed, another server leads the meta group, or
 //! somebody wants it back.
 
-use jetwake::event::Request;
 use jetwake::time::Duration;
-use serde_json::Value;
 
-use crate::moving::{place, places, send, shorten_log, started, stream, wait_for_places, want};
-use crate::rig::{META, Servers};
-
-/// Wants so many replicas of the consumer `d`.
-fn want_consumer(servers: &mut Servers, replicas: usize) {
-    let wish = format!(
-        r#"{{"stream_name":"S","config":{{"durable_name":"d","ack_policy":"explicit","num_replicas":{replicas}}}}}"#
-    );
-    let told = servers.api("CONSUMER.CREATE.S.d", &wish);
-    assert_eq!(told["config"]["num_replicas"], replicas, "{told}");
-}
+use crate::moving::{on_low_servers, place, stream, wait_for_places, want};
+use crate::rig::{Servers, ok};
 
 /// Red when a replica counts that is to go, or when nobody looks whether a consumer is where its stream is once
 /// it was changed.
 #[test]
 fn a_consumer_that_is_scaled_while_it_follows_its_stream_ends_where_that_is() {
     for (before, after) in [(1, 3), (3, 1), (1, 2)] {
-        let mut servers = started(6, 3);
-        place(&mut servers, 3, "low");
-        wait_for_places(&mut servers, 3, 0);
-        want_consumer(&mut servers, before);
+        let mut servers = on_low_servers(6, 0);
+        servers.scale_consumer("S", before);
         let members = |servers: &Servers| servers.members_of_consumer("S", "d");
         servers.wait_for("the consumer", |servers| members(servers) == Some(before));
-        assert_eq!(place(&mut servers, 3, "high")["error"], Value::Null);
-        let leader = servers.leader().expect("it is led");
+        ok(place(&mut servers, 3, "high"));
+        let leader = servers.meta_leader();
         let there = servers.assigned_consumer(leader, "S", "d").expect("it is assigned").group;
         assert_eq!(there.peers.len(), 2 * before, "it follows");
-        want_consumer(&mut servers, after);
+        servers.scale_consumer("S", after);
         wait_for_places(&mut servers, 3, 0);
         servers.wait_for("the consumer's place", |servers| {
-            let runs: Vec<_> = (0..6).filter(|at| servers.consumer_runs(*at, "S", "d")).collect();
+            let runs = servers.consumer_hosts("S", "d");
             runs.len() == after
-                && runs.iter().all(|at| places(servers).contains(at))
+                && runs.iter().all(|at| servers.hosts("S").contains(at))
                 && members(servers) == Some(after)
         });
     }
@@ -49,42 +36,40 @@ fn a_move_to_another_cluster_that_is_taken_back_ends_in_the_first() {
     let mut servers = Servers::led(6);
     (0..3).for_each(|at| servers.tag_in(at, "C", &[]));
     (3..6).for_each(|at| servers.tag_in(at, "D", &[]));
-    assert_eq!(servers.api("STREAM.CREATE.S", &stream(3, ""))["did_create"], true);
-    send(&mut servers, 5);
+    servers.create_stream("S", &stream(3, ""));
+    servers.fill("S", 5);
     wait_for_places(&mut servers, 3, 5);
-    shorten_log(&mut servers);
+    servers.compact("S");
     servers.stop(5);
     servers.wait(Duration::from_secs(12));
     let there = r#","placement":{"cluster":"D"}"#;
-    let told = servers.api("STREAM.UPDATE.S", &stream(3, there));
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(servers.api("STREAM.UPDATE.S", &stream(3, there)));
     let cluster = |servers: &Servers| servers.assigned(0, "S").map(|there| there.group.cluster);
     assert_eq!(cluster(&servers).as_deref(), Some("D"));
     servers.wait_for("the others", |servers| servers.members_of_stream("S") == Some(5));
     servers.wait(Duration::from_secs(20));
     want(&mut servers, 3);
-    servers.wait_for("the end of the move", |servers| places(servers) == [0, 1, 2]);
+    servers.wait_for("the end of the move", |servers| servers.hosts("S") == [0, 1, 2]);
     assert_eq!(cluster(&servers).as_deref(), Some("C"));
 }
 
 /// Another server leads the meta group, and did not hear this one yet.
 fn change_leader(servers: &mut Servers, unheard: usize) {
-    let leads = servers.leader().expect("it is led");
+    let leads = servers.meta_leader();
     let next = (0..servers.count()).find(|at| ![leads, unheard].contains(at)).expect("a third one");
     servers.delay_meta(unheard);
-    servers.ask(leads, META, Request::StepDown { to: Some(servers.peer(next)) });
-    servers.wait_for("another leader", |servers| servers.leader() == Some(next));
+    servers.transfer_meta(next);
 }
 
 /// Red when whoever had no time to answer a new leader counts as lost, or when nobody ever does.
 #[test]
 fn a_server_is_lost_once_it_had_the_time_to_answer_a_new_leader() {
     let mut servers = Servers::led(3);
-    let has_it = (0..3).find(|at| Some(*at) != servers.leader()).expect("two follow");
+    let has_it = servers.meta_follower();
     servers.tag(has_it, &["here"]);
     let wish = stream(1, r#","placement":{"tags":["here"]}"#);
-    assert_eq!(servers.api("STREAM.CREATE.S", &wish)["did_create"], true);
-    send(&mut servers, 1);
+    servers.create_stream("S", &wish);
+    servers.fill("S", 1);
     change_leader(&mut servers, has_it);
     assert_eq!(servers.refused("STREAM.UPDATE.S", &wish), None);
     let consumer = r#"{"stream_name":"S","config":{"durable_name":"d"}}"#;
@@ -101,13 +86,10 @@ fn a_server_is_lost_once_it_had_the_time_to_answer_a_new_leader() {
 /// Red when a move is taken back as one of the servers that it goes to was not heard yet.
 #[test]
 fn a_move_goes_on_where_another_server_leads_the_meta_group() {
-    let mut servers = started(6, 3);
-    place(&mut servers, 3, "low");
-    send(&mut servers, 5);
-    wait_for_places(&mut servers, 3, 5);
-    shorten_log(&mut servers);
+    let mut servers = on_low_servers(6, 5);
+    servers.compact("S");
     servers.loses_catchups = true;
-    assert_eq!(place(&mut servers, 3, "high")["error"], Value::Null);
+    ok(place(&mut servers, 3, "high"));
     servers.wait(Duration::from_secs(5));
     let goes_to = (3..6).find(|at| Some(*at) != servers.leader()).expect("one of three");
     change_leader(&mut servers, goes_to);
@@ -115,5 +97,5 @@ fn a_move_goes_on_where_another_server_leads_the_meta_group() {
     servers.let_meta_arrive();
     servers.loses_catchups = false;
     wait_for_places(&mut servers, 3, 5);
-    assert_eq!(places(&servers), [3, 4, 5]);
+    assert_eq!(servers.hosts("S"), [3, 4, 5]);
 }

@@ -1,8 +1,7 @@
 //! What a newer server assigned: kept, offline, and answered so.
 
 use bytes::Bytes;
-use jetwake::event::Request;
-use jetwake::ids::{ByteCount, PeerId};
+use jetwake::ids::ByteCount;
 use jetwake::limits::Limits;
 use jetwake::time::Duration;
 use jetwake::wire::{
@@ -11,7 +10,8 @@ use jetwake::wire::{
 };
 use serde_json::json;
 
-use crate::rig::{META, Servers};
+use crate::group;
+use crate::rig::Servers;
 
 /// `{"unknown":true}` with an operation's byte before it.
 fn entry(op: u8, field: &str) -> Bytes {
@@ -54,9 +54,8 @@ fn client() -> Option<ClientInfo> {
     Some(ClientInfo { account: "$G".into(), cluster: "C".into(), ..ClientInfo::default() })
 }
 
-fn group(name: &str) -> RaftGroup {
-    let peers = ["n1", "n2", "n3"].map(PeerId::from_name).to_vec();
-    RaftGroup { name: name.into(), peers, cluster: "C".into(), ..RaftGroup::default() }
+fn on_all(name: &str) -> RaftGroup {
+    RaftGroup { cluster: "C".into(), ..group(name, &["n1", "n2", "n3"]) }
 }
 
 /// A stream on all three servers that requires this level, if any.
@@ -64,7 +63,7 @@ fn requiring(level: Option<i64>) -> StreamAssignment {
     let mut config =
         StreamConfig { num_replicas: 3, ..StreamConfig::new(STREAM, [format!("{STREAM}.>")]) };
     config.metadata.extend(level.map(|level| ("_nats.req.level".into(), level.to_string())));
-    StreamAssignment { client: client(), config, group: group("S-R3F-x"), ..Default::default() }
+    StreamAssignment { client: client(), config, group: on_all("S-R3F-x"), ..Default::default() }
 }
 
 /// A consumer of the stream of its name, on all three servers, that requires this level, if any.
@@ -77,7 +76,7 @@ fn consumer_requiring(level: Option<i64>) -> ConsumerAssignment {
         name: CONSUMER.into(),
         stream: CONSUMER.into(),
         config,
-        group: group("C-R3F-x"),
+        group: on_all("C-R3F-x"),
         ..ConsumerAssignment::default()
     }
 }
@@ -100,7 +99,7 @@ fn expect_offline(servers: &mut Servers, stream: &str, reason: &str) {
     assert_eq!(list["missing"], json!([stream]));
     assert_eq!(list["offline"], json!({ stream: reason }));
     assert!((0..3).all(|at| servers.group(at, stream).is_none()), "it runs nowhere");
-    assert!((0..3).all(|at| servers.healthy(at)));
+    assert!(servers.all_healthy());
 }
 
 /// That the consumer is offline for this reason, and its stream with it.
@@ -120,16 +119,9 @@ fn expect_consumer_offline(servers: &mut Servers, others: &[&str], reason: &str)
     expect_offline(servers, CONSUMER, &stopped);
 }
 
-/// What the meta group's snapshot keeps; taken by the restart before.
-fn snapshot(servers: &mut Servers) -> MetaSnapshot {
-    let leader = servers.leader().expect("it is led");
-    servers.ask(leader, META, Request::Snapshot);
-    MetaSnapshot::decode(&servers.meta_snapshot(leader), &Limits::default()).expect("it is whole")
-}
-
 /// The level that a stream requires in the snapshot, and those of its consumers.
 fn levels(servers: &mut Servers) -> (String, Vec<(String, String)>) {
-    let snapshot = snapshot(servers);
+    let snapshot = servers.meta_snapshot();
     let [stream] = &snapshot.streams[..] else { panic!("{snapshot:?}") };
     let level = |metadata: &std::collections::BTreeMap<String, String>| {
         metadata.get("_nats.req.level").cloned().unwrap_or_default()
@@ -138,10 +130,15 @@ fn levels(servers: &mut Servers) -> (String, Vec<(String, String)>) {
     (level(&stream.stream.config.metadata), stream.consumers.iter().map(of).collect())
 }
 
+/// Runs a check before and after a restart.
+fn across_restart(servers: &mut Servers, check: impl Fn(&mut Servers)) {
+    check(servers);
+    servers.restart();
+    check(servers);
+}
+
 fn create_supported(servers: &mut Servers) {
-    let wish = format!(r#"{{"name":"{CONSUMER}","num_replicas":3}}"#);
-    let made = servers.api(&format!("STREAM.CREATE.{CONSUMER}"), &wish);
-    assert_eq!(made["did_create"], true, "{made}");
+    servers.create_stream(CONSUMER, &format!(r#"{{"name":"{CONSUMER}","num_replicas":3}}"#));
     servers.wait(Duration::from_secs(2));
 }
 
@@ -151,39 +148,35 @@ fn create_supported(servers: &mut Servers) {
 fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() {
     let mut servers = Servers::led(3);
     servers.propose(requiring(Some(HIGH)).encode_assign());
-    expect_offline(&mut servers, STREAM, &unsupported(HIGH));
-    servers.restart();
-    expect_offline(&mut servers, STREAM, &unsupported(HIGH));
+    across_restart(&mut servers, |servers| expect_offline(servers, STREAM, &unsupported(HIGH)));
     assert_eq!(levels(&mut servers).0, HIGH.to_string());
 
     servers.propose(requiring(Some(HIGHEST)).encode_update());
-    expect_offline(&mut servers, STREAM, &unsupported(HIGHEST));
-    servers.restart();
-    expect_offline(&mut servers, STREAM, &unsupported(HIGHEST));
+    across_restart(&mut servers, |servers| expect_offline(servers, STREAM, &unsupported(HIGHEST)));
     assert_eq!(levels(&mut servers).0, HIGHEST.to_string());
 
     // What cannot run can be removed.
     let removed = servers.api(&format!("STREAM.DELETE.{STREAM}"), "");
     assert_eq!(removed["success"], true, "{removed}");
     servers.wait(Duration::from_secs(1));
-    assert_eq!(snapshot(&mut servers), MetaSnapshot::default());
+    assert_eq!(servers.meta_snapshot(), MetaSnapshot::default());
 
     create_supported(&mut servers);
     let wish = format!(r#"{{"stream_name":"{CONSUMER}","config":{{"name":"consumer"}}}}"#);
     let made = servers.api(&format!("CONSUMER.CREATE.{CONSUMER}.consumer"), &wish);
     assert_eq!(made["name"], "consumer", "{made}");
     servers.propose(consumer_requiring(Some(HIGH)).encode_assign());
-    expect_consumer_offline(&mut servers, &["consumer"], &unsupported(HIGH));
-    servers.restart();
-    expect_consumer_offline(&mut servers, &["consumer"], &unsupported(HIGH));
+    across_restart(&mut servers, |servers| {
+        expect_consumer_offline(servers, &["consumer"], &unsupported(HIGH))
+    });
     let supported = ("consumer".to_string(), "0".to_string());
     let expected = vec![(CONSUMER.to_string(), HIGH.to_string()), supported.clone()];
     assert_eq!(levels(&mut servers), ("0".to_string(), expected));
 
     servers.propose(consumer_requiring(Some(HIGHEST)).encode_assign_compressed());
-    expect_consumer_offline(&mut servers, &["consumer"], &unsupported(HIGHEST));
-    servers.restart();
-    expect_consumer_offline(&mut servers, &["consumer"], &unsupported(HIGHEST));
+    across_restart(&mut servers, |servers| {
+        expect_consumer_offline(servers, &["consumer"], &unsupported(HIGHEST))
+    });
     let expected = vec![(CONSUMER.to_string(), HIGHEST.to_string()), supported.clone()];
     assert_eq!(levels(&mut servers), ("0".to_string(), expected));
 
@@ -193,7 +186,7 @@ fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() 
     assert_eq!(levels(&mut servers), ("0".to_string(), vec![supported]));
     // Nothing of it is left that a restart would not start.
     servers.restart();
-    servers.wait_for("a leader", |servers| servers.stream_leader(CONSUMER).is_some());
+    servers.await_stream_leader(CONSUMER);
     assert_eq!(servers.complaints, [""; 0]);
 }
 
@@ -209,43 +202,38 @@ fn jetstream_cluster_offline_stream_and_consumer_after_downgrade() {
     assert_eq!(levels(&mut servers).0, "");
 
     servers.propose(requiring(Some(HIGHEST)).encode_update());
-    expect_offline(&mut servers, STREAM, &unsupported(HIGHEST));
-    servers.restart();
-    expect_offline(&mut servers, STREAM, &unsupported(HIGHEST));
+    across_restart(&mut servers, |servers| expect_offline(servers, STREAM, &unsupported(HIGHEST)));
     assert_eq!(levels(&mut servers).0, HIGHEST.to_string());
     assert!((0..3).all(|at| servers.on_disk(at) == ["S-R3F-x"]), "what it held is kept");
     assert_eq!(servers.api(&format!("STREAM.DELETE.{STREAM}"), "")["success"], true);
     servers.wait(Duration::from_secs(1));
-    assert_eq!(snapshot(&mut servers), MetaSnapshot::default());
+    assert_eq!(servers.meta_snapshot(), MetaSnapshot::default());
     assert!((0..3).all(|at| servers.on_disk(at).is_empty()));
 
     create_supported(&mut servers);
     servers.propose(consumer_requiring(None).encode_assign());
     let runs = |servers: &mut Servers| {
-        let led = |servers: &Servers| servers.consumer_leader(CONSUMER, CONSUMER).is_some();
-        servers.wait_for("a leader of the consumer", led);
+        servers.await_consumer_leader(CONSUMER, CONSUMER);
         let info = servers.api(&format!("CONSUMER.INFO.{CONSUMER}.{CONSUMER}"), "");
         assert_eq!((&info["error"], &info["name"]), (&json!(null), &json!(CONSUMER)));
     };
-    runs(&mut servers);
-    servers.restart();
-    runs(&mut servers);
+    across_restart(&mut servers, runs);
     expect_online(&mut servers, CONSUMER);
 
     servers.propose(consumer_requiring(Some(HIGHEST)).encode_assign());
-    expect_consumer_offline(&mut servers, &[], &unsupported(HIGHEST));
-    servers.restart();
-    expect_consumer_offline(&mut servers, &[], &unsupported(HIGHEST));
+    across_restart(&mut servers, |servers| {
+        expect_consumer_offline(servers, &[], &unsupported(HIGHEST))
+    });
     let expected = vec![(CONSUMER.to_string(), HIGHEST.to_string())];
     assert_eq!(levels(&mut servers), ("0".to_string(), expected));
     assert_eq!(servers.complaints, [""; 0]);
 }
 
 fn expect_online(servers: &mut Servers, stream: &str) {
-    servers.wait_for("a leader", |servers| servers.stream_leader(stream).is_some());
+    servers.await_stream_leader(stream);
     let info = servers.api(&format!("STREAM.INFO.{stream}"), "");
     assert_eq!((&info["error"], &info["config"]["name"]), (&json!(null), &json!(stream)));
-    servers.wait_for("health", |servers| (0..3).all(|at| servers.healthy(at)));
+    servers.wait_for("health", Servers::all_healthy);
 }
 
 /// Red when a stream that ours cannot be is opened, or dropped.
@@ -316,14 +304,12 @@ fn a_stream_whose_servers_are_replaced_at_once_is_kept_offline() {
         servers.propose(stream.encode_assign());
         expect_online(&mut servers, STREAM);
         assert_eq!(servers.publish(STREAM, "DowngradeStreamTest.a", "kept")["seq"], 1);
-        let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("one of three");
+        let away = servers.meta_follower();
         servers.cut_off(away, true);
         change(&mut stream.group);
         servers.propose(stream.encode_update());
         servers.wait(Duration::from_secs(2));
-        for at in (0..3).filter(|at| *at != away) {
-            servers.ask(at, META, Request::Snapshot);
-        }
+        servers.snapshot_meta(servers.others(away));
         servers.cut_off(away, false);
         servers.wait(Duration::from_secs(20));
         expect_offline(&mut servers, STREAM, "stopped - its servers can not be replaced at once");
@@ -352,16 +338,14 @@ fn a_stream_that_has_the_name_of_one_that_was_offline_runs_on_all_its_servers() 
     let mut servers = Servers::led(3);
     servers.propose(requiring(Some(HIGHEST)).encode_assign());
     expect_offline(&mut servers, STREAM, &unsupported(HIGHEST));
-    let away = (0..3).find(|at| Some(*at) != servers.leader()).expect("one of three");
+    let away = servers.meta_follower();
     servers.cut_off(away, true);
     servers.propose(requiring(Some(HIGHEST)).encode_remove());
     let mut stream = requiring(None);
     stream.created = GoTime::from_unix_nanos(1);
     stream.group.name = "S-R3F-y".into();
     servers.propose(stream.encode_assign());
-    for at in (0..3).filter(|at| *at != away) {
-        servers.ask(at, META, Request::Snapshot);
-    }
+    servers.snapshot_meta(servers.others(away));
     servers.cut_off(away, false);
     servers.wait(Duration::from_secs(20));
     expect_online(&mut servers, STREAM);
@@ -391,11 +375,9 @@ fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
     let mut servers = Servers::led(3);
     let metadata = "x".repeat(100_000);
     let wish = format!(r#"{{"name":"S","num_replicas":3,"metadata":{{"m":"{metadata}"}}}}"#);
-    assert_eq!(servers.api("STREAM.CREATE.S", &wish)["did_create"], true);
+    servers.create_stream("S", &wish);
     assert_eq!(servers.publish("S", "S", "kept")["seq"], 1);
-    (0..3).for_each(|at| {
-        servers.ask(at, META, Request::Snapshot);
-    });
+    servers.snapshot_meta(0..3);
     servers.wait(Duration::from_secs(2));
     assert!((0..3).all(|at| servers.has_meta_snapshot(at)));
     let (message, decompressed) = (ByteCount::new(1_000), ByteCount::new(80_000));
@@ -419,7 +401,7 @@ fn what_an_unreadable_entry_assigned_is_kept() {
         let metadata = "x".repeat(metadata);
         format!(r#"{{"name":"S","num_replicas":3,"metadata":{{"m":"{metadata}"}}}}"#)
     };
-    assert_eq!(servers.api("STREAM.CREATE.S", &wish(20_000))["did_create"], true);
+    servers.create_stream("S", &wish(20_000));
     assert_eq!(servers.publish("S", "S", "kept")["seq"], 1);
     assert_eq!(servers.refused("STREAM.UPDATE.S", &wish(1)), None);
     servers.wait(Duration::from_secs(2));

@@ -7,8 +7,7 @@ use jetwake::cluster::servers::{Resources, Server, Servers};
 use jetwake::ids::{ByteCount, PeerId};
 use jetwake::random::Random;
 use jetwake::wire::{
-    ConsumerConfig, Placement, RaftGroup, RetentionPolicy, StorageType, StreamAssignment,
-    StreamConfig,
+    ConsumerConfig, Placement, RetentionPolicy, StorageType, StreamAssignment, StreamConfig,
 };
 
 const GIB: u64 = 1 << 30;
@@ -92,9 +91,7 @@ fn those_with_most_room_come_first() {
 #[test]
 fn those_with_fewer_replicated_streams_come_before_those_with_more_room() {
     let mut assignments = Assignments::default();
-    let peers = ["n5", "n4", "n3"].map(id).to_vec();
-    let group = RaftGroup { name: "S-R3F-a".into(), peers, ..RaftGroup::default() };
-    let config = stream(3);
+    let (config, group) = (stream(3), crate::group("S-R3F-a", &["n5", "n4", "n3"]));
     assignments.assign_stream(StreamAssignment { config, group, ..StreamAssignment::default() });
     let chosen = place_with(&servers(), &assignments, &stream(3), "", &[], &[]).expect("room");
     assert_eq!(chosen, ["n2", "n1", "n5"]);
@@ -102,7 +99,7 @@ fn those_with_fewer_replicated_streams_come_before_those_with_more_room() {
     let chosen = place_with(&servers(), &assignments, &stream(1), "", &[], &[]).expect("room");
     assert_eq!(chosen, ["n5"]);
     // And counts for nothing.
-    let group = RaftGroup { name: "S-R1F-b".into(), peers: vec![id("n2")], ..RaftGroup::default() };
+    let group = crate::group("S-R1F-b", &["n2"]);
     let config = StreamConfig { name: "SINGLE".into(), ..stream(1) };
     assignments.assign_stream(StreamAssignment { config, group, ..StreamAssignment::default() });
     let chosen = place_with(&servers(), &assignments, &stream(3), "", &[], &[]).expect("room");
@@ -228,19 +225,11 @@ fn who_should_lead_is_online() {
     assert!(preferred(&peers, &servers, &mut random).is_some());
 }
 
-fn group_of(names: &[&str]) -> RaftGroup {
-    RaftGroup {
-        name: "S-R3F-x".into(),
-        peers: names.iter().map(|name| id(name)).collect(),
-        ..RaftGroup::default()
-    }
-}
-
 #[test]
 fn a_consumer_is_on_servers_of_its_stream() {
     let mut servers = servers();
     let stream = stream(3);
-    let group = group_of(&["n1", "n2", "n3"]);
+    let group = crate::group("S-R3F-x", &["n1", "n2", "n3"]);
     let mut random = Random::new(1);
     let mut made = |config: &ConsumerConfig, servers: &Servers| {
         create_group_for_consumer(config, &stream, &group, servers, &mut random)

@@ -9,7 +9,7 @@ use jetwake::wire::{
     StreamAssignment, StreamChange,
 };
 
-use super::{consumer, op, stream};
+use crate::{consumer, group, key, op, stream};
 
 pub(crate) fn stage(recovery: &mut Recovery, entry: &Bytes) {
     recovery.stage(op(entry)).expect("an operation of the meta group");
@@ -25,10 +25,6 @@ fn counts(recovery: &Recovery) -> [usize; 4] {
         recovery.updated_consumers(&test).count(),
         recovery.removed_consumers(&test).count(),
     ]
-}
-
-pub(crate) fn key(name: &str) -> StreamKey {
-    StreamKey { account: "$G".into(), name: name.into() }
 }
 
 /// Red when `Recovery::remove_stream` keeps the consumers that were staged.
@@ -79,9 +75,9 @@ fn jetstream_cluster_meta_recovery_recreate_file_stream_as_memory() {
 /// Red when a stream that is made twice anew keeps anything of those before it.
 #[test]
 fn a_stream_goes_from_file_to_memory_and_back_within_one_recovery() {
-    let in_group = |storage, group: &str| {
-        let group = RaftGroup { name: group.into(), ..RaftGroup::default() };
-        StreamAssignment { group, ..stream("TEST", storage) }
+    let in_group = |storage, name: &str| StreamAssignment {
+        group: group(name, &[]),
+        ..stream("TEST", storage)
     };
     let (first, second) = (in_group(StorageType::File, "f1"), in_group(StorageType::Memory, "m"));
     let third = in_group(StorageType::File, "f2");
@@ -154,12 +150,10 @@ fn a_recovery_forgets_how_groups_were_to_begin() {
 
 #[test]
 fn a_recovery_ends_where_doing_each_step_at_once_ends() {
-    let group = |name: &str| RaftGroup { name: name.into(), ..RaftGroup::default() };
     let in_group =
-        |name: &str, at: &str| ConsumerAssignment { group: group(at), ..consumer("A", name) };
+        |name: &str, at: &str| ConsumerAssignment { group: group(at, &[]), ..consumer("A", name) };
     let resized = |name: &str, resizes, servers: &[&str]| {
-        let peers = servers.iter().map(|server| PeerId::from_name(server)).collect();
-        let group = RaftGroup { peers, resizes, ..group("g4") };
+        let group = RaftGroup { resizes, ..group("g4", servers) };
         ConsumerAssignment { group, ..consumer("A", name) }
     };
     let moved = |name: &str, resizes, servers: &[&str]| {

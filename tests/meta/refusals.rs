@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use jetwake::cluster::api::ApiRequest;
 use jetwake::cluster::consumer_check::ConsumerBounds;
+use jetwake::config::MetaConfig;
 use jetwake::event::Request;
 use jetwake::limits::Limits;
 use jetwake::time::Duration;
@@ -10,7 +11,7 @@ use jetwake::wire::ConsumerChange;
 use proptest::prelude::*;
 use serde_json::Value;
 
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, consumer_request};
 
 /// Red when a client gets a stream that lacks what it asked for.
 #[test]
@@ -39,8 +40,7 @@ fn a_request_that_asks_for_what_nobody_knows_is_refused() {
     }
     assert_eq!(servers.api("STREAM.NAMES", "")["total"], 1);
     // What stands beside a configuration is known.
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","pedantic":false}"#);
-    assert_eq!(told["did_create"], true, "{told}");
+    servers.create_stream("S", r#"{"name":"S","pedantic":false}"#);
 }
 
 /// The fields of a stream's configuration, but for its name.
@@ -92,14 +92,11 @@ fn what_is_null_in_a_request_is_not_said() {
 /// Red when the bounds of the servers' configuration count for nothing.
 #[test]
 fn servers_bound_their_consumers() {
-    let bounds = ConsumerBounds { max_ack_pending: 50, max_request_batch: 20, max_consumers: 2 };
-    let mut servers = Servers::bounded(1, bounds).once_led();
+    let consumers = ConsumerBounds { max_ack_pending: 50, max_request_batch: 20, max_consumers: 2 };
+    let mut servers = Servers::led_with(1, MetaConfig { consumers, ..MetaConfig::default() });
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
     let mut wish = |name: &str, more: &str| {
-        let wish = format!(
-            r#"{{"stream_name":"S","config":{{"durable_name":"{name}","ack_policy":"explicit"{more}}}}}"#
-        );
-        servers.api(&format!("CONSUMER.CREATE.S.{name}"), &wish)
+        servers.api(&format!("CONSUMER.CREATE.S.{name}"), &consumer_request("S", name, more))
     };
     assert_eq!(wish("a", r#","max_ack_pending":51"#)["error"]["err_code"], 10121);
     assert_eq!(wish("a", r#","max_batch":21"#)["error"]["err_code"], 10125);
@@ -115,10 +112,8 @@ fn a_stream_allows_its_consumers_what_they_have() {
     let mut servers = Servers::led(1);
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
     for (name, pending) in [("b", 20), ("c", 5), ("a", 30)] {
-        let wish = format!(
-            r#"{{"stream_name":"S","config":{{"durable_name":"{name}","ack_policy":"explicit","max_ack_pending":{pending},"inactive_threshold":1000000000}}}}"#
-        );
-        assert_eq!(servers.api(&format!("CONSUMER.CREATE.S.{name}"), &wish)["name"], name);
+        let more = format!(r#","max_ack_pending":{pending},"inactive_threshold":1000000000"#);
+        assert_eq!(servers.create_consumer("S", name, &more)["name"], name);
     }
     let mut limit = |limits: &str| {
         let wish = format!(r#"{{"name":"S","consumer_limits":{{{limits}}}}}"#);
@@ -227,8 +222,7 @@ fn a_refusal_has_the_type_of_its_answer_and_says_why() {
 #[test]
 fn a_wish_that_nobody_could_read_is_refused() {
     let mut servers = Servers::led(3);
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","subjects":["a.>"]}"#);
-    assert_eq!(told["did_create"], true, "{told}");
+    servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     for (field, length, code) in [("name", 700_000, 10102), ("filter_subject", 1_500_000, 10025)] {
         let text = "&".repeat(length);
         let wish = format!(r#"{{"stream_name":"S","config":{{"{field}":"{text}"}}}}"#);
@@ -246,8 +240,7 @@ fn a_wish_that_nobody_could_read_is_refused() {
 #[test]
 fn a_wish_leaves_room_for_what_is_said_of_it_later() {
     let mut servers = Servers::led(3);
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","subjects":["a.>"]}"#);
-    assert_eq!(told["did_create"], true, "{told}");
+    servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     let wish = |length: usize| {
         let filter = "a".repeat(length);
         format!(r#"{{"stream_name":"S","config":{{"name":"d","filter_subject":"{filter}"}}}}"#)
@@ -262,8 +255,7 @@ fn a_wish_leaves_room_for_what_is_said_of_it_later() {
 #[test]
 fn a_consumer_is_not_called_what_no_subject_could_say() {
     let mut servers = Servers::led(1);
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","subjects":["a.>"]}"#);
-    assert_eq!(told["did_create"], true, "{told}");
+    servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     let (long, longest) = ("n".repeat(256), "n".repeat(255));
     for (name, code) in [
         ("a.b", Some(10103)),

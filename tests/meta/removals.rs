@@ -3,28 +3,21 @@
 
 use jetwake::cluster::meta::Meta;
 use jetwake::config::MetaConfig;
-use jetwake::event::Request;
 use jetwake::ids::{Index, PeerId};
 use jetwake::limits::Limits;
 use jetwake::time::{Duration, Time};
-use jetwake::wire::{RaftGroup, StorageType, StreamAssignment};
+use jetwake::wire::{StorageType, StreamAssignment};
 
-use crate::rig::{META, Servers, api};
+use crate::group;
+use crate::rig::{META, Servers, api, stream_config};
 
 /// Servers with one stream on all of them.
 fn started(count: usize) -> Servers {
     let mut servers = Servers::led(count);
-    let stream = format!(r#"{{"name":"S","subjects":["S.>"],"num_replicas":{count}}}"#);
-    assert_eq!(servers.api("STREAM.CREATE.S", &stream)["did_create"], true);
+    servers.create_stream("S", &stream_config("S", count, ""));
     assert_eq!(servers.publish("S", "S.a", "x")["seq"], 1);
     servers.wait(Duration::from_secs(2));
     servers
-}
-
-/// A server that follows wherever it is a member.
-fn follower(servers: &Servers) -> usize {
-    let leads = [servers.stream_leader("S"), servers.leader()];
-    (0..servers.count()).find(|at| !leads.contains(&Some(*at))).expect("two lead at most")
 }
 
 /// Red when a snapshot takes the place of what names a copy before the copy is erased.
@@ -33,15 +26,13 @@ fn a_server_that_dies_while_it_hears_of_a_removal_by_a_snapshot_keeps_nothing() 
     for runs in [false, true] {
         for commands in 0.. {
             let mut servers = started(3);
-            let away = follower(&servers);
+            let away = servers.follower("S");
             match runs {
                 true => servers.cut_off(away, true),
                 false => servers.stop(away),
             }
             assert_eq!(servers.api("STREAM.DELETE.S", "")["success"], true);
-            for at in (0..3).filter(|at| *at != away) {
-                servers.ask(at, META, Request::Snapshot);
-            }
+            servers.snapshot_meta(servers.others(away));
             servers.dies = Some((away, commands));
             match runs {
                 true => servers.cut_off(away, false),
@@ -74,10 +65,10 @@ fn a_server_that_dies_while_it_hears_of_a_removal_by_a_snapshot_keeps_nothing() 
 fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
     for commands in 0.. {
         let mut servers = started(3);
-        let away = follower(&servers);
+        let away = servers.follower("S");
         servers.stop(away);
         assert_eq!(servers.api("STREAM.DELETE.S", "")["success"], true);
-        let leads = servers.leader().expect("it is led");
+        let leads = servers.meta_leader();
         let other = (0..3).find(|at| ![away, leads].contains(at)).expect("one of three");
         servers.stop(other);
         servers.ask(leads, META, api("STREAM.CREATE.T", r#"{"name":"T"}"#));
@@ -88,9 +79,9 @@ fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
             break;
         }
         servers.wait(Duration::from_secs(15));
-        servers.ask(away, META, Request::Snapshot);
+        servers.snapshot_meta([away]);
         servers.stop(away);
-        [away, leads, other].into_iter().for_each(|at| servers.start(at));
+        servers.start_each([away, leads, other]);
         servers.wait(Duration::from_secs(20));
         let mut left = servers.on_disk(away);
         left.retain(|name| !servers.open_groups(away).contains(name));
@@ -105,9 +96,9 @@ fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
 #[test]
 fn what_is_gone_is_known_once_all_was_applied_that_the_disk_had() {
     let me = PeerId::from_name("n1");
-    let on_me = |name: &str| {
-        let group = RaftGroup { name: name.into(), peers: vec![me], ..RaftGroup::default() };
-        StreamAssignment { group, ..crate::stream(name, StorageType::File) }
+    let on_me = |name: &str| StreamAssignment {
+        group: group(name, &["n1"]),
+        ..crate::stream(name, StorageType::File)
     };
     let log = [
         on_me("GONE").encode_assign(),

@@ -1,57 +1,41 @@
 //! The replicas of a consumer that runs: more of them, fewer, and servers that stop meanwhile.
 
-use jetwake::consumer::Wish;
 use jetwake::event::Request;
-use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 
-use crate::rig::{META, Servers};
+use crate::rig::{META, Servers, stream_config};
 
 /// Servers with a stream on all of them, and its consumer on so many.
 fn started(servers: usize, replicas: usize) -> Servers {
     let mut servers = Servers::led(servers);
-    let count = servers.count();
-    let stream = format!(r#"{{"name":"S","subjects":["S.>"],"num_replicas":{count}}}"#);
-    assert_eq!(servers.api("STREAM.CREATE.S", &stream)["did_create"], true);
-    servers.wait_for("a leader of the stream", |servers| servers.stream_leader("S").is_some());
-    want(&mut servers, replicas);
+    servers.create_stream("S", &stream_config("S", servers.count(), ""));
+    servers.await_stream_leader("S");
+    servers.scale_consumer("S", replicas);
     servers
-}
-
-/// Asks for so many replicas of the consumer.
-fn want(servers: &mut Servers, replicas: usize) {
-    let wish = format!(
-        r#"{{"stream_name":"S","config":{{"durable_name":"d","ack_policy":"explicit","num_replicas":{replicas}}}}}"#
-    );
-    let answer = servers.api("CONSUMER.CREATE.S.d", &wish);
-    assert_eq!(answer["config"]["num_replicas"], replicas, "{answer}");
 }
 
 /// Delivers the next message, which must be this one.
 fn deliver(servers: &mut Servers, sequence: u64) {
-    let answer = servers.step("S", "d", Wish::Deliver { sequence: Sequence::new(sequence) });
-    assert_eq!(
-        (&answer["consumer_seq"], &answer["stream_seq"]),
-        (&sequence.into(), &sequence.into())
-    );
+    assert_eq!(servers.deliver("S", sequence)["consumer_seq"], sequence);
 }
 
 /// The servers on which the consumer runs.
 fn places(servers: &Servers) -> Vec<usize> {
-    (0..servers.count()).filter(|at| servers.consumer_runs(*at, "S", "d")).collect()
+    servers.consumer_hosts("S", "d")
 }
 
-/// The servers whose disk has something of the consumer.
-fn copies(servers: &Servers) -> Vec<usize> {
-    let has = |at: &usize| servers.on_disk(*at).iter().any(|name| name.starts_with("C-"));
-    (0..servers.count()).filter(has).collect()
+/// The last server in the consumer's assignment, which stays when there are fewer replicas.
+fn last_assigned(servers: &Servers) -> usize {
+    let assignment =
+        servers.assigned_consumer(servers.meta_leader(), "S", "d").expect("a consumer");
+    assignment.group.peers.last().and_then(|peer| servers.index_of(*peer)).expect("a server")
 }
 
 fn wait_for_places(servers: &mut Servers, count: usize) {
     servers.wait_for("the consumer's places", |servers| {
         let places = places(servers);
         places.len() == count
-            && copies(servers) == places
+            && servers.copies("C-") == places
             && servers.members_of_consumer("S", "d").is_some_and(|members| members == count)
     });
 }
@@ -71,12 +55,12 @@ fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
     deliver(&mut servers, 1);
     let mut sequence = 1;
     for replicas in [3, 5, 3, 1, 5, 1] {
-        want(&mut servers, replicas);
+        servers.scale_consumer("S", replicas);
         wait_for_places(&mut servers, replicas);
         sequence += 1;
         deliver(&mut servers, sequence);
         servers.wait(Duration::from_secs(2));
-        assert!((0..5).all(|at| servers.healthy(at)), "{replicas}");
+        assert!(servers.all_healthy(), "{replicas}");
         servers.restart();
         wait_for_places(&mut servers, replicas);
         sequence += 1;
@@ -96,28 +80,23 @@ fn nobody_goes_before_those_that_stay_have_everything() {
     let mut servers = started(4, 3);
     wait_for_places(&mut servers, 3);
     deliver(&mut servers, 1);
-    let stays = servers.last_assigned("S", "d");
+    let stays = last_assigned(&servers);
     let others: Vec<_> = places(&servers).into_iter().filter(|at| *at != stays).collect();
     let chooses = (0..4).find(|at| !places(&servers).contains(at)).expect("one of four");
-    let leads = servers.leader().expect("it is led");
-    if leads != chooses {
-        servers.ask(leads, META, Request::StepDown { to: Some(servers.peer(chooses)) });
-        servers.wait_for("that leader", |servers| servers.leader() == Some(chooses));
-    }
+    servers.transfer_meta(chooses);
     // The group's leader misses it by then, and the meta group's does not yet.
     servers.cut_off(stays, true);
     servers.wait(Duration::from_secs(5));
-    want(&mut servers, 1);
+    servers.scale_consumer("S", 1);
     servers.wait(Duration::from_secs(20));
     deliver(&mut servers, 2);
-    for at in &others {
-        servers.stop(*at);
-    }
-    for at in &others {
-        servers.start(*at);
-    }
+    servers.restart_each(others.clone());
     servers.wait(Duration::from_secs(20));
-    assert!(others.iter().all(|at| copies(&servers).contains(at)), "{:?}", copies(&servers));
+    assert!(
+        others.iter().all(|at| servers.copies("C-").contains(at)),
+        "{:?}",
+        servers.copies("C-")
+    );
     deliver(&mut servers, 3);
     servers.cut_off(stays, false);
     wait_for_places(&mut servers, 1);
@@ -136,18 +115,19 @@ fn servers_that_come_decide_nothing_without_the_one_that_has_the_state() {
     let_another_lead(&mut servers, has);
     servers.stop(has);
     servers.wait(Duration::from_secs(1));
-    want(&mut servers, 3);
+    servers.scale_consumer("S", 3);
     servers.wait(Duration::from_secs(30));
     assert_eq!(servers.consumer_leader("S", "d"), None, "two that know nothing lead nothing");
     // Nor do they when they are started again, as if they had always been there.
-    servers.restart_all_but(has);
+    servers.restart_each(servers.others(has));
+    servers.await_leader();
     servers.wait(Duration::from_secs(30));
     assert_eq!(servers.consumer_leader("S", "d"), None);
     servers.start(has);
     wait_for_places(&mut servers, 3);
     deliver(&mut servers, 2);
     servers.wait(Duration::from_secs(5));
-    assert!((0..3).all(|at| servers.healthy(at)));
+    assert!(servers.all_healthy());
 }
 
 /// Red when the first server that does not answer is tried again and again.
@@ -159,19 +139,19 @@ fn who_does_not_answer_keeps_nobody_else_from_coming() {
         wait_for_places(&mut servers, 1);
         deliver(&mut servers, 1);
         let has = places(&servers)[0];
-        let leader = servers.leader().expect("it is led");
+        let leader = servers.meta_leader();
         let away: Vec<_> = (0..5).filter(|at| ![has, leader].contains(at)).take(2).collect();
-        away.iter().for_each(|at| servers.stop(*at));
-        want(&mut servers, 5);
+        servers.stop_each(away.clone());
+        servers.scale_consumer("S", 5);
         let three = |servers: &Servers| servers.members_of_consumer("S", "d") >= Some(3);
         servers.wait_for("three members", three);
         deliver(&mut servers, 2);
-        away.iter().for_each(|at| servers.start(*at));
+        servers.start_each(away);
         wait_for_places(&mut servers, 5);
         deliver(&mut servers, 3);
         assert_eq!(servers.api("CONSUMER.DELETE.S.d", "")["success"], true);
         servers.wait(Duration::from_secs(2));
-        want(&mut servers, 1);
+        servers.scale_consumer("S", 1);
     }
 }
 
@@ -182,12 +162,12 @@ fn who_is_down_and_to_go_is_let_go_first() {
         let mut servers = started(3, 3);
         wait_for_places(&mut servers, 3);
         deliver(&mut servers, 1);
-        let stays = servers.last_assigned("S", "d");
-        let others: Vec<_> = (0..3).filter(|at| *at != stays).collect();
+        let stays = last_assigned(&servers);
+        let others = servers.others(stays);
         let_another_lead(&mut servers, others[down]);
         servers.stop(others[down]);
         servers.wait(Duration::from_secs(5));
-        want(&mut servers, 1);
+        servers.scale_consumer("S", 1);
         let alone = |servers: &Servers| servers.members_of_consumer("S", "d") == Some(1);
         servers.wait_for("one member", alone);
         assert_eq!(places(&servers).len(), 1);
@@ -205,14 +185,14 @@ fn a_change_of_mind_in_the_middle_is_followed() {
     wait_for_places(&mut servers, 5);
     deliver(&mut servers, 1);
     for (sequence, replicas) in (2..).zip([1, 3, 1, 5, 3, 5, 1]) {
-        want(&mut servers, replicas);
+        servers.scale_consumer("S", replicas);
         servers.wait(Duration::from_millis(300));
         deliver(&mut servers, sequence);
     }
     wait_for_places(&mut servers, 1);
-    want(&mut servers, 3);
+    servers.scale_consumer("S", 3);
     servers.wait(Duration::from_millis(100));
-    want(&mut servers, 5);
+    servers.scale_consumer("S", 5);
     wait_for_places(&mut servers, 5);
     deliver(&mut servers, 9);
     assert_eq!(servers.complaints, [""; 0]);
@@ -226,17 +206,15 @@ fn who_leads_stays_when_there_are_to_be_fewer() {
     let mut servers = started(3, 3);
     for leads in [0, 1, 2] {
         wait_for_places(&mut servers, 3);
-        servers.wait_for("its leader", |servers| servers.consumer_leader("S", "d").is_some());
-        let now = servers.consumer_leader("S", "d").expect("it was just there");
-        let group = servers.consumer_group(now, "S", "d").expect("it leads it");
+        let (now, group) = servers.await_consumer_leader("S", "d");
         if now != leads {
             servers.ask(now, group, Request::StepDown { to: Some(servers.peer(leads)) });
         }
         servers.wait(Duration::from_secs(5));
         assert_eq!(servers.consumer_leader("S", "d"), Some(leads));
-        want(&mut servers, 1);
+        servers.scale_consumer("S", 1);
         wait_for_places(&mut servers, 1);
         assert_eq!(places(&servers), [leads]);
-        want(&mut servers, 3);
+        servers.scale_consumer("S", 3);
     }
 }

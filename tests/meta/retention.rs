@@ -2,17 +2,17 @@
 
 use std::collections::BTreeSet;
 
+use jetwake::event::Request;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::Servers;
 use crate::rig::nats::json;
+use crate::rig::{Servers, ok};
 
 fn configure(servers: &mut Servers, action: &str, retention: &str, replicas: usize) {
     let config =
         json!({"name": "S", "subjects": ["s.*"], "retention": retention, "num_replicas": replicas});
-    let response = servers.js(&format!("STREAM.{action}.S"), &config.to_string());
-    assert_eq!(response["error"], Value::Null);
+    servers.js_configure(action, &config);
 }
 
 fn with_stream(retention: &str) -> Servers {
@@ -22,24 +22,16 @@ fn with_stream(retention: &str) -> Servers {
     servers
 }
 
-/// Creates or updates a consumer. It acknowledges explicitly unless `config` says otherwise.
-fn consumer(servers: &mut Servers, name: &str, mut config: Value) {
-    config["durable_name"] = name.into();
-    config.as_object_mut().expect("an object").entry("ack_policy").or_insert("explicit".into());
-    let request = json!({"stream_name": "S", "config": config}).to_string();
-    assert_eq!(servers.js(&format!("CONSUMER.CREATE.S.{name}"), &request)["error"], Value::Null);
-}
-
 /// Publishes to `s.<letter>` for each letter.
 fn publish(servers: &mut Servers, letters: &str) {
     for letter in letters.chars() {
-        assert_eq!(servers.js_publish(&format!("s.{letter}"), "x")["error"], Value::Null);
+        ok(servers.js_publish(&format!("s.{letter}"), "x"));
     }
 }
 
 /// Pulls so many messages, and returns their ack subjects.
 fn pull(servers: &mut Servers, name: &str, count: usize) -> Vec<String> {
-    servers.wait_for("a consumer leader", |servers| servers.consumer_leader("S", name).is_some());
+    servers.await_consumer_leader("S", name);
     servers.wait(Duration::from_millis(10));
     let subject = format!("$JS.API.CONSUMER.MSG.NEXT.S.{name}");
     servers.client_send(&subject, "_PULL", "", &count.to_string());
@@ -58,7 +50,7 @@ fn ack(servers: &mut Servers, subject: &str, body: &str) {
 /// Lets time pass, and checks that each of these servers has exactly these messages.
 #[track_caller]
 fn expect_on(servers: &mut Servers, on: impl IntoIterator<Item = usize>, expected: &[u64]) {
-    servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+    servers.await_stream_leader("S");
     servers.wait(Duration::from_secs(3));
     for at in on {
         assert_eq!(servers.stored(at, "S"), Some(expected.len()), "server {at}");
@@ -79,7 +71,7 @@ fn expect(servers: &mut Servers, expected: &[u64]) {
 fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
     let mut servers = with_stream("workqueue");
     publish(&mut servers, "abaaaa");
-    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+    servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
     let acks = pull(&mut servers, "A", 5);
     expect(&mut servers, &[1, 2, 3, 4, 5, 6]);
     for (subject, body) in acks.iter().zip(["+ACK", "+WPI", "+TERM", "-NAK", ""]) {
@@ -87,7 +79,7 @@ fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
     }
     expect(&mut servers, &[2, 3, 5]);
     // The consumer is past message 2, but never delivered it.
-    consumer(&mut servers, "A", json!({"filter_subject": "s.*"}));
+    servers.js_consumer("S", "A", json!({"filter_subject": "s.*"}));
     servers.restart();
     expect(&mut servers, &[2, 3, 5]);
     servers.js("CONSUMER.DELETE.S.A", "");
@@ -98,7 +90,7 @@ fn a_work_queue_removes_acknowledged_and_terminated_messages_only() {
 fn an_exhausted_message_stays_until_it_is_terminated() {
     for retention in ["workqueue", "interest"] {
         let mut servers = with_stream(retention);
-        consumer(&mut servers, "A", json!({"max_deliver": 1, "ack_wait": 100_000_000}));
+        servers.js_consumer("S", "A", json!({"max_deliver": 1, "ack_wait": 100_000_000}));
         publish(&mut servers, "a");
         let dead = pull(&mut servers, "A", 1);
         servers.wait(Duration::from_secs(1));
@@ -108,7 +100,7 @@ fn an_exhausted_message_stays_until_it_is_terminated() {
         (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "A"));
         servers.restart();
         expect(&mut servers, &[1]);
-        servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+        servers.await_consumer_leader("S", "A");
         ack(&mut servers, &dead[0], "+TERM");
         expect(&mut servers, &[]);
     }
@@ -121,7 +113,7 @@ fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
         configure(&mut servers, "CREATE", retention, 1);
         servers.listen("_PULL", "");
         let config = json!({"max_deliver": 1, "ack_wait": 1_000_000_000, "max_ack_pending": -1});
-        consumer(&mut servers, "A", config);
+        servers.js_consumer("S", "A", config);
         let mut last = Vec::new();
         for _ in 0..11 {
             for _ in 0..999 {
@@ -133,7 +125,7 @@ fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
         servers.wait(Duration::from_secs(5));
         servers.snapshot_consumer(0, "S", "A");
         servers.restart();
-        servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+        servers.await_consumer_leader("S", "A");
         ack(&mut servers, &last[999], "");
         servers.wait(Duration::from_secs(3));
         assert_eq!(servers.stored(0, "S"), Some(10_999), "{retention}");
@@ -144,11 +136,10 @@ fn any_number_of_exhausted_messages_stay_until_they_are_acknowledged() {
 fn a_message_that_is_about_to_be_removed_does_not_make_a_publish_fail() {
     for retention in ["workqueue", "interest"] {
         let mut servers = Servers::serving(3);
-        let config = json!({"name": "S", "subjects": ["s.*"], "retention": retention,
-            "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1});
-        assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+        servers.js_create(json!({"name": "S", "subjects": ["s.*"], "retention": retention,
+            "discard": "new", "discard_new_per_subject": true, "max_msgs_per_subject": 1}));
         ["_PULL", "_STORED"].iter().for_each(|subject| servers.listen(subject, ""));
-        consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+        servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
         let outcomes = |servers: &mut Servers, subjects: &[&str]| {
             for subject in subjects {
                 servers.client_queue(subject, "_STORED", "", "x");
@@ -171,11 +162,10 @@ fn a_message_that_is_about_to_be_removed_does_not_make_a_publish_fail() {
 fn a_message_without_interest_evicts_no_other() {
     for (limit, value) in [("max_msgs", 2), ("max_bytes", 80)] {
         let mut servers = Servers::serving(3);
-        let config = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
-            "num_replicas": 3, "allow_rollup_hdrs": true, limit: value});
-        assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+        servers.js_create(json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
+            "num_replicas": 3, "allow_rollup_hdrs": true, limit: value}));
         servers.listen("_STORED", "");
-        consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+        servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
         for subject in ["s.a", "s.b", "s.a", "s.b", "s.b"] {
             servers.client_queue(subject, "_STORED", "", "x");
         }
@@ -184,7 +174,7 @@ fn a_message_without_interest_evicts_no_other() {
             servers.received("_STORED").iter().map(|it| json(it)["seq"].clone()).collect();
         assert_eq!(acks, [1, 2, 3, 4, 5], "{limit}");
         servers.restart();
-        servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+        servers.await_stream_leader("S");
         publish(&mut servers, "a");
         expect(&mut servers, &[3, 6]);
         servers.request("s.b", "NATS/1.0\r\nNats-Rollup: all\r\n\r\n", "");
@@ -198,8 +188,8 @@ fn with_full_interest_stream(mut config: Value) -> Servers {
     let common = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
         "num_replicas": 3, "max_msgs": 2});
     config.as_object_mut().expect("an object").extend(common.as_object().cloned().expect("one"));
-    assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
-    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
+    servers.js_create(config);
+    servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
     publish(&mut servers, "aa");
     servers
 }
@@ -236,13 +226,12 @@ fn a_batch_is_refused_if_a_message_without_interest_would_evict_another() {
 #[test]
 fn a_publish_waits_no_longer_than_a_second_for_a_removal() {
     let mut servers = Servers::serving(3);
-    let config = json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
-        "discard": "new", "max_msgs": 1});
-    assert_eq!(servers.js("STREAM.CREATE.S", &config.to_string())["error"], Value::Null);
+    servers.js_create(json!({"name": "S", "subjects": ["s.*"], "retention": "interest",
+        "discard": "new", "max_msgs": 1}));
     servers.listen("_STORED", "");
     // Without a meta leader, the stream removes nothing.
     let leader = servers.stream_leader("S").expect("a leader");
-    (0..3).filter(|at| *at != leader).for_each(|at| servers.stop(at));
+    servers.stop_each(servers.others(leader));
     for _ in 0..2 {
         servers.client_queue("s.a", "_STORED", "", "x");
     }
@@ -256,11 +245,11 @@ fn a_publish_waits_no_longer_than_a_second_for_a_removal() {
 fn suspend_stream(servers: &mut Servers, observer: bool) {
     for at in 0..servers.count() {
         let group = servers.group(at, "S").expect("a replica");
-        servers.ask(at, group, jetwake::event::Request::Observe { observer });
+        servers.ask(at, group, Request::Observe { observer });
     }
     if let Some(at) = servers.stream_leader("S").filter(|_| observer) {
         let group = servers.group(at, "S").expect("a replica");
-        servers.ask(at, group, jetwake::event::Request::StepDown { to: None });
+        servers.ask(at, group, Request::StepDown { to: None });
     }
 }
 
@@ -268,7 +257,7 @@ fn suspend_stream(servers: &mut Servers, observer: bool) {
 fn acks_without_a_stream_leader_survive_snapshots_restarts_and_the_consumer() {
     for outcome in ["restart", "snapshot", "delete"] {
         let mut servers = with_stream("workqueue");
-        consumer(&mut servers, "A", json!({}));
+        servers.js_consumer("S", "A", json!({}));
         publish(&mut servers, "aaa");
         let acks = pull(&mut servers, "A", 3);
         suspend_stream(&mut servers, true);
@@ -286,7 +275,7 @@ fn acks_without_a_stream_leader_survive_snapshots_restarts_and_the_consumer() {
             servers.restart();
         }
         if outcome != "delete" {
-            servers.wait_for("a leader", |servers| servers.consumer_leader("S", "A").is_some());
+            servers.await_consumer_leader("S", "A");
         }
         expect(&mut servers, &[2]);
     }
@@ -297,9 +286,9 @@ fn an_interest_stream_keeps_a_message_while_some_consumer_needs_it() {
     let mut servers = with_stream("interest");
     publish(&mut servers, "a");
     expect(&mut servers, &[]);
-    consumer(&mut servers, "A", json!({"filter_subjects": ["s.a", "s.b"]}));
-    consumer(&mut servers, "B", json!({"filter_subjects": ["s.b", "s.c"], "ack_policy": "all"}));
-    consumer(&mut servers, "D", json!({"filter_subject": "s.d", "ack_policy": "none"}));
+    servers.js_consumer("S", "A", json!({"filter_subjects": ["s.a", "s.b"]}));
+    servers.js_consumer("S", "B", json!({"filter_subjects": ["s.b", "s.c"], "ack_policy": "all"}));
+    servers.js_consumer("S", "D", json!({"filter_subject": "s.d", "ack_policy": "none"}));
     publish(&mut servers, "abcdebbd");
     expect(&mut servers, &[2, 3, 4, 5, 7, 8, 9]);
     for subject in pull(&mut servers, "A", 3) {
@@ -310,10 +299,10 @@ fn an_interest_stream_keeps_a_message_while_some_consumer_needs_it() {
     let acks = pull(&mut servers, "B", 4);
     ack(&mut servers, &acks[1], "");
     expect(&mut servers, &[7, 8, 9]);
-    consumer(&mut servers, "D", json!({"filter_subject": "s.e", "ack_policy": "none"}));
+    servers.js_consumer("S", "D", json!({"filter_subject": "s.e", "ack_policy": "none"}));
     expect(&mut servers, &[7, 8]);
     // A consumer of new messages needs none of these.
-    consumer(&mut servers, "N", json!({"deliver_policy": "new"}));
+    servers.js_consumer("S", "N", json!({"deliver_policy": "new"}));
     servers.js("CONSUMER.DELETE.S.B", "");
     expect(&mut servers, &[8]);
     servers.js("CONSUMER.DELETE.S.A", "");
@@ -325,12 +314,12 @@ fn a_leader_that_has_not_heard_of_a_consumer_keeps_its_messages() {
     let mut servers = with_stream("interest");
     while servers.stream_leader("S") == servers.leader() {
         servers.js("STREAM.LEADER.STEPDOWN.S", "");
-        servers.wait_for("a stream leader", |servers| servers.stream_leader("S").is_some());
+        servers.await_stream_leader("S");
     }
     let leader = servers.stream_leader("S").expect("a leader");
     servers.delay_meta(leader);
     let request = r#"{"stream_name":"S","config":{"durable_name":"A","filter_subject":"s.a"}}"#;
-    assert_eq!(servers.api("CONSUMER.CREATE.S.A", request)["error"], Value::Null);
+    ok(servers.api("CONSUMER.CREATE.S.A", request));
     publish(&mut servers, "ab");
     assert!(servers.assigned_consumer(leader, "S", "A").is_none());
     assert_eq!(servers.stored(leader, "S"), Some(2));
@@ -341,7 +330,7 @@ fn a_leader_that_has_not_heard_of_a_consumer_keeps_its_messages() {
 #[test]
 fn a_change_to_interest_removes_a_backlog_of_many_batches() {
     let mut servers = with_stream("limits");
-    consumer(&mut servers, "A", json!({"filter_subject": "s.a", "num_replicas": 1}));
+    servers.js_consumer("S", "A", json!({"filter_subject": "s.a", "num_replicas": 1}));
     publish(&mut servers, "a");
     for _ in 0..4200 {
         servers.client_queue("s.b", "", "", "x");
@@ -363,7 +352,7 @@ fn removal_continues_on_a_leader_that_joined_after_the_consumer_was_created() {
         let mut servers = Servers::serving(3);
         configure(&mut servers, "CREATE", retention, 1);
         servers.listen("_PULL", "");
-        consumer(&mut servers, "A", json!({"num_replicas": 1, "ack_wait": 600_000_000_000_u64}));
+        servers.js_consumer("S", "A", json!({"num_replicas": 1, "ack_wait": 600_000_000_000_u64}));
         publish(&mut servers, "aaa");
         let (acks, first) = (pull(&mut servers, "A", 3), servers.stream_leader("S"));
         ack(&mut servers, &acks[1], "");
@@ -384,8 +373,8 @@ fn removal_continues_on_a_leader_that_joined_after_the_consumer_was_created() {
 #[test]
 fn each_message_of_a_work_queue_has_at_most_one_consumer() {
     let mut servers = with_stream("workqueue");
-    consumer(&mut servers, "A", json!({"filter_subject": "s.a"}));
-    consumer(&mut servers, "B", json!({"filter_subject": "s.b"}));
+    servers.js_consumer("S", "A", json!({"filter_subject": "s.a"}));
+    servers.js_consumer("S", "B", json!({"filter_subject": "s.b"}));
     for (name, fields, code) in [
         ("C", r#""ack_policy":"all","filter_subject":"s.c""#, 10098),
         ("C", r#""ack_policy":"explicit""#, 10099),
@@ -409,7 +398,7 @@ fn sequence_in(subject: &[u8]) -> u64 {
 /// Publishes, pulls and acknowledges while servers fail and are cut off.
 fn run_with_faults(seed: u64) {
     let mut servers = with_stream(["workqueue", "interest"][seed as usize % 2]);
-    consumer(&mut servers, "A", json!({"ack_wait": 2_000_000_000}));
+    servers.js_consumer("S", "A", json!({"ack_wait": 2_000_000_000}));
     ["_STORED", "_CONFIRMED.>"].iter().for_each(|subject| servers.listen(subject, ""));
     let (mut state, mut acked) = (seed, BTreeSet::new());
     let mut random = |bound: u64| {

@@ -7,9 +7,9 @@ use jetwake::ids::{ByteCount, RequestId};
 use jetwake::limits::Limits;
 use jetwake::options::{Options, ServerOptions};
 use jetwake::time::Duration;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, code};
 
 /// "insufficient resources"
 const NO_ROOM: u64 = 10023;
@@ -28,10 +28,6 @@ fn consumer(name: &str, metadata: usize) -> (String, String) {
     (format!("CONSUMER.CREATE.S.{name}"), wish)
 }
 
-fn refusal(answer: &Value) -> Option<u64> {
-    answer["error"]["err_code"].as_u64()
-}
-
 /// Red when only what is committed counts, or nothing does.
 #[test]
 fn no_more_is_assigned_than_a_snapshot_can_have() {
@@ -39,7 +35,7 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
     servers.restart_within(&unpacking_little());
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
     // All of them arrive before the first is committed.
-    let leader = servers.leader().expect("it was just there");
+    let leader = servers.meta_leader();
     servers.delay_meta(1 - leader);
     let ask = |number: usize| {
         let (subject, wish) = consumer(&format!("c{number}"), 1_000);
@@ -48,16 +44,16 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
     let asked: Vec<RequestId> = (0..100).map(ask).collect();
     servers.let_meta_arrive();
     let answers: Vec<_> = asked.into_iter().filter_map(|id| servers.answer(id)).collect();
-    let taken = answers.iter().take_while(|answer| refusal(answer).is_none()).count();
+    let taken = answers.iter().take_while(|answer| code(answer).is_none()).count();
     assert!((25..60).contains(&taken), "{taken} have room");
-    assert!(answers[taken..].iter().all(|answer| refusal(answer) == Some(NO_ROOM)));
-    servers.ask(leader, META, Request::Snapshot);
+    assert!(answers[taken..].iter().all(|answer| code(answer) == Some(NO_ROOM)));
+    servers.snapshot_meta([leader]);
     assert!(servers.has_meta_snapshot(leader) && servers.refused_snapshots == 0);
 
     // What takes no more than before is taken, and what goes makes room.
     let mut wish = |name: &str, metadata: usize| {
         let (subject, wish) = consumer(name, metadata);
-        refusal(&servers.api(&subject, &wish))
+        code(&servers.api(&subject, &wish))
     };
     assert_eq!(wish("c0", 5_000), Some(NO_ROOM));
     assert_eq!(wish("more", 1_000), Some(NO_ROOM));
@@ -68,11 +64,11 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
         assert_eq!(servers.api(&format!("CONSUMER.DELETE.S.{name}"), "")["success"], true);
     }
     let (subject, wish) = consumer("larger", 3_000);
-    assert_eq!(refusal(&servers.api(&subject, &wish)), None);
+    assert_eq!(code(&servers.api(&subject, &wish)), None);
     assert_eq!(servers.api("STREAM.DELETE.S", "")["success"], true);
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
     let (subject, wish) = consumer("largest", 50_000);
-    assert_eq!(refusal(&servers.api(&subject, &wish)), None, "all of its room is free again");
+    assert_eq!(code(&servers.api(&subject, &wish)), None, "all of its room is free again");
 }
 
 /// Red when all that is assigned is written out at every event, to be refused each time.
@@ -82,8 +78,7 @@ fn a_snapshot_that_was_refused_is_made_again_when_the_log_has_grown() {
     for number in 0..20 {
         let metadata = "x".repeat(4_000);
         let wish = format!(r#"{{"name":"S{number}","metadata":{{"m":"{metadata}"}}}}"#);
-        let subject = format!("STREAM.CREATE.S{number}");
-        assert_eq!(refusal(&servers.api(&subject, &wish)), None);
+        servers.create_stream(&format!("S{number}"), &wish);
     }
     let log_before_snapshot = ByteCount::new(4 << 10);
     servers.restart_within(&Limits { log_before_snapshot, ..unpacking_little() });
@@ -95,8 +90,7 @@ fn a_snapshot_that_was_refused_is_made_again_when_the_log_has_grown() {
 
 /// Creates a stream that captures its name.
 fn create(servers: &mut Servers, name: &str, storage: &str, replicas: usize) {
-    let config = json!({ "name": name, "storage": storage, "num_replicas": replicas });
-    assert_eq!(refusal(&servers.js(&format!("STREAM.CREATE.{name}"), &config.to_string())), None);
+    servers.js_create(json!({ "name": name, "storage": storage, "num_replicas": replicas }));
 }
 
 /// Servers that offer so many bytes of memory and of disk, by name.
@@ -105,7 +99,7 @@ fn offering(count: usize, bytes: impl Fn(&str) -> [u64; 2]) -> Servers {
         let server = options.server.insert(ServerOptions::default());
         [server.memory, server.disk] = bytes(&config.name).map(ByteCount::new);
     };
-    let mut servers = Servers::serving_with(count, offer).once_led();
+    let mut servers = Servers::serving_with(count, offer);
     servers.wait(Duration::from_secs(3));
     servers
 }
@@ -119,13 +113,13 @@ fn publishes_are_refused_while_the_streams_of_a_storage_type_exceed_the_capacity
         names.iter().for_each(|name| create(&mut servers, name, storage, 1));
         for number in 0..8 {
             let ack = servers.js_publish(&names[number % 2], &payload);
-            assert_eq!(refusal(&ack), (number >= expected).then_some(NO_ROOM), "{number}: {ack}");
+            assert_eq!(code(&ack), (number >= expected).then_some(NO_ROOM), "{number}: {ack}");
         }
     }
     servers.js("STREAM.PURGE.memory1", "");
     servers.js("STREAM.DELETE.file1", "");
     for name in ["memory2", "file2"] {
-        assert_eq!(refusal(&servers.js_publish(name, &payload)), None, "{name}");
+        assert_eq!(code(&servers.js_publish(name, &payload)), None, "{name}");
     }
 }
 
@@ -135,10 +129,9 @@ fn a_replica_that_is_added_reports_no_damage() {
     create(&mut servers, "S", "file", 1);
     servers.js_publish("S", "x");
     for replicas in [3, 1, 3] {
-        let config = json!({ "name": "S", "num_replicas": replicas }).to_string();
-        assert_eq!(refusal(&servers.js("STREAM.UPDATE.S", &config)), None);
+        servers.js_configure("UPDATE", &json!({ "name": "S", "num_replicas": replicas }));
         servers.wait(Duration::from_secs(30));
-        let holders: Vec<_> = (0..3).filter(|at| servers.group(*at, "S").is_some()).collect();
+        let holders = servers.hosts("S");
         assert_eq!(holders.len(), replicas);
         for at in holders {
             assert_eq!(servers.stream_info(at, "S")["jetwake"]["found"], json!([]));
@@ -154,18 +147,17 @@ fn a_publish_that_the_driver_has_discarded_is_refused_and_counted() {
     servers.client_event(0, ClientEvent::Discarded { subject: "S".into(), reply: "acks".into() });
     servers.wait(Duration::from_secs(1));
     let ack = crate::rig::nats::json(&servers.received("acks")[0]);
-    assert_eq!((refusal(&ack), &ack["stream"]), (Some(10167), &json!("S")));
+    assert_eq!((code(&ack), &ack["stream"]), (Some(10167), &json!("S")));
     assert_eq!(servers.node(0).client_counters().over_backlog, 1);
 }
 
 #[test]
 fn a_catchup_pauses_at_the_capacity_of_its_server() {
-    let small = Servers::serving(3).node(0).config().name.clone();
-    let mut servers = offering(3, |name| [1 << 20, if name == small { 2500 } else { 1 << 20 }]);
+    let mut servers = offering(3, |name| [1 << 20, if name == "n1" { 2500 } else { 1 << 20 }]);
     create(&mut servers, "S", "file", 3);
     servers.stop(0);
     servers.wait(Duration::from_secs(30));
-    (0..8).for_each(|_| assert_eq!(refusal(&servers.js_publish("S", &"x".repeat(1000))), None));
+    (0..8).for_each(|_| assert_eq!(code(&servers.js_publish("S", &"x".repeat(1000))), None));
     servers.ask_stream("S", Request::Snapshot);
     servers.start(0);
     servers.wait(Duration::from_secs(30));

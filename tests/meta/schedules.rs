@@ -4,14 +4,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jetwake::consumer::Wish;
-use jetwake::event::Request;
+use jetwake::event::{ConsumerAction, Request};
 use jetwake::ids::{RequestId, Sequence};
 use jetwake::random::Random;
 use jetwake::time::Duration;
 use jetwake::wire::GoTime;
 
-use crate::rig::{META, Servers, api, published};
+use crate::rig::{META, Servers, api, published, stream_config};
 
 const NAMES: [&str; 4] = ["A", "B", "C", "D"];
 
@@ -73,9 +72,7 @@ impl Play {
         match self.random.below(20) {
             0..=3 => {
                 let replicas = [1, 3][self.random.below(2)];
-                let wish = format!(
-                    r#"{{"name":"{name}","subjects":["{name}.>"],"num_replicas":{replicas}}}"#
-                );
+                let wish = stream_config(name, replicas, "");
                 self.ask(name, true, &format!("STREAM.CREATE.{name}"), &wish);
             }
             4 | 5 => self.ask(name, false, &format!("STREAM.DELETE.{name}"), ""),
@@ -100,7 +97,7 @@ impl Play {
             }
             9 => self.start_all(),
             10 if !self.down.contains(&at) => {
-                self.servers.ask(at, META, Request::Snapshot);
+                self.servers.snapshot_meta([at]);
             }
             12 if self.random.below(3) == 0 => self.servers.loses_catchups = true,
             12 if self.all_well() => {
@@ -113,7 +110,7 @@ impl Play {
             18 | 19 => self.update(name),
             // The power goes everywhere.
             11 if self.random.below(4) == 0 => {
-                (0..self.servers.count()).for_each(|at| self.servers.stop(at));
+                self.servers.stop_each(0..self.servers.count());
                 self.down.extend(0..self.servers.count());
                 self.start_all();
             }
@@ -143,7 +140,7 @@ impl Play {
         });
         let mut here = streams.flatten().filter(|group| group.may_be_on(me));
         let safe = here.all(|group| group.peers.len() == 3 && group.let_go.peers.is_empty());
-        safe && (0..self.servers.count()).all(|at| self.servers.healthy(at))
+        safe && self.servers.all_healthy()
     }
 
     fn let_back(&mut self) {
@@ -154,18 +151,18 @@ impl Play {
     }
 
     fn start_all(&mut self) {
-        for at in std::mem::take(&mut self.down) {
-            self.servers.start(at);
-        }
+        self.servers.start_each(std::mem::take(&mut self.down));
     }
 
     /// The next message of a consumer is delivered; the answer is heard later.
     fn deliver(&mut self, name: &'static str) {
         self.sequence += 1;
-        let wish = Wish::Deliver { sequence: Sequence::new(self.sequence) };
-        if let Some((id, created)) = self.servers.ask_step(name, "d", wish) {
-            self.steps.push((id, (name, created), self.sequence));
-        }
+        let Some(at) = self.servers.consumer_leader(name, "d") else { return };
+        let group = self.servers.consumer_group(at, name, "d").expect("a replica");
+        let Some(consumer) = self.servers.assigned_consumer(at, name, "d") else { return };
+        let action = ConsumerAction::Deliver { sequence: Sequence::new(self.sequence) };
+        let id = self.servers.ask(at, group, Request::Consumer(action));
+        self.steps.push((id, (name, consumer.created), self.sequence));
     }
 
     /// Some messages; the answers are heard later.
@@ -235,7 +232,7 @@ impl Play {
 
     fn check_delivered(&mut self, seed: u64) {
         for ((name, created), sequence) in std::mem::take(&mut self.delivered) {
-            let leader = self.servers.leader().expect("the meta group has a leader");
+            let leader = self.servers.meta_leader();
             let there = self.servers.assigned_consumer(leader, name, "d");
             if there.is_some_and(|there| there.created == created) {
                 let info = self.servers.consumer_info(name, "d");
@@ -283,55 +280,34 @@ impl Play {
             }
         }
         for name in &names {
-            let runs =
-                (0..self.servers.count()).filter(|at| self.servers.group(*at, name).is_some());
-            let runs: Vec<_> = runs.collect();
-            let infos = runs.iter().map(|at| self.servers.stream_info(*at, name));
+            let infos =
+                self.servers.hosts(name).into_iter().map(|at| self.servers.stream_info(at, name));
             let infos: Vec<_> =
                 infos.map(|info| (info["state"].clone(), info["config"].clone())).collect();
             assert!(infos.windows(2).all(|two| two[0] == two[1]), "seed {seed}: {name}: {infos:?}");
             let (state, config) = infos.first().expect("it runs somewhere");
             let most = config["max_msgs"].as_u64().unwrap_or(u64::MAX);
             assert!(state["messages"].as_u64() <= Some(most), "seed {seed}: {name}: {infos:?}");
-            let leader = self.servers.leader().expect("the meta group has a leader");
+            let leader = self.servers.meta_leader();
             let created = self.servers.assigned(leader, name).expect("it is there").created;
             let made = self.acknowledged.iter().find(|(made, _)| **made == (&**name, created));
             let last = made.map_or(0, |(_, last)| *last);
             assert!(state["last_seq"].as_u64() >= Some(last), "seed {seed}: {last} of {infos:?}");
         }
-        let groups = self.assigned_groups(&names);
-        for at in 0..self.servers.count() {
-            let mine = |(_, peers): &(&String, &Vec<String>)| {
-                peers
-                    .contains(&jetwake::ids::PeerId::from_name(&format!("n{}", at + 1)).to_string())
-            };
-            let expected: Vec<String> =
-                groups.iter().filter(mine).map(|(group, _)| group.clone()).collect();
-            assert_eq!(self.servers.on_disk(at), expected, "seed {seed}: the disk of {at}");
-            let mut open = self.servers.open_groups(at);
-            open.sort();
-            assert_eq!(open, expected, "seed {seed}: open on {at}");
-            assert!(self.servers.healthy(at), "seed {seed}: {at}");
-        }
-    }
-
-    /// The groups of all streams and consumers, and on which servers they are.
-    fn assigned_groups(&mut self, names: &[String]) -> BTreeMap<String, Vec<String>> {
-        let leader = self.servers.leader().expect("the meta group has a leader");
-        self.servers.ask(leader, META, Request::Snapshot);
+        let snapshot = self.servers.meta_snapshot();
         self.servers.wait(Duration::from_secs(1));
-        let data = self.servers.meta_snapshot(leader);
-        let limits = jetwake::limits::Limits::default();
-        let snapshot = jetwake::wire::MetaSnapshot::decode(&data, &limits).expect("it is whole");
         assert_eq!(snapshot.streams.len(), names.len());
         let groups = snapshot.streams.iter().flat_map(|stream| {
-            let consumers = stream.consumers.iter().map(|consumer| &consumer.group);
-            consumers.chain([&stream.stream.group])
+            stream.consumers.iter().map(|consumer| &consumer.group).chain([&stream.stream.group])
         });
-        let peers = |group: &jetwake::wire::RaftGroup| {
-            group.peers.iter().map(ToString::to_string).collect()
-        };
-        groups.map(|group| (group.name.clone(), peers(group))).collect()
+        for at in 0..self.servers.count() {
+            let here = groups.clone().filter(|group| group.peers.contains(&self.servers.peer(at)));
+            let mut expected: Vec<String> = here.map(|group| group.name.clone()).collect();
+            expected.sort();
+            assert_eq!(self.servers.on_disk(at), expected, "seed {seed}: the disk of {at}");
+            assert_eq!(self.servers.open_groups(at), expected, "seed {seed}: open on {at}");
+            assert!(self.servers.healthy(at), "seed {seed}: {at}");
+        }
     }
 }
 

@@ -10,7 +10,7 @@ use jetwake::wire::StreamConfig;
 use serde_json::{Value, json};
 
 use crate::rig::nats::json;
-use crate::rig::{META, Servers};
+use crate::rig::{META, Servers, code, consumer_request, ok, server_name};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -19,29 +19,12 @@ fn config(name: &str, replicas: u64) -> Value {
     json!({"name": name, "subjects": [format!("{name}.>")], "num_replicas": replicas})
 }
 
-fn create(servers: &mut Servers, config: &Value) -> Value {
-    let subject = format!("STREAM.CREATE.{}", config["name"].as_str().expect("a name"));
-    ok(servers.js(&subject, &config.to_string()))
-}
-
-fn create_consumer(servers: &mut Servers, stream: &str, name: &str) -> Value {
-    let config = json!({"durable_name": name, "ack_policy": "explicit"});
-    let request = json!({"stream_name": stream, "config": config});
-    servers.js(&format!("CONSUMER.CREATE.{stream}.{name}"), &request.to_string())
-}
-
-#[track_caller]
-fn ok(response: Value) -> Value {
-    assert!(response["error"].is_null(), "{response}");
-    response
-}
-
-fn code(response: &Value) -> u64 {
-    response["error"]["err_code"].as_u64().unwrap_or_default()
-}
-
-fn name(at: usize) -> String {
-    format!("n{}", at + 1)
+/// Servers with the stream `S` and its consumer `C`.
+fn with_consumer(count: usize, replicas: u64) -> Servers {
+    let mut servers = Servers::serving(count);
+    servers.js_create(config("S", replicas));
+    servers.js_consumer("S", "C", json!({}));
+    servers
 }
 
 /// Three servers with the stream `A` in their settings, and `B` in those of the last one only.
@@ -53,7 +36,7 @@ fn configured(meta: bool, leaf: bool) -> Servers {
         for (stream, members) in [("A", 0..3), ("B", 2..3)] {
             let subjects = vec![format!("{stream}.>")];
             clients.configured_streams.push(ConfiguredStream::new(stream.into(), subjects.clone()));
-            let members: Vec<_> = members.map(name).collect();
+            let members: Vec<_> = members.map(server_name).collect();
             let num_replicas = members.len() as i64;
             let kind = GroupKind::Stream(StreamConfig {
                 num_replicas,
@@ -76,13 +59,13 @@ fn a_change_has_taken_effect_when_its_response_arrives() {
     for (round, replicas) in [1, 3, 5].into_iter().cycle().take(9).enumerate() {
         let mut config = config("S", replicas);
         config["storage"] = json!(["file", "memory"][round % 2]);
-        let created = create(&mut servers, &config);
+        let created = servers.js_create(config.clone());
         assert_eq!(created["did_create"], true);
         assert_eq!(servers.client_send("S.a", "", "", "one"), 1, "only the leader subscribes");
         assert_eq!(servers.js_publish("S.a", "two")["seq"], 2);
-        assert_eq!(create(&mut servers, &config)["created"], created["created"]);
+        assert_eq!(servers.js_create(config.clone())["created"], created["created"]);
 
-        ok(create_consumer(&mut servers, "S", "C"));
+        servers.js_consumer("S", "C", json!({}));
         assert_eq!(servers.js("CONSUMER.INFO.S.C", "")["name"], "C");
         let until = r#"{"pause_until":"2030-01-01T00:00:00Z"}"#;
         assert_eq!(servers.js("CONSUMER.PAUSE.S.C", until)["paused"], true);
@@ -95,10 +78,10 @@ fn a_change_has_taken_effect_when_its_response_arrives() {
         assert_eq!(servers.js_publish("moved", "three")["seq"], 3);
 
         assert_eq!(servers.js("CONSUMER.DELETE.S.C", "")["success"], true);
-        assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), 10014);
+        assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), Some(10014));
         assert_eq!(servers.js("STREAM.DELETE.S", "")["success"], true);
         assert_eq!(servers.request("moved", "", ""), None);
-        assert_eq!(code(&servers.js("STREAM.INFO.S", "")), 10059);
+        assert_eq!(code(&servers.js("STREAM.INFO.S", "")), Some(10059));
     }
     servers.wait(SECOND * 40);
     servers.restart_as_they_are();
@@ -118,11 +101,9 @@ fn a_meta_leader_with_a_slow_disk_reads_the_changes_that_clients_have_seen() {
         ("STREAM.CREATE.N", &new, "STREAM.INFO.N", "/config/num_replicas", 3),
         ("STREAM.CREATE.N", &new, "INFO", "/streams", 2),
     ] {
-        let mut servers = Servers::serving(3);
-        create(&mut servers, &config("S", 3));
-        ok(create_consumer(&mut servers, "S", "C"));
-        let slow = servers.leader().expect("a leader");
-        let other = json!({"placement": {"preferred": name((slow + 1) % 3)}}).to_string();
+        let mut servers = with_consumer(3, 3);
+        let slow = servers.meta_leader();
+        let other = json!({"placement": {"preferred": server_name((slow + 1) % 3)}}).to_string();
         if servers.stream_leader("S") == Some(slow) {
             ok(servers.js("STREAM.LEADER.STEPDOWN.S", &other));
         }
@@ -156,9 +137,8 @@ fn a_creation_that_a_deletion_overtakes_gets_a_response() {
 
 #[test]
 fn a_batch_of_the_largest_size_is_committed_by_an_end_marker() {
-    let mut servers =
-        Servers::serving_with(1, |config, _| config.limits.batch_messages = 3).once_led();
-    create(&mut servers, &json!({"name": "S", "allow_atomic": true}));
+    let mut servers = Servers::serving_with(1, |config, _| config.limits.batch_messages = 3);
+    servers.js_create(json!({"name": "S", "allow_atomic": true}));
     for (size, stored) in [(3, json!(3)), (4, Value::Null)] {
         let header = |number, more| {
             format!("NATS/1.0\r\nNats-Batch-Id: b\r\nNats-Batch-Sequence: {number}\r\n{more}\r\n")
@@ -191,16 +171,16 @@ fn pulls_and_direct_gets_have_no_subscriber_unless_they_are_served() {
 fn one_survivor_responds_while_there_is_no_leader() {
     let mut servers = Servers::serving(5);
     servers.listen("$JS.EVENT.ADVISORY.*.QUORUM_LOST.>", "");
-    create(&mut servers, &config("S", 5));
-    ok(create_consumer(&mut servers, "S", "C"));
+    servers.js_create(config("S", 5));
+    servers.js_consumer("S", "C", json!({}));
     servers.js_publish("S.a", "one");
     servers.wait(SECOND * 2);
-    (0..3).for_each(|at| servers.stop(at));
+    servers.stop_each(0..3);
     servers.wait(SECOND * 40);
     let info = ok(servers.js("STREAM.INFO.S", ""));
     assert_eq!((&info["state"]["messages"], &info["cluster"]["leader"]), (&json!(1), &Value::Null));
     for subject in ["STREAM.PURGE.S", "STREAM.NAMES", "STREAM.INFO.none", "CONSUMER.INFO.S.C"] {
-        assert_eq!(code(&servers.js(subject, "")), 10008, "{subject}");
+        assert_eq!(code(&servers.js(subject, "")), Some(10008), "{subject}");
     }
     servers.wait(SECOND * 5);
     for asset in ["STREAM.QUORUM_LOST.S", "CONSUMER.QUORUM_LOST.S.C"] {
@@ -210,26 +190,22 @@ fn one_survivor_responds_while_there_is_no_leader() {
 
 #[test]
 fn the_meta_leader_responds_for_a_stream_whose_server_is_down() {
-    let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 1));
-    ok(create_consumer(&mut servers, "S", "C"));
+    let mut servers = with_consumer(3, 1);
     servers.stop(servers.stream_leader("S").expect("a leader"));
     servers.wait(SECOND * 30);
-    assert_eq!(code(&servers.js("STREAM.INFO.S", "")), 10118);
-    assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), 10119);
+    assert_eq!(code(&servers.js("STREAM.INFO.S", "")), Some(10118));
+    assert_eq!(code(&servers.js("CONSUMER.INFO.S.C", "")), Some(10119));
     assert_eq!(servers.js("STREAM.LIST", "")["missing"], json!(["S"]));
     assert_eq!(servers.js("STREAM.DELETE.S", "")["success"], true);
 }
 
 #[test]
 fn a_leader_without_a_connection_hands_over_only_to_a_node_that_has_one() {
-    let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 3));
-    ok(create_consumer(&mut servers, "S", "C"));
+    let mut servers = with_consumer(3, 3);
     let leaders =
         |all: &Servers| [all.leader(), all.stream_leader("S"), all.consumer_leader("S", "C")];
     let before = leaders(&servers);
-    (0..3).for_each(|at| servers.disconnect(at));
+    (0..3).for_each(|at| _ = servers.disconnect(at));
     servers.wait(SECOND * 20);
     assert_eq!(leaders(&servers), before);
     for at in 0..3 {
@@ -250,12 +226,12 @@ fn new_streams_avoid_a_node_without_a_connection() {
     servers.wait(SECOND * 2);
     for number in 0..12 {
         let stream = format!("S{number}");
-        create(&mut servers, &config(&stream, [1, 3][number % 2]));
+        servers.js_create(config(&stream, [1, 3][number % 2]));
         assert_eq!(servers.js_publish(&format!("{stream}.a"), "")["seq"], 1);
     }
     servers.connect(0);
     servers.wait(SECOND * 2);
-    assert_eq!(create(&mut servers, &config("T", 1))["cluster"]["leader"], "n1");
+    assert_eq!(servers.js_create(config("T", 1))["cluster"]["leader"], "n1");
 }
 
 #[test]
@@ -263,8 +239,8 @@ fn the_info_of_a_single_replica_has_no_raft_fields() {
     let mut servers = Servers::serving(3);
     for (replicas, fields) in [(1, 2), (3, 5)] {
         let stream = format!("R{replicas}");
-        let created = create(&mut servers, &config(&stream, replicas));
-        let consumer = create_consumer(&mut servers, &stream, "C");
+        let created = servers.js_create(config(&stream, replicas));
+        let consumer = servers.js_consumer(&stream, "C", json!({}));
         for info in [created, consumer, servers.js(&format!("STREAM.INFO.{stream}"), "")] {
             let cluster = info["cluster"].as_object().expect("an object");
             assert!(cluster.contains_key("name") && cluster.contains_key("leader"), "{info}");
@@ -274,7 +250,7 @@ fn the_info_of_a_single_replica_has_no_raft_fields() {
         }
     }
     let mut standalone = Servers::serving(1);
-    assert_eq!(create(&mut standalone, &config("S", 1))["cluster"], Value::Null);
+    assert_eq!(standalone.js_create(config("S", 1))["cluster"], Value::Null);
     assert_eq!(standalone.js("STREAM.INFO.S", "")["cluster"]["leader"], "n1");
 }
 
@@ -284,7 +260,7 @@ fn a_rollup_on_a_subject_with_wildcards_removes_all_matches() {
     let mut servers = Servers::serving(3);
     let mut config = config("S", 3);
     config["allow_rollup_hdrs"] = true.into();
-    create(&mut servers, &config);
+    servers.js_create(config.clone());
     for subject in ["S.a.x", "S.b.x", "S.a.*", "S.a.y", "S.a.y.z"] {
         ok(servers.js_publish(subject, ""));
     }
@@ -296,7 +272,7 @@ fn a_rollup_on_a_subject_with_wildcards_removes_all_matches() {
 #[test]
 fn a_follower_is_current_until_it_lags_by_more_than_its_latest_writes() {
     let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 3));
+    servers.js_create(config("S", 3));
     let slow = (0..3).find(|at| Some(*at) != servers.stream_leader("S")).expect("a follower");
     servers.js_publish("S.a", "");
     servers.cut_off(slow, true);
@@ -305,7 +281,8 @@ fn a_follower_is_current_until_it_lags_by_more_than_its_latest_writes() {
     for current in [true, false] {
         let replicas = servers.js("STREAM.INFO.S", "")["cluster"]["replicas"].clone();
         let mut replicas = replicas.as_array().expect("a list").iter();
-        let replica = replicas.find(|replica| replica["name"] == name(slow)).expect("the follower");
+        let replica =
+            replicas.find(|replica| replica["name"] == server_name(slow)).expect("the follower");
         assert_eq!((&replica["current"], &replica["lag"]), (&json!(current), &json!(1)));
         servers.wait(SECOND / 2);
     }
@@ -313,21 +290,19 @@ fn a_follower_is_current_until_it_lags_by_more_than_its_latest_writes() {
 
 #[test]
 fn leaders_step_down_for_the_preferred_server() {
-    let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 3));
-    ok(create_consumer(&mut servers, "S", "C"));
+    let mut servers = with_consumer(3, 3);
     type Leader = fn(&Servers) -> Option<usize>;
     for (subject, leader) in [
         ("STREAM.LEADER.STEPDOWN.S", (|all| all.stream_leader("S")) as Leader),
         ("CONSUMER.LEADER.STEPDOWN.S.C", |all| all.consumer_leader("S", "C")),
         ("META.LEADER.STEPDOWN", Servers::leader),
     ] {
-        let prefer = |at| json!({"placement": {"preferred": name(at)}}).to_string();
+        let prefer = |at| json!({"placement": {"preferred": server_name(at)}}).to_string();
         for step in [1, 2] {
             servers.wait(SECOND);
             let before = leader(&servers).expect("a leader");
             for wrong in [before, 7] {
-                assert_eq!(code(&servers.js(subject, &prefer(wrong))), 10005, "{subject}");
+                assert_eq!(code(&servers.js(subject, &prefer(wrong))), Some(10005), "{subject}");
             }
             assert_eq!(servers.js(subject, &prefer((before + step) % 3))["success"], true);
             servers.wait(SECOND);
@@ -340,15 +315,15 @@ fn leaders_step_down_for_the_preferred_server() {
 fn a_removed_peer_is_replaced_and_no_message_is_lost() {
     let mut servers = Servers::serving(4);
     for (stream, replicas) in [("R1", 1), ("R3", 3), ("R4", 4)] {
-        create(&mut servers, &config(stream, replicas));
-        ok(create_consumer(&mut servers, stream, "C"));
+        servers.js_create(config(stream, replicas));
+        servers.js_consumer(stream, "C", json!({}));
         servers.js_publish(&format!("{stream}.a"), "one");
         let gone = servers.stream_leader(stream).expect("a leader");
         let subject = format!("STREAM.PEER.REMOVE.{stream}");
-        assert_eq!(code(&servers.js(&subject, r#"{"peer":"n9"}"#)), 10040);
-        let response = servers.js(&subject, &json!({"peer": name(gone)}).to_string());
+        assert_eq!(code(&servers.js(&subject, r#"{"peer":"n9"}"#)), Some(10040));
+        let response = servers.js(&subject, &json!({"peer": server_name(gone)}).to_string());
         if replicas == 4 {
-            assert_eq!(code(&response), 10075, "no server is free");
+            assert_eq!(code(&response), Some(10075), "no server is free");
             continue;
         }
         assert_eq!(response["success"], true);
@@ -367,26 +342,26 @@ fn replicas_move_off_a_server_that_left_the_meta_group() {
         let mut servers = Servers::serving(4);
         let streams = ["S", "T", "U", "V"];
         for stream in streams {
-            create(&mut servers, &config(stream, 3));
-            ok(create_consumer(&mut servers, stream, "C"));
+            servers.js_create(config(stream, 3));
+            servers.js_consumer(stream, "C", json!({}));
             servers.js_publish(&format!("{stream}.a"), "one");
         }
-        let leader = servers.leader().expect("a leader");
+        let leader = servers.meta_leader();
         let mut followers = streams.iter().filter_map(|stream| servers.stream_leader(stream));
         let follower = followers.find(|at| *at != leader).expect("leaders are spread");
         let gone = if case == "meta leader" { leader } else { follower };
         if case == "dead" {
             servers.stop(gone);
         }
-        assert_eq!(code(&servers.js("SERVER.REMOVE", r#"{"peer":"n9"}"#)), 10044);
-        let removed = servers.js("SERVER.REMOVE", &json!({"peer": name(gone)}).to_string());
+        assert_eq!(code(&servers.js("SERVER.REMOVE", r#"{"peer":"n9"}"#)), Some(10044));
+        let removed = servers.js("SERVER.REMOVE", &json!({"peer": server_name(gone)}).to_string());
         assert_eq!(removed["success"], true, "{case}: {removed}");
         servers.wait(SECOND * 60);
         for stream in streams {
             for info in [format!("STREAM.INFO.{stream}"), format!("CONSUMER.INFO.{stream}.C")] {
                 let cluster = servers.js(&info, "")["cluster"].clone();
                 assert!(
-                    !cluster.to_string().contains(&format!("{:?}", name(gone))),
+                    !cluster.to_string().contains(&format!("{:?}", server_name(gone))),
                     "{case}: {cluster}"
                 );
                 let current = [0, 1].map(|index| &cluster["replicas"][index]["current"]);
@@ -400,19 +375,19 @@ fn replicas_move_off_a_server_that_left_the_meta_group() {
 #[test]
 fn a_stream_waits_for_a_free_server_and_keeps_its_only_replica() {
     let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 3));
-    create(&mut servers, &config("ONE", 1));
+    servers.js_create(config("S", 3));
+    servers.js_create(config("ONE", 1));
     let only = servers.stream_leader("ONE").expect("a leader");
-    let refused = servers.js("SERVER.REMOVE", &json!({"peer": name(only)}).to_string());
+    let refused = servers.js("SERVER.REMOVE", &json!({"peer": server_name(only)}).to_string());
     assert!(refused.to_string().contains("only replica of stream"), "{refused}");
     let gone = (0..3).find(|at| *at != only && Some(*at) != servers.leader()).expect("a third");
-    ok(servers.js("SERVER.REMOVE", &json!({"peer": name(gone)}).to_string()));
+    ok(servers.js("SERVER.REMOVE", &json!({"peer": server_name(gone)}).to_string()));
     servers.wait(SECOND * 30);
     assert_eq!(servers.js_publish("S.a", "")["seq"], 1);
-    let (leader, peer) = (servers.leader().expect("a leader"), servers.peer(gone));
+    let (leader, peer) = (servers.meta_leader(), servers.peer(gone));
     servers.ask(leader, META, Request::AddPeer { peer });
     servers.wait(SECOND * 30);
-    let prefer = json!({"placement": {"preferred": name(gone)}}).to_string();
+    let prefer = json!({"placement": {"preferred": server_name(gone)}}).to_string();
     ok(servers.js("STREAM.LEADER.STEPDOWN.S", &prefer));
     servers.wait(SECOND);
     assert_eq!(servers.stream_leader("S"), Some(gone), "it may lead again");
@@ -422,9 +397,8 @@ fn a_stream_waits_for_a_free_server_and_keeps_its_only_replica() {
 fn publishes_past_the_backlog_are_refused_and_counted() {
     let mut servers = Servers::serving_with(3, |_, options| {
         options.clients.as_mut().expect("set by the rig").backlog = ByteCount::new(35_000);
-    })
-    .once_led();
-    create(&mut servers, &config("S", 3));
+    });
+    servers.js_create(config("S", 3));
     servers.listen("acks", "");
     for _ in 0..5 {
         servers.client_queue("S.a", "acks", "", &"x".repeat(10_000));
@@ -449,7 +423,7 @@ fn publishes_past_the_backlog_are_refused_and_counted() {
 fn responses_stay_within_max_payload() {
     let mut servers = Servers::serving(1);
     for stream in ["S", "T", "U"] {
-        create(&mut servers, &config(stream, 1));
+        servers.js_create(config(stream, 1));
     }
     for number in 0..500 {
         servers.client_send(&format!("S.<{number}>"), "", "", "");
@@ -458,7 +432,7 @@ fn responses_stay_within_max_payload() {
     let refused = servers.js("STREAM.LIST", "");
     assert!(refused["error"].to_string().contains("max_payload of 2000"), "{refused}");
     let field = json!({"x".repeat(1990): 1}).to_string();
-    assert_eq!(code(&servers.js("STREAM.INFO.S", &field)), 10025);
+    assert_eq!(code(&servers.js("STREAM.INFO.S", &field)), Some(10025));
     let mut subjects = serde_json::Map::new();
     while subjects.len() < 500 {
         let request = json!({"subjects_filter": ">", "offset": subjects.len()});
@@ -474,15 +448,12 @@ fn responses_stay_within_max_payload() {
 #[test]
 fn advisories_reach_clients_and_the_streams_that_capture_them() {
     let mut servers = Servers::serving(3);
-    create(
-        &mut servers,
-        &json!({"name": "LOG", "subjects": ["$JS.EVENT.ADVISORY.*.*.S", "$JS.EVENT.ADVISORY.*.*.S.*"]}),
-    );
+    servers.js_create(json!({"name": "LOG", "subjects": ["$JS.EVENT.ADVISORY.*.*.S", "$JS.EVENT.ADVISORY.*.*.S.*"]}));
     servers.listen("$JS.EVENT.>", "");
     for _ in 0..4 {
-        create(&mut servers, &config("S", 3));
-        create(&mut servers, &config("S", 3));
-        ok(create_consumer(&mut servers, "S", "C"));
+        servers.js_create(config("S", 3));
+        servers.js_create(config("S", 3));
+        servers.js_consumer("S", "C", json!({}));
         ok(servers.js("STREAM.UPDATE.S", &config("S", 3).to_string()));
         ok(servers.js("STREAM.DELETE.S", ""));
         servers.wait(SECOND * 2);
@@ -502,9 +473,9 @@ fn advisories_reach_clients_and_the_streams_that_capture_them() {
 #[test]
 fn account_info_sums_the_usage_of_all_servers() {
     let mut servers = Servers::serving(3);
-    create(&mut servers, &config("S", 3));
-    create(&mut servers, &json!({"name": "M", "storage": "memory"}));
-    ok(create_consumer(&mut servers, "S", "C"));
+    servers.js_create(config("S", 3));
+    servers.js_create(json!({"name": "M", "storage": "memory"}));
+    servers.js_consumer("S", "C", json!({}));
     servers.js_publish("S.a", "one");
     servers.js_publish("M", "two");
     let [file, memory] = ["S", "M"].map(|stream| {
@@ -523,7 +494,7 @@ fn account_info_sums_the_usage_of_all_servers() {
 
 #[test]
 fn a_domain_moves_the_api_and_adds_a_prefix_for_buckets() {
-    let mut servers = Servers::serving_with(1, |config, _| config.domain = "hub".into()).once_led();
+    let mut servers = Servers::serving_with(1, |config, _| config.domain = "hub".into());
     let bucket = r#"{"name":"KV_b","subjects":["$KV.b.>"]}"#;
     assert_eq!(servers.request("$JS.API.STREAM.CREATE.KV_b", "", bucket), None);
     assert_eq!(servers.js_publish("$JS.hub.API.STREAM.CREATE.KV_b", bucket)["domain"], "hub");
@@ -545,9 +516,9 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
             assert_eq!(info["created"], "2026-01-01T00:00:00Z");
             assert_eq!(info["config"]["metadata"]["_nats.req.level"], "0");
             assert_eq!(servers.js(&format!("STREAM.PURGE.{stream}"), "")["purged"], 1);
-            assert_eq!(code(&servers.js(&format!("STREAM.DELETE.{stream}"), "")), 10003);
+            assert_eq!(code(&servers.js(&format!("STREAM.DELETE.{stream}"), "")), Some(10003));
         }
-        assert_eq!(code(&servers.js("STREAM.INFO.none", "")), 10059);
+        assert_eq!(code(&servers.js("STREAM.INFO.none", "")), Some(10059));
         let created = servers.js("STREAM.CREATE.AB", &config("AB", 1).to_string());
         assert_eq!(created.to_string().contains("--jetstream"), !meta, "{created}");
         let names = if meta { json!(["A", "AB", "B"]) } else { json!(["A", "B"]) };
@@ -556,13 +527,13 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
         let list = servers.js("STREAM.LIST", "");
         let length = |list: &Value| list.as_array().map_or(0, Vec::len);
         assert_eq!(length(&list["streams"]) + length(&list["missing"]), length(&names), "{list}");
-        let refused = create_consumer(&mut servers, "A", "C");
+        let refused = servers.js("CONSUMER.CREATE.A.C", &consumer_request("A", "C", ""));
         assert_eq!(refused.to_string().contains("--nats-leaf"), !leaf, "{refused}");
-        assert_eq!(code(&refused), 10003);
+        assert_eq!(code(&refused), Some(10003));
         if meta {
-            assert_eq!(code(&servers.js("STREAM.CREATE.B", r#"{"name":"B"}"#)), 10058);
+            assert_eq!(code(&servers.js("STREAM.CREATE.B", r#"{"name":"B"}"#)), Some(10058));
             let overlapping = r#"{"name":"X","subjects":["B.*"]}"#;
-            assert_eq!(code(&servers.js("STREAM.CREATE.X", overlapping)), 10065);
+            assert_eq!(code(&servers.js("STREAM.CREATE.X", overlapping)), Some(10065));
         }
         servers.wait(SECOND * 5);
     }
@@ -571,10 +542,10 @@ fn configured_streams_are_served_with_and_without_a_meta_group() {
 #[test]
 fn without_a_meta_group_one_node_lists_the_streams_while_the_first_has_no_leader() {
     let mut servers = configured(false, false);
-    (0..2).for_each(|at| servers.stop(at));
+    servers.stop_each(0..2);
     servers.wait(SECOND * 30);
     assert_eq!(servers.js("STREAM.NAMES", "")["streams"], json!(["A", "B"]));
-    assert_eq!(code(&servers.js("STREAM.PURGE.A", "")), 10008);
+    assert_eq!(code(&servers.js("STREAM.PURGE.A", "")), Some(10008));
     assert_eq!(servers.js("STREAM.INFO.A", "")["config"]["name"], "A");
     servers.wait(SECOND * 5);
 }

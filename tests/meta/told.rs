@@ -1,36 +1,29 @@
 //! What clients are told of streams and consumers, wherever these are.
 
-use jetwake::consumer::Wish;
 use jetwake::event::Request;
-use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, server_name, stream_config};
 
 /// Five servers with a stream `S` of ten messages and its consumer `d`, which has delivered one of them. Who
 /// leads the meta group has no part in either.
 fn elsewhere(replicas: usize) -> Servers {
     let mut servers = Servers::led(5);
-    let leader = servers.leader().expect("it is led");
+    let leader = servers.meta_leader();
     (0..5).filter(|at| *at != leader).for_each(|at| servers.tag(at, &["away"]));
-    let config = format!(
-        r#"{{"name":"S","subjects":["S.>"],"num_replicas":{replicas},"placement":{{"tags":["away"]}}}}"#
-    );
-    let created = servers.api("STREAM.CREATE.S", &config);
-    assert_eq!(created["did_create"], true, "{created}");
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","ack_policy":"explicit"}}"#;
-    servers.api("CONSUMER.CREATE.S.d", wish);
+    servers.create_stream("S", &stream_config("S", replicas, r#","placement":{"tags":["away"]}"#));
+    servers.create_consumer("S", "d", "");
     for sequence in 1..=10 {
         assert_eq!(servers.publish("S", "S.a", "x")["seq"], sequence);
     }
-    servers.step("S", "d", Wish::Deliver { sequence: Sequence::new(1) });
+    servers.deliver("S", 1);
     assert!(!servers.assigned_servers(leader, "S").contains(&leader));
     servers
 }
 
 fn name(at: Option<usize>) -> Value {
-    at.map_or(Value::Null, |at| format!("n{}", at + 1).into())
+    at.map_or(Value::Null, |at| server_name(at).into())
 }
 
 /// Red when the leader of the meta group answers with what it does not have.
@@ -67,8 +60,8 @@ fn what_is_elsewhere_is_told_of_by_who_has_it() {
 fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
     let mut servers = Servers::led(3);
     servers.api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#);
-    servers.wait_for("a leader", |servers| servers.stream_leader("S").is_some());
-    let leader = servers.leader().expect("it is led");
+    servers.await_stream_leader("S");
+    let leader = servers.meta_leader();
     if servers.stream_leader("S") == Some(leader) {
         servers.ask_stream("S", Request::StepDown { to: None });
         servers.wait_for("another leader", |servers| {
@@ -87,7 +80,7 @@ fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
 #[test]
 fn what_nobody_tells_of_is_not_made_up() {
     let mut servers = elsewhere(1);
-    let leader = servers.leader().expect("it is led");
+    let leader = servers.meta_leader();
     let has = servers.stream_leader("S").expect("it has a leader");
     servers.cut_off(has, true);
     let questions = ["STREAM.INFO.S", "CONSUMER.INFO.S.d", "STREAM.LIST", "CONSUMER.LIST.S"];

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use jetwake::command::Report;
-use jetwake::event::{Loss, Request, Standing};
+use jetwake::event::{Loss, RecoveryStatus, Request};
 use jetwake::ids::Term;
 use jetwake::wire::{EntryKind, PeerState};
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
@@ -24,7 +24,7 @@ fn member() -> Lone {
 
 fn lost(node: &Lone) -> Option<Loss> {
     match node.status().standing {
-        Standing::Impaired(impairment) => Some(impairment.lost),
+        RecoveryStatus::Impaired(impairment) => Some(impairment.lost),
         _ => None,
     }
 }
@@ -121,7 +121,7 @@ fn without_its_votes_it_hears_every_other_member_before_it_listens() {
     node.wait(node.config().timers.heartbeat);
     assert_eq!(asks(&mut node), 1, "who was silent is asked again");
     node.answer_vote("n3", (7, false, false));
-    assert_eq!(node.status().standing, Standing::Whole, "its records are all there");
+    assert_eq!(node.status().standing, RecoveryStatus::Whole, "its records are all there");
     assert_eq!(node.status().term, Term::new(7));
     // In the terms that it may have voted in it listens to no older leader, and votes for nobody.
     node.sent();
@@ -137,10 +137,10 @@ fn without_its_votes_it_hears_every_other_member_before_it_listens() {
 fn an_empty_disk_in_an_old_group_lost_everything() {
     let mut node = member();
     node.restart_after(LoneDisk::wipe);
-    assert_eq!(node.status().standing, Standing::Unknown);
+    assert_eq!(node.status().standing, RecoveryStatus::Unknown);
     assert_eq!(asks(&mut node), 1);
     node.answer_vote("n2", (4, false, true));
-    assert_eq!(node.status().standing, Standing::Unknown, "another empty one proves nothing");
+    assert_eq!(node.status().standing, RecoveryStatus::Unknown, "another empty one proves nothing");
     node.answer_vote("n3", (4, false, false));
     assert_eq!(lost(&node), Some(Loss::Everything));
     node.answer_vote("n2", (4, false, true));
@@ -187,12 +187,12 @@ fn empty_disks_of_all_members_begin_a_group() {
     assert!(votes.iter().all(|vote| !vote.granted && vote.empty), "it says that it is empty");
     node.answer_vote("n2", (1, false, true));
     node.answer_vote("n3", (0, false, true));
-    assert_eq!(node.status().standing, Standing::Whole);
+    assert_eq!(node.status().standing, RecoveryStatus::Whole);
     assert!(!node.reports().iter().any(|report| matches!(report, Report::Impaired(_))));
     node.ask_vote("n2", 2, 0, 0);
     assert!(node.votes().iter().any(|vote| vote.granted));
     node.restart();
-    assert_eq!(node.status().standing, Standing::Whole, "that is known for good");
+    assert_eq!(node.status().standing, RecoveryStatus::Whole, "that is known for good");
 }
 
 /// Found by a random seed: a new member writes its first vote, and behind that that it has all that it promised.
@@ -212,7 +212,7 @@ fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_n
     node.ask_vote("n2", 2, 0, 0);
     assert!(node.votes().is_empty(), "the disk holds its writes back");
     node.perform_one_write();
-    assert_eq!(node.disk.durable_log().standing(), Some(&Standing::Whole));
+    assert_eq!(node.disk.durable_log().standing(), Some(&RecoveryStatus::Whole));
     assert!(node.votes().is_empty());
     node.release_writes();
     assert!(node.votes().iter().any(|vote| vote.granted));
@@ -222,7 +222,7 @@ fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_n
 fn a_snapshot_that_cannot_be_read_is_not_missed_by_a_log_that_reaches_back() {
     let mut node = member();
     node.restart_after(|disk| disk.lose_snapshot());
-    assert_eq!(node.status().standing, Standing::Whole);
+    assert_eq!(node.status().standing, RecoveryStatus::Whole);
     assert!(node.reports().iter().any(|report| matches!(report, Report::Damaged(_))));
 }
 
@@ -233,7 +233,7 @@ fn a_member_that_is_alone_says_that_nobody_has_its_records() {
     node.restart_after(|disk| disk.spoil_record(1));
     node.wait(node.config().timers.election_max * 3);
     let status = node.status();
-    assert!(matches!(status.standing, Standing::Impaired(_)));
+    assert!(matches!(status.standing, RecoveryStatus::Impaired(_)));
     assert!(status.repair.is_some_and(|waits| waits.contains("no other member")));
 }
 
@@ -246,5 +246,5 @@ fn a_damaged_stream_that_is_alone_waits_in_peace() {
     node.request(Request::Publish { subject, header, payload: Bytes::from_static(b"x") });
     node.restart_after(|disk| disk.spoil_record(1));
     node.wait(node.config().timers.election_max * 3);
-    assert!(matches!(node.status().standing, Standing::Impaired(_)));
+    assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
 }

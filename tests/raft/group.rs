@@ -3,9 +3,11 @@
 //! are the test's.
 
 use bytes::Bytes;
-use jetwake::command::{Answer, CheckpointNews, Command, LogChange, Report, Role, SnapshotRefusal};
+use jetwake::command::{
+    Answer, CheckpointUpdate, Command, LogChange, Report, Role, SnapshotRefusal,
+};
 use jetwake::config::GroupKind;
-use jetwake::event::{CheckpointStep, Event, MachineSays, Opened, Request};
+use jetwake::event::{CheckpointStep, Event, Opened, Request, StateMachineEvent};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId};
 use jetwake::node::Node;
 use jetwake::raft::Health;
@@ -68,21 +70,21 @@ fn a_leader_whose_disk_fails_acknowledges_nothing_and_hands_over_at_once() {
 fn a_leader_whose_machine_pauses_hands_over_and_does_not_lead_before_it_goes_on() {
     let mut node = leader();
     node.sent();
-    node.machine_says(MachineSays::Paused);
+    node.machine_says(StateMachineEvent::Paused);
     assert_eq!(heir(&mut node), Some(PeerId::from_name("n2")));
     assert_eq!(node.status().role, Some(Role::Follower));
     node.wait(seconds(60));
     assert_eq!(node.status().role, Some(Role::Follower), "it does not ask for votes");
     assert!(matches!(node.health(), Health::NoLeader { silent } if silent >= seconds(60)));
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     node.elect(&["n3"]);
 
     let mut alone = Lone::plain(&["n1"]);
     alone.elect(&[]);
-    alone.machine_says(MachineSays::Paused);
+    alone.machine_says(StateMachineEvent::Paused);
     alone.wait(seconds(60));
     assert_eq!(alone.status().role, Some(Role::Follower));
-    alone.machine_says(MachineSays::Resumed);
+    alone.machine_says(StateMachineEvent::Resumed);
     alone.wait(Duration::ZERO);
     assert_eq!(alone.status().role, Some(Role::Leader), "there is nobody to wait for");
 }
@@ -191,7 +193,7 @@ fn a_machine_is_asked_for_a_snapshot_once_the_log_has_grown() {
         let append = Append::by("n2", 1).after(u64::from(index > 0), index).commit(index + 1);
         node.hear(&append.entry("a"));
         wanted.extend(node.news().iter().map(|news| match news {
-            CheckpointNews::Wanted { frees } => (index + 1, frees.records),
+            CheckpointUpdate::Wanted { frees } => (index + 1, frees.records),
             other => panic!("{other:?}"),
         }));
     }
@@ -218,13 +220,13 @@ fn what_could_not_be_read_again_is_not_written() {
     let mut largest = 0;
     for length in 0..=allowed.len() {
         let data = Bytes::from(allowed[..length].to_owned());
-        let [CheckpointNews::Begun { id, .. }] =
+        let [CheckpointUpdate::Begun { id, .. }] =
             node.checkpoint(CheckpointStep::Begin { force: false })[..]
         else {
             break;
         };
         let told = node.checkpoint(CheckpointStep::Write { id, part: data });
-        if let [CheckpointNews::Ended { why: SnapshotRefusal::TooLarge { limit, found }, .. }] =
+        if let [CheckpointUpdate::Ended { why: SnapshotRefusal::TooLarge { limit, found }, .. }] =
             told[..]
         {
             assert_eq!((limit, found), (largest, length as u64));
@@ -236,10 +238,10 @@ fn what_could_not_be_read_again_is_not_written() {
     assert!((1..100).contains(&largest), "{largest}");
     let data = Bytes::from(allowed[..largest as usize].to_owned());
     let told = node.checkpoint(CheckpointStep::Begin { force: false });
-    let [CheckpointNews::Begun { id, .. }] = told[..] else { panic!("{told:?}") };
+    let [CheckpointUpdate::Begun { id, .. }] = told[..] else { panic!("{told:?}") };
     node.checkpoint(CheckpointStep::Write { id, part: data });
     let told = node.checkpoint(CheckpointStep::Finish(id));
-    assert!(matches!(told[..], [CheckpointNews::Durable { .. }]), "{told:?}");
+    assert!(matches!(told[..], [CheckpointUpdate::Durable { .. }]), "{told:?}");
     let file = node.disk.durable_log().snapshot().expect("it was written").file.len();
     assert_eq!(file, 100, "to the last byte that may be read again");
     node.restart();

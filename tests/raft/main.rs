@@ -1,6 +1,8 @@
 //! One real node whose peers, disk and clock are the test's: the rules of consensus.
 
 mod catchup;
+#[path = "../support/cluster.rs"]
+mod cluster;
 mod damage;
 mod disk_faults;
 #[path = "../golden/mod.rs"]

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use jetwake::command::{
-    Answer, Command, Destination, Leadership, Misuse, Outcome, Report, RequestError, Success,
+    Answer, Command, Leadership, Misuse, Outcome, Report, RequestError, Success,
 };
 use jetwake::config::GroupKind;
 use jetwake::event::{Event, Opened, Query, Request, StateMachineEvent};
@@ -16,18 +16,34 @@ use jetwake::wire::ApiError;
 use jetwake_sim::lone::{Append, GROUP, Lone, config};
 use jetwake_sim::setup::stream;
 
+use crate::cluster::{Cluster, Hooks};
+
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 const BARRIER: Request = Request::Linearizable(Query::Barrier);
 
 /// Three members of a plain group with equal seeds, whose writes are durable at once.
-struct Trio {
-    nodes: Vec<Node>,
-    now: Time,
+type Trio = Cluster<Mail>;
+
+#[derive(Default)]
+struct Mail {
     /// Undelivered messages, with their recipients.
     mail: Vec<(usize, Event)>,
     /// Every polled command, with its node.
     polled: Vec<(usize, Command)>,
-    requests: RequestId,
+}
+
+impl Hooks for Mail {
+    fn intercept(trio: &mut Trio, at: usize, command: Command) -> Option<Command> {
+        trio.polled.push((at, command.clone()));
+        Some(command)
+    }
+
+    fn route(trio: &mut Trio, _: usize, to: usize, event: Event) {
+        match event {
+            Event::Received { .. } => trio.mail.push((to, event)),
+            _ => trio.queue(to, event),
+        }
+    }
 }
 
 fn node(at: usize, kind: GroupKind) -> Node {
@@ -55,14 +71,13 @@ fn propose(entry: &'static str) -> Request {
 impl Trio {
     /// Starts the members, and makes `n1` their leader.
     fn led() -> Self {
-        let nodes = (0..3).map(|at| node(at, GroupKind::Plain)).collect();
-        let (mail, polled) = Default::default();
-        let mut trio = Self { nodes, now: Time::ZERO, mail, polled, requests: RequestId::ZERO };
+        let mut trio = Self::stopped(3, [("LONE".into(), GroupKind::Plain)]);
         let mut options = Options::default();
         (options.leadership_changes, options.linearizable_reads) = (true, 3);
         for at in 0..3 {
-            trio.handle(at, Event::Options(Box::new(options.clone())));
-            trio.handle(at, opened());
+            (trio.servers[at].config.seed, trio.servers[at].options) = (1, Some(options.clone()));
+            trio.start_empty(at);
+            trio.run();
         }
         trio.deliver(&[0, 1, 2]);
         trio.submit(0, [Request::Campaign]);
@@ -72,29 +87,7 @@ impl Trio {
     }
 
     fn leadership(&self, at: usize) -> Leadership {
-        self.nodes[at].leadership(GROUP).expect("the group exists")
-    }
-
-    fn handle(&mut self, at: usize, event: Event) {
-        self.nodes[at].handle(self.now, event);
-        self.perform(at);
-    }
-
-    fn perform(&mut self, at: usize) {
-        while let Some(command) = self.nodes[at].poll() {
-            self.polled.push((at, command.clone()));
-            match command {
-                Command::Send { to: Destination::Peers(to), subject, reply, payload } => {
-                    let event = Event::Received { from: Some(peer(at)), subject, reply, payload };
-                    let to = (0..3).filter(|other| to.contains(&peer(*other)));
-                    self.mail.extend(to.map(|other| (other, event.clone())));
-                }
-                Command::Write { id, .. } => {
-                    self.nodes[at].handle(self.now, Event::Written { through: id });
-                }
-                _ => {}
-            }
-        }
+        self.node(at).leadership(GROUP).expect("the group exists")
     }
 
     /// Delivers messages to these nodes until they have none.
@@ -108,12 +101,12 @@ impl Trio {
     /// Submits requests that arrive together.
     fn submit<const N: usize>(&mut self, at: usize, requests: [Request; N]) -> [RequestId; N] {
         let ids = requests.map(|request| {
-            self.requests = self.requests.next();
-            let id = self.requests;
-            self.nodes[at].handle(self.now, Event::Submit { id, group: GROUP, request });
+            let (id, now) = (self.next_request(), self.now);
+            self.node_mut(at).handle(now, Event::Submit { id, group: GROUP, request });
             id
         });
-        self.perform(at);
+        self.poll(at);
+        self.run();
         ids
     }
 
@@ -189,7 +182,7 @@ fn only_a_request_that_was_never_proposed_fails_for_certain() {
     trio.deliver(&[0, 1]);
     let late = |(_, command): &(usize, Command)| matches!(command, Command::Apply { entries, .. } if entries == &["late"]);
     assert!(trio.polled.iter().any(late));
-    assert_eq!(trio.nodes[1].status(GROUP).expect("the group exists").members.len(), 2);
+    assert_eq!(trio.node(1).status(GROUP).expect("the group exists").members.len(), 2);
 
     for (_, command) in &trio.polled {
         let bytes = postcard::to_allocvec(command).expect("a command can be encoded");
@@ -287,7 +280,7 @@ fn health_names_a_command_that_the_driver_dropped() {
     trio.now = trio.now + Duration::from_millis(10);
     trio.submit(0, [propose("a")]);
     trio.deliver(&[0, 1, 2]);
-    let (node, since) = (&mut trio.nodes[0], trio.now);
+    let (since, node) = (trio.now, trio.node_mut(0));
     let awaited = |node: &Node| -> Vec<_> {
         node.awaited(GROUP).iter().map(|awaited| (awaited.command, awaited.since)).collect()
     };
@@ -323,9 +316,9 @@ fn a_backlog_of_applies_takes_bounded_memory_and_is_not_forgotten() {
         trio.submit(0, [propose("a")]);
         trio.deliver(&[0, 1, 2]);
     }
-    assert_eq!(trio.nodes[0].awaited(GROUP).len(), 64);
+    assert_eq!(trio.node(0).awaited(GROUP).len(), 64);
     trio.handle(0, Event::Applied { group: GROUP, through: Index::new(100) });
-    let left: Vec<_> = trio.nodes[0].awaited(GROUP).iter().map(|left| left.command).collect();
+    let left: Vec<_> = trio.node(0).awaited(GROUP).iter().map(|left| left.command).collect();
     assert_eq!(left, [AwaitedCommand::Apply(Index::new(101))]);
 }
 
@@ -357,7 +350,7 @@ fn misuse_is_reported_and_changes_nothing() {
     let mut trio = Trio::led();
     let [id] = trio.submit(0, [BARRIER]);
     let (found, dispatched) = (Index::new(2), Index::new(1));
-    let before = trio.nodes[0].status(group);
+    let before = trio.node(0).status(group);
     let cases = [
         (opened(), Misuse::OpenedTwice(group)),
         (Event::Opened { group: absent, disk: Opened::default() }, Misuse::UnknownGroup(absent)),
@@ -373,9 +366,9 @@ fn misuse_is_reported_and_changes_nothing() {
         (Event::Request { id, group, request: Request::Info }, Misuse::RepeatedRequest(id)),
     ];
     for (event, misuse) in cases {
-        assert_misuse(&mut trio.nodes[0], event, misuse);
+        assert_misuse(trio.node_mut(0), event, misuse);
     }
-    assert_eq!(trio.nodes[0].status(group), before);
+    assert_eq!(trio.node(0).status(group), before);
     trio.deliver(&[0, 1]);
     assert!(matches!(trio.outcome(id), Some(Ok(Success::Readable { .. }))));
 }

@@ -2,9 +2,9 @@
 //! it tells. One real node, whose peers, disk and clock are the test's.
 
 use bytes::Bytes;
-use jetwake::command::{Answer, CheckpointNews, Destination, Report, Role, SnapshotRefusal};
+use jetwake::command::{Answer, CheckpointUpdate, Destination, Report, Role, SnapshotRefusal};
 use jetwake::config::GroupKind;
-use jetwake::event::{CheckpointStep, MachineSays, Request, Standing, StoreMark};
+use jetwake::event::{CheckpointStep, RecoveryStatus, Request, StateMachineEvent, StoreMark};
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, Term};
 use jetwake::raft::Catchup;
 use jetwake::stream::sync_subject;
@@ -179,7 +179,7 @@ fn a_member_that_stands_aside_says_so_to_a_machine_that_offers_a_snapshot() {
     let aside = node.status().aside.expect("its disk failed");
     node.news();
     let told = node.checkpoint(CheckpointStep::Begin { force: true });
-    assert_eq!(told, [CheckpointNews::Refused(SnapshotRefusal::Aside(aside))]);
+    assert_eq!(told, [CheckpointUpdate::Refused(SnapshotRefusal::Aside(aside))]);
 }
 
 /// Nobody knows what the machine would miss.
@@ -273,12 +273,12 @@ fn what_a_machine_gives_back_counts_as_done_no_longer() {
     assert_eq!(done(&node), (5, 5));
     node.take_snapshot(3, "state");
     node.hold_applies = true;
-    node.machine_says(MachineSays::NeedsSnapshot);
+    node.machine_says(StateMachineEvent::NeedsSnapshot);
     assert_eq!(done(&node), (2, 2), "it has not even the snapshot");
     assert_eq!(node.status().commit, Index::new(5));
     node.finish_applies();
     assert_eq!(done(&node), (3, 3));
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     node.finish_applies();
     assert_eq!(done(&node), (5, 5));
 }
@@ -288,7 +288,7 @@ fn damage_that_is_found_again_is_listed_once() {
     let mut node = follower(3);
     node.restart_after(|disk| disk.spoil_record(2));
     let listed = |node: &Lone| match node.status().standing {
-        Standing::Impaired(impairment) => (impairment.found.len(), node.status().found.len()),
+        RecoveryStatus::Impaired(impairment) => (impairment.found.len(), node.status().found.len()),
         other => panic!("{other:?}"),
     };
     assert_eq!(listed(&node), (1, 1));
@@ -562,13 +562,13 @@ fn what_waits_leaves_in_append_entries_of_the_size_that_is_allowed() {
 fn a_member_is_whole_only_when_the_snapshot_that_heals_it_is_on_disk() {
     let mut node = follower(3);
     node.restart_after(|disk| disk.spoil_record(1));
-    assert!(matches!(node.status().standing, Standing::Impaired(_)));
+    assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
     node.hear(&Append::by("n2", 1).after(1, 5).commit(5));
     node.hold_writes();
     node.feed(&Append::by("n2", 1).after(1, 5).commit(5).led_in(1).snapshot("state", &MEMBERS));
     node.feed(&Append::by("n2", 1).after(1, 5).commit(5).led_in(1));
-    assert!(matches!(node.status().standing, Standing::Impaired(_)), "it may be lost again");
+    assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)), "it may be lost again");
     node.release_writes();
     node.hear(&Append::by("n2", 1).after(1, 5).commit(5));
-    assert_eq!(node.status().standing, Standing::Whole);
+    assert_eq!(node.status().standing, RecoveryStatus::Whole);
 }

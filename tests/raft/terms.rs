@@ -2,7 +2,7 @@
 //! their way. One real node, whose peers, disk and clock are the test's.
 
 use jetwake::command::{Report, Role};
-use jetwake::event::{Standing, TermAndVote};
+use jetwake::event::{RecoveryStatus, TermAndVote};
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake_sim::lone::{Append, Lone, LoneDisk};
 
@@ -78,7 +78,7 @@ fn members_whose_terms_are_far_apart_find_together_again() {
         node.answer_vote("n2", (term.get(), false, true));
         node.answer_vote("n3", (term.get(), false, true));
     }
-    assert_eq!((node.status().standing, node.status().term), (Standing::Whole, term));
+    assert_eq!((node.status().standing, node.status().term), (RecoveryStatus::Whole, term));
 }
 
 /// Red when the leader waits for its silence to be noticed.
@@ -109,7 +109,7 @@ fn what_an_empty_disk_came_to_is_written_when_the_group_is_known_to_be_new() {
     assert_eq!(node.disk.durable_log().vote(), None);
     node.answer_vote("n2", (0, false, true));
     node.answer_vote("n3", (0, false, true));
-    assert_eq!(node.status().standing, Standing::Whole);
+    assert_eq!(node.status().standing, RecoveryStatus::Whole);
     let kept = TermAndVote { term: Term::new(STEP), vote: Some(node.me()) };
     assert_eq!(node.disk.durable_log().vote(), Some(kept));
 }

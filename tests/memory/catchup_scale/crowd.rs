@@ -1,27 +1,22 @@
-//! A thousand streams catch up at once: one server lost its disk, and another serves all of them
-//! within its budget, over a link that takes longer for that than a follower waits for its first message.
-
-use std::collections::{BTreeMap, VecDeque};
+//! A thousand streams catch up at once. One server has lost its disk, and the other serves all of
+//! them within its budget. The link needs longer for that than a follower waits for its first message.
 
 use bytes::Bytes;
-use jetwake::command::{Command, Destination, LogChange, Report, StoreChange};
-use jetwake::config::{Config, GroupConfig, GroupKind};
-use jetwake::event::{Event, Opened, Request, StoreMark};
-use jetwake::ids::{GroupId, GroupName, Index, PeerId, RequestId};
-use jetwake::limits::{Limits, Timers};
-use jetwake::node::Node;
+use jetwake::command::{Command, Report};
+use jetwake::config::GroupKind;
+use jetwake::event::{Event, Request};
+use jetwake::ids::{GroupId, Index};
+use jetwake::limits::Limits;
+use jetwake::memory::Store;
 use jetwake::random::Random;
 use jetwake::time::{Duration, Time};
-use jetwake::wire::{StreamMessage, StreamMessageView};
-use jetwake_sim::log::Log;
-use jetwake_sim::store::Store;
+use jetwake::wire::{StreamConfig, StreamMessage, StreamMessageView};
 
-use crate::catchup_scale::replica::config;
+use crate::cluster::{Cluster, Hooks};
 
-const NAMES: [&str; 2] = ["n1", "n2"];
 const STREAMS: u32 = 1000;
 /// Messages of each stream, and bytes of each.
-const MESSAGES: u64 = 8;
+const MESSAGES: usize = 8;
 const PAYLOAD: usize = 8000;
 /// How long a message is on its way, and bytes that the link carries each second.
 const DELAY: Duration = Duration::from_millis(1);
@@ -29,262 +24,105 @@ const BANDWIDTH: u64 = 128 << 20;
 /// How long a read or a sync takes.
 const DISK: Duration = Duration::from_millis(1);
 
-/// A server with its disk.
-struct Server {
-    node: Node,
-    me: PeerId,
-    disks: Vec<(Log, Store)>,
-    /// When the link to the other is free again.
-    link_free: Time,
-    answers: u64,
-    /// What its followers say who did not get what they asked for in time.
+type Pair = Cluster<Link>;
+
+#[derive(Default)]
+struct Link {
+    /// The time at which each server's direction of the link is free again.
+    free: [Time; 2],
+    /// The followers' reports of requests that were not served in time.
     retries: Vec<String>,
-    /// The most bytes that its catchups had in flight.
-    most: u64,
+    /// The most bytes that the catchups of a node had in flight.
+    peak: u64,
 }
 
-impl Server {
-    fn new(name: &str) -> Self {
-        let group = |number: u32| GroupConfig {
-            name: GroupName::new(format!("S-R2F-{number:08}")).expect("letters and digits"),
-            members: NAMES.map(String::from).to_vec(),
-            kind: GroupKind::Stream(config()),
-        };
-        let mut timers = Timers::default();
-        if name == NAMES[1] {
-            // It never leads.
-            timers.election_min *= 100;
-            timers.election_max *= 100;
-        }
-        let config = Config {
-            name: name.into(),
-            domain: String::new(),
-            seed: u64::from(name.as_bytes()[1]),
-            limits: Limits::default(),
-            timers,
-            groups: (0..STREAMS).map(group).collect(),
-        };
-        Self {
-            node: Node::new(config).expect("it works"),
-            me: PeerId::from_name(name),
-            disks: (0..STREAMS).map(|_| Default::default()).collect(),
-            link_free: Time::ZERO,
-            answers: 0,
-            retries: Vec::new(),
-            most: 0,
+impl Hooks for Link {
+    fn before_poll(pair: &mut Pair, at: usize) {
+        pair.peak = pair.peak.max(pair.node(at).catchup_bytes());
+    }
+
+    fn perform(pair: &mut Pair, _: usize, command: Command) {
+        if let Command::Report { report: Report::Catchup(what), .. } = command
+            && what.contains("retrying in")
+        {
+            pair.retries.push(what);
         }
     }
 
-    fn store(&self, group: GroupId) -> &Store {
-        &self.disks[group.0 as usize].1
-    }
-
-    fn change(&mut self, group: GroupId, change: &StoreChange, mark: &StoreMark) {
-        let store = &mut self.disks[group.0 as usize].1;
-        assert_eq!(store.objection(change, mark), None);
-        store.apply(change, mark);
-    }
-
-    fn write(&mut self, group: GroupId, change: &LogChange) {
-        let log = &mut self.disks[group.0 as usize].0;
-        assert_eq!(log.objection(change), None);
-        log.apply(change);
-    }
-
-    /// Does what the node asks for: what it is told of it, and when.
-    fn perform(&mut self, now: Time, command: Command) -> Option<(Time, Event)> {
-        match command {
-            Command::Write { id, group, change } => {
-                self.write(group, &change);
-                Some((now, Event::Written { through: id }))
+    fn route(pair: &mut Pair, from: usize, to: usize, event: Event) {
+        match &event {
+            Event::Received { payload, .. } => {
+                let nanos = payload.len() as u64 * 1_000_000_000 / BANDWIDTH;
+                pair.free[from] = pair.free[from].max(pair.now) + Duration::from_nanos(nanos);
+                pair.queue_after(pair.free[from].since(pair.now) + DELAY, to, event);
             }
-            Command::Store { id, group, change, mark } => {
-                self.change(group, &change, &mark);
-                Some((now, Event::Stored { through: id }))
-            }
-            Command::SyncStore { group, through } => {
-                Some((now + DISK, Event::StoreSynced { group, through }))
-            }
-            Command::Read { id, group, first, last, messages, bytes } => {
-                let (messages, next) = self.store(group).read(first, last, messages, bytes);
-                Some((now + DISK, Event::Read { load: id, messages, next }))
-            }
-            Command::Load { id, group, first, last, .. } => {
-                let log = &self.disks[group.0 as usize].0;
-                let indexes = (first.get()..=last.get()).map(Index::new);
-                let records = indexes.map_while(|index| log.record(index).cloned());
-                Some((now + DISK, Event::Loaded { load: id, records: records.collect() }))
-            }
-            Command::LoadSnapshot { id, group, file, offset, bytes } => {
-                let part = self.disks[group.0 as usize].0.snapshot_bytes(file, offset, bytes.get());
-                Some((now + DISK, Event::SnapshotLoaded { load: id, part }))
-            }
-            Command::Answer { answer, .. } => {
-                assert!(!format!("{answer:?}").contains("error"), "{answer:?}");
-                self.answers += 1;
-                None
-            }
-            Command::Report { report: Report::Catchup(what), .. }
-                if what.contains("retrying in") =>
-            {
-                self.retries.push(what);
-                None
-            }
-            _ => None,
+            Event::Written { .. } | Event::Stored { .. } => pair.queue(to, event),
+            _ => pair.queue_after(DISK, to, event),
         }
     }
 }
 
-/// The two servers, and what is on its way.
-struct Pair {
-    servers: [Server; 2],
-    now: Time,
-    /// By the time of arrival and the server.
-    coming: BTreeMap<(Time, usize), VecDeque<Event>>,
+fn groups() -> impl Iterator<Item = GroupId> {
+    (0..STREAMS).map(GroupId)
 }
 
 impl Pair {
-    fn new() -> Self {
-        let mut pair =
-            Self { servers: NAMES.map(Server::new), now: Time::ZERO, coming: BTreeMap::new() };
-        (0..2).for_each(|server| pair.open(server));
-        pair
+    #[track_caller]
+    fn until(&mut self, seconds: u64, holds: impl Fn(&Self) -> bool) {
+        assert!(self.wait_within(Duration::from_secs(seconds), holds), "{seconds} s have passed");
     }
 
-    fn open(&mut self, server: usize) {
-        let opened = |group| Event::Opened { group: GroupId(group), disk: Opened::default() };
-        self.coming.insert((self.now, server), (0..STREAMS).map(opened).collect());
+    fn store(&self, at: usize, group: GroupId) -> &Store {
+        let server = &self.servers[at];
+        server.disk.store(&server.config.groups[group.0 as usize].name).expect("it is open")
     }
 
-    /// A server loses all that it has, and starts anew.
-    fn replace(&mut self, server: usize) {
-        self.servers[server] = Server::new(NAMES[server]);
-        self.coming.retain(|(_, to), _| *to != server);
-        self.open(server);
-    }
-
-    fn at(&mut self, time: Time, server: usize, event: Event) {
-        self.coming.entry((time, server)).or_default().push_back(event);
-    }
-
-    /// Goes on to the next moment at which something happens.
-    fn step(&mut self) {
-        let due = self.servers.iter().enumerate();
-        let due = due.filter_map(|(place, server)| Some((server.node.deadline()?.0, place))).min();
-        let arrival = self.coming.keys().next().copied();
-        let (time, place) = due.into_iter().chain(arrival).min().expect("somebody waits");
-        self.now = self.now.max(time);
-        let mut events = self.coming.remove(&(time, place)).unwrap_or_default();
-        if events.is_empty() {
-            events.push_back(Event::DeadlineReached);
+    /// Sends a request to the leader of each stream, and waits until all have succeeded.
+    fn ask_all(&mut self, request: &Request) {
+        groups().for_each(|group| _ = self.queue_request(0, group, request.clone()));
+        self.until(60, |pair| pair.answers.len() == STREAMS as usize);
+        for answer in std::mem::take(&mut self.answers).values() {
+            assert!(!format!("{answer:?}").contains("error"), "{answer:?}");
         }
-        for event in events {
-            self.handle(place, event);
-        }
-    }
-
-    fn handle(&mut self, place: usize, event: Event) {
-        let server = &mut self.servers[place];
-        server.node.handle(self.now, event);
-        let (bytes, limits) = (server.node.catchup_bytes(), &server.node.config().limits);
-        assert!(bytes <= limits.stream_catchups_in_flight.get(), "{bytes} bytes in flight");
-        server.most = server.most.max(bytes);
-        while let Some(command) = self.servers[place].node.poll() {
-            if let Command::Send { to, subject, reply, payload } = command {
-                self.send(
-                    place,
-                    &to,
-                    Event::Received { from: Some(self.servers[place].me), subject, reply, payload },
-                );
-            } else if let Some((time, event)) = self.servers[place].perform(self.now, command) {
-                self.at(time, place, event);
-            }
-        }
-    }
-
-    fn send(&mut self, from: usize, to: &Destination, event: Event) {
-        let Event::Received { payload, .. } = &event else { return };
-        let (server, other) = (&self.servers[from], 1 - from);
-        let reaches = match to {
-            Destination::Peers(peers) => peers.contains(&self.servers[other].me),
-            Destination::Subscribers => true,
-        };
-        if reaches {
-            let nanos = payload.len() as u64 * 1_000_000_000 / BANDWIDTH;
-            let free = server.link_free.max(self.now) + Duration::from_nanos(nanos);
-            self.servers[from].link_free = free;
-            self.at(free + DELAY, other, event);
-        }
-    }
-
-    fn until(&mut self, what: &str, patience: Duration, so: impl Fn(&Self) -> bool) {
-        let end = self.now + patience;
-        while !so(self) {
-            assert!(self.now < end, "it did not come about in time that {what}");
-            // Nothing of this changes with a single event.
-            for _ in 0..100 {
-                self.step();
-            }
-        }
-    }
-
-    fn statuses(&self, server: usize) -> impl Iterator<Item = jetwake::raft::Status> + '_ {
-        let node = &self.servers[server].node;
-        (0..STREAMS).map(|group| node.status(GroupId(group)).expect("it has the group"))
-    }
-
-    /// Asks a server for something about each stream, and waits for the answers.
-    fn ask(&mut self, server: usize, what: &str, request: impl Fn() -> Request) {
-        let expected = self.servers[server].answers + u64::from(STREAMS);
-        for group in 0..STREAMS {
-            let id = RequestId::new(expected + u64::from(group));
-            let event = Event::Request { id, group: GroupId(group), request: request() };
-            self.handle(server, event);
-        }
-        self.until(what, Duration::from_secs(60), |pair| pair.servers[server].answers >= expected);
     }
 }
 
 #[test]
 fn a_thousand_streams_that_catch_up_at_once_share_the_budget_of_their_node() {
-    let mut pair = Pair::new();
-    pair.until("one leads all", Duration::from_secs(60), |pair| {
-        pair.statuses(0).all(|status| status.leader_since.is_some() && status.commit > Index::ZERO)
+    let config = |number| StreamConfig::new(format!("S{number}"), ["s.>".into()]);
+    let stream = |number| (format!("S-R2F-{number:08}"), GroupKind::Stream(config(number)));
+    let mut pair = Pair::stopped(2, (0..STREAMS).map(stream));
+    // The second server never leads.
+    let timers = &mut pair.servers[1].config.timers;
+    (timers.election_min, timers.election_max) =
+        (timers.election_min * 100, timers.election_max * 100);
+    (0..2).for_each(|at| pair.start_empty(at));
+    pair.until(60, |pair| {
+        let mut statuses = groups().map(|group| pair.node(0).status(group).expect("a group"));
+        statuses.all(|status| status.leader_since.is_some() && status.commit > Index::ZERO)
     });
     let mut random = Random::new(1);
-    let payload: Bytes = (0..PAYLOAD).map(|_| random.bits() as u8).collect();
-    for _ in 0..MESSAGES {
-        pair.ask(0, "all is published", || Request::Publish {
-            subject: Bytes::from_static(b"s.a"),
-            header: Bytes::new(),
-            payload: payload.clone(),
-        });
-    }
-    pair.ask(0, "snapshots are taken", || Request::Snapshot);
-    assert_eq!(pair.servers[0].most, 0);
+    let payload = (0..PAYLOAD).map(|_| random.bits() as u8).collect();
+    let publish = Request::Publish { subject: "s.a".into(), header: Bytes::new(), payload };
+    (0..MESSAGES).for_each(|_| pair.ask_all(&publish));
+    pair.ask_all(&Request::Snapshot);
+    assert_eq!(pair.peak, 0);
 
-    pair.replace(1);
+    pair.start_empty(1);
     let begun = pair.now;
-    let messages = |pair: &Pair, server: usize, group| {
-        pair.servers[server].store(group).messages().len() as u64
-    };
-    pair.until("all are caught up", Duration::from_secs(5), |pair| {
-        (0..STREAMS).all(|group| messages(pair, 1, GroupId(group)) == MESSAGES)
-    });
-    println!("{:?} for all, at most {} bytes", pair.now.since(begun), pair.servers[0].most);
-    pair.until("nothing is in flight", Duration::from_secs(5), |pair| {
-        pair.servers[0].node.catchup_bytes() == 0
-    });
-    assert_eq!(pair.servers[1].retries, [""; 0], "none is starved");
-    let most = pair.servers[0].node.config().limits.stream_catchups_in_flight.get();
-    assert!(pair.servers[0].most > most / 2, "they have to share: {} bytes", pair.servers[0].most);
-    for group in (0..STREAMS).map(GroupId) {
-        let [one, two] = [0, 1].map(|server| pair.servers[server].store(group));
-        // The one has it as it was proposed, the other as it was stored.
-        let views = |store: &Store| store.messages().values().map(stored).collect::<Vec<_>>();
+    pair.until(5, |pair| groups().all(|group| pair.store(1, group).messages.len() == MESSAGES));
+    println!("{:?} for all, at most {} bytes", pair.now.since(begun), pair.peak);
+    pair.until(5, |pair| pair.node(0).catchup_bytes() == 0);
+    assert_eq!(pair.retries, [""; 0], "no follower starves");
+    let limit = pair.node(0).config().limits.stream_catchups_in_flight.get();
+    assert!((limit / 2 + 1..=limit).contains(&pair.peak), "{} bytes in flight", pair.peak);
+    for group in groups() {
+        let [one, two] = [0, 1].map(|at| pair.store(at, group));
+        // The leader has each message as it was proposed, and the follower as it was served.
+        let views = |store: &Store| store.messages.values().map(stored).collect::<Vec<_>>();
         assert_eq!(views(one), views(two), "group {group}");
-        let place = |store: &Store| store.mark().map(|mark| (mark.first, mark.last, mark.failed));
-        assert_eq!(place(one), place(two), "group {group}");
+        let ends = |store: &Store| store.mark.map(|mark| (mark.first, mark.last, mark.failed));
+        assert_eq!(ends(one), ends(two), "group {group}");
     }
 }
 

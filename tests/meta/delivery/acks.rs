@@ -167,8 +167,7 @@ fn an_ack_for_a_message_with_another_timestamp_is_ignored() {
 
 #[test]
 fn a_consumer_in_a_domain_shares_no_ack_subject_with_another_system() {
-    let mut servers =
-        Servers::serving_with(1, |config, _| config.domain = "edge".into()).once_led();
+    let mut servers = Servers::serving_with(1, |config, _| config.domain = "edge".into());
     servers.js_publish("$JS.edge.API.STREAM.CREATE.S", r#"{"name":"S"}"#);
     servers.js_publish("S", "");
     let mut deliver = |name: &str, more: &str| {

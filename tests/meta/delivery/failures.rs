@@ -2,10 +2,9 @@
 
 use jetwake::event::ClientEvent;
 use jetwake::time::Duration;
-use serde_json::json;
 
 use super::{Client, NEXT};
-use crate::rig::Servers;
+use crate::rig::{Servers, consumer_request};
 
 impl Client {
     /// Crashes the consumer's leader, and waits for the next one.
@@ -72,7 +71,7 @@ fn a_leader_without_a_connection_steps_down_and_keeps_the_consumer() {
     let leader = client.leader();
     client.servers.disconnect(leader);
     client.script("wait 4000 \n pull a => a:1 #1 +0 \n ack 1 \n pull a");
-    (0..3).for_each(|at| client.servers.disconnect(at));
+    (0..3).for_each(|at| _ = client.servers.disconnect(at));
     client.servers.wait(Duration::from_secs(60));
     assert_eq!(client.servers.client_send(NEXT, "in.a", "", ""), 0);
     (0..3).for_each(|at| client.servers.connect(at));
@@ -116,9 +115,8 @@ fn a_single_replica_is_not_inactive_while_its_connection_is_lost() {
 #[test]
 fn a_client_that_never_acks_is_limited_by_the_node_and_delays_no_other_consumer() {
     let servers = Servers::serving_with(3, |config, _| config.limits.consumer_pending = 3);
-    let mut client = Client::of(servers.once_led());
-    let config = json!({ "durable_name": "D", "ack_policy": "explicit" });
-    let request = json!({ "stream_name": "S", "config": config }).to_string();
+    let mut client = Client::of(servers);
+    let request = consumer_request("S", "D", "");
     client.script(&format!(
         r#"consumer {{"max_ack_pending":-1,"max_waiting":1}}
         api CONSUMER.CREATE.S.D {request}

@@ -58,9 +58,7 @@ impl Client {
     }
 
     fn of(mut servers: Servers) -> Self {
-        let stream = json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 });
-        let created = servers.js("STREAM.CREATE.S", &stream.to_string());
-        assert_eq!(created["error"], Value::Null);
+        servers.js_create(json!({ "name": "S", "subjects": ["s.>"], "num_replicas": 3 }));
         servers.listen("in.*", "");
         servers.listen("$JS.EVENT.>", "");
         let config = json!({ "durable_name": "C", "ack_policy": "explicit" });

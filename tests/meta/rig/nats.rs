@@ -1,39 +1,24 @@
-//! A NATS server between the nodes and their clients. The nodes are its leaves: what one of them
-//! sends reaches clients only.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! NATS clients of the nodes. The simulator's NATS server routes their messages, here without delay.
 
 use bytes::Bytes;
 use jetwake::command::ClientCommand;
-use jetwake::config::{Config, GroupKind};
+use jetwake::config::{Config, GroupKind, MetaConfig};
 use jetwake::event::{ClientEvent, ClientMessage, Event};
 use jetwake::options::{ClientOptions, Options};
 use jetwake::subject::matches;
-use jetwake::time::Duration;
+use jetwake::time::{Duration, Time};
+use jetwake_sim::Machine;
+use jetwake_sim::dice::Dice;
+use jetwake_sim::jetstream::server::{Frame, Server};
 use serde_json::Value;
 
-use super::{Node, Servers};
+use super::{META, Servers, bytes};
 
-/// A subject and a queue group, which may be empty.
-type Subscription = (Bytes, Bytes);
-
-#[derive(Debug, Default)]
 pub(super) struct Nats {
-    /// The options of the nodes; empty if they serve no clients.
-    options: Vec<Options>,
+    server: Server,
     max_payload: u64,
-    /// The subscriptions of each connected node.
-    pub(super) leaves: BTreeMap<usize, BTreeSet<Subscription>>,
-    /// The subscriptions of clients.
-    interest: BTreeSet<Subscription>,
     /// The messages that clients have received, each with the subject that it was sent to.
     received: Vec<(Bytes, ClientMessage)>,
-    /// Counts requests, and selects the members of queue groups in turn.
-    turn: usize,
-}
-
-fn bytes(text: &str) -> Bytes {
-    Bytes::copy_from_slice(text.as_bytes())
 }
 
 /// The JSON body of a message.
@@ -42,33 +27,44 @@ pub(crate) fn json(message: &ClientMessage) -> Value {
 }
 
 impl Servers {
-    /// Servers that serve NATS clients over leaf connections, and whose meta group has a leader.
+    /// Starts servers that serve NATS clients over leaf connections, and waits for a meta leader.
     pub(crate) fn serving(count: usize) -> Self {
-        Self::serving_with(count, |_, _| {}).once_led()
+        Self::serving_with(count, |_, _| {})
     }
 
-    /// Servers that serve NATS clients, with changes to their configuration and options.
+    /// Like [`serving`](Self::serving), with changes to each server's configuration and options.
+    /// It does not wait if these remove the meta group.
     pub(crate) fn serving_with(count: usize, change: impl Fn(&mut Config, &mut Options)) -> Self {
-        let mut servers = Self::stopped(count, Default::default());
+        let mut servers = Self::with_meta(count, MetaConfig::default());
         for server in &mut servers.servers {
-            let mut options = Options::default();
+            let options = server.options.insert(Options::default());
             options.clients = Some(ClientOptions::default());
-            change(&mut server.config, &mut options);
-            servers.nats.options.push(options);
+            change(&mut server.config, options);
         }
-        servers.nats.max_payload = 1 << 20;
+        let server = Server::new(count, Dice::new(1));
+        servers.nats = Some(Nats { server, max_payload: 1 << 20, received: Vec::new() });
         servers.listen("_REQUEST.*", "");
-        (0..count).for_each(|at| servers.start(at));
+        servers.start_each(0..count);
+        if servers.has_meta_group(0) {
+            servers.await_leader();
+        }
         servers
     }
 
-    /// Passes the options to a node that has just started, and connects it.
+    fn has_meta_group(&self, at: usize) -> bool {
+        matches!(self.servers[at].config.groups[0].kind, GroupKind::Meta(_))
+    }
+
+    fn nats(&mut self) -> &mut Nats {
+        self.nats.as_mut().expect("the servers serve clients")
+    }
+
+    /// Connects a node that has just started, if the servers serve clients.
     pub(super) fn start_serving(&mut self, at: usize) {
-        if let Some(options) = self.nats.options.get(at).cloned() {
-            self.events.push_back((at, Event::Options(Box::new(options))));
-            // As the program does.
-            if matches!(self.servers[at].config.groups[0].kind, GroupKind::Meta(_)) {
-                self.events.push_back((at, Event::SelfManaged { group: super::META }));
+        if self.nats.is_some() {
+            // The program does the same.
+            if self.has_meta_group(at) {
+                self.queue(at, Event::SelfManaged { group: META });
             }
             self.connect(at);
         }
@@ -76,60 +72,70 @@ impl Servers {
 
     /// Connects a node to the NATS server.
     pub(crate) fn connect(&mut self, at: usize) {
-        self.nats.leaves.insert(at, BTreeSet::new());
-        let connected = ClientEvent::Connected { max_payload: self.nats.max_payload };
+        let Nats { server, max_payload, .. } = self.nats();
+        server.connect(Time::ZERO, Machine(at));
+        let connected = ClientEvent::Connected { max_payload: *max_payload };
         self.client_event(at, connected);
-        for (subject, queue) in self.nats.interest.clone() {
-            self.client_event(at, ClientEvent::Interest { subject, queue, present: true });
-        }
+        self.queue_frames();
+        self.run();
     }
 
-    /// Ends a node's connection to the NATS server.
-    pub(crate) fn disconnect(&mut self, at: usize) {
-        if self.nats.leaves.remove(&at).is_some() {
+    /// Closes a node's connection on the server's side, and returns whether it was open.
+    pub(super) fn close_connection(&mut self, at: usize) -> bool {
+        self.nats.as_mut().is_some_and(|nats| nats.server.close(Machine(at)))
+    }
+
+    /// Ends a node's connection, and returns whether it had one.
+    pub(crate) fn disconnect(&mut self, at: usize) -> bool {
+        let was_open = self.close_connection(at);
+        if was_open {
             self.client_event(at, ClientEvent::Disconnected);
         }
+        was_open
     }
 
     /// Restarts the NATS server with another `max_payload`.
     pub(crate) fn set_max_payload(&mut self, max_payload: u64) {
-        self.nats.max_payload = max_payload;
-        for at in self.nats.leaves.keys().copied().collect::<Vec<_>>() {
-            self.disconnect(at);
-            self.connect(at);
+        self.nats().max_payload = max_payload;
+        for at in 0..self.count() {
+            if self.disconnect(at) {
+                self.connect(at);
+            }
         }
     }
 
     /// Passes an event of its NATS connection to a node.
     pub(crate) fn client_event(&mut self, at: usize, event: ClientEvent) {
-        self.events.push_back((at, Event::Client(event)));
-        self.run();
+        self.handle(at, Event::Client(event));
     }
 
-    /// A running node.
-    pub(crate) fn node(&self, at: usize) -> &Node {
-        self.servers[at].node.as_ref().expect("the node runs")
+    /// Queues what the server has sent on open connections, and returns the number of frames.
+    fn queue_frames(&mut self) -> usize {
+        let server = &mut self.nats().server;
+        let mut frames = std::mem::take(&mut server.sent);
+        frames.retain(|(_, connection, _)| server.is_open(*connection));
+        let count = frames.len();
+        for (_, connection, frame) in frames {
+            let Frame::ToNode(event) = frame else { panic!("the server sent {frame:?}") };
+            self.queue(connection.machine.0, Event::Client(event));
+        }
+        count
     }
 
     /// Subscribes a client to a subject, in a queue group unless that is empty.
     pub(crate) fn listen(&mut self, subject: &str, queue: &str) {
-        self.set_interest((bytes(subject), bytes(queue)), true);
+        self.set_interest(subject, queue, true);
     }
 
     /// Ends a client's subscription.
     pub(crate) fn unlisten(&mut self, subject: &str, queue: &str) {
-        self.set_interest((bytes(subject), bytes(queue)), false);
+        self.set_interest(subject, queue, false);
     }
 
-    fn set_interest(&mut self, subscription: Subscription, present: bool) {
-        match present {
-            true => self.nats.interest.insert(subscription.clone()),
-            false => self.nats.interest.remove(&subscription),
-        };
-        for at in self.nats.leaves.keys().copied().collect::<Vec<_>>() {
-            let (subject, queue) = subscription.clone();
-            self.client_event(at, ClientEvent::Interest { subject, queue, present });
-        }
+    fn set_interest(&mut self, subject: &str, queue: &str, present: bool) {
+        self.nats().server.subscribe(Time::ZERO, 0, (bytes(subject), bytes(queue)), present);
+        self.queue_frames();
+        self.run();
     }
 
     /// Publishes a client's message without letting time pass. Returns the number of nodes that
@@ -155,28 +161,13 @@ impl Servers {
         payload: &str,
     ) -> usize {
         let [subject, reply, header, payload] = [subject, reply, header, payload].map(bytes);
-        let mut queues: BTreeMap<&Bytes, Vec<usize>> = BTreeMap::new();
-        for (at, subscriptions) in &self.nats.leaves {
-            for (_, queue) in subscriptions.iter().filter(|(filter, _)| matches(filter, &subject)) {
-                queues.entry(queue).or_default().push(*at);
-            }
-        }
-        self.nats.turn += 1;
-        let select = |(queue, members): (&Bytes, Vec<usize>)| match queue.is_empty() {
-            true => members,
-            false => vec![members[self.nats.turn % members.len()]],
-        };
-        let receivers: BTreeSet<usize> = queues.into_iter().flat_map(select).collect();
-        let message = ClientMessage { subject, reply, header, payload };
-        for at in &receivers {
-            self.events.push_back((*at, Event::Client(ClientEvent::Message(message.clone()))));
-        }
-        receivers.len()
+        self.nats().server.publish(Time::ZERO, &ClientMessage { subject, reply, header, payload });
+        self.queue_frames()
     }
 
     /// Takes the messages that clients have received on the subjects that match a filter.
     pub(crate) fn received(&mut self, filter: &str) -> Vec<ClientMessage> {
-        let taken = self.nats.received.extract_if(.., |(to, _)| matches(filter.as_bytes(), to));
+        let taken = self.nats().received.extract_if(.., |(to, _)| matches(filter.as_bytes(), to));
         taken.map(|(_, message)| message).collect()
     }
 
@@ -188,13 +179,13 @@ impl Servers {
         header: &str,
         payload: &str,
     ) -> Option<ClientMessage> {
-        let reply = format!("_REQUEST.{}", self.nats.turn);
+        let reply = format!("_REQUEST.{}", self.next_request().get());
         if self.client_send(subject, &reply, header, payload) == 0 {
             return None;
         }
         for _ in 0..3000 {
             // The response stays in the list, to detect a second one.
-            if let Some((_, response)) = self.nats.received.iter().rfind(|(to, _)| *to == reply) {
+            if let Some((_, response)) = self.nats().received.iter().rfind(|(to, _)| *to == reply) {
                 return Some(response.clone());
             }
             self.wait(Duration::from_millis(5));
@@ -204,8 +195,7 @@ impl Servers {
 
     /// Sends a request to a subject below `$JS.API.`, and returns its only response.
     pub(crate) fn js(&mut self, subject: &str, payload: &str) -> Value {
-        let response = self.request(&format!("$JS.API.{subject}"), "", payload);
-        json(&response.unwrap_or_else(|| panic!("no responders for {subject}")))
+        self.js_publish(&format!("$JS.API.{subject}"), payload)
     }
 
     /// Publishes a message, and returns its acknowledgement.
@@ -215,31 +205,25 @@ impl Servers {
     }
 
     pub(super) fn perform_client_command(&mut self, at: usize, command: ClientCommand) {
-        let nats = &mut self.nats;
+        let Nats { server, max_payload, received } = self.nats();
         // The connection may have ended since the node issued the command.
-        let Some(subscriptions) = nats.leaves.get_mut(&at) else { return };
-        let (to, queue, message) = match command {
-            ClientCommand::Subscribe { subject, queue } => {
-                return assert!(subscriptions.insert((subject, queue)), "subscribed twice");
-            }
-            ClientCommand::Unsubscribe { subject, queue } => {
-                return assert!(subscriptions.remove(&(subject, queue)), "not subscribed");
-            }
-            ClientCommand::Publish(message) => (message.subject.clone(), Bytes::new(), message),
-            ClientCommand::Deliver { to, queue, message } => (to, queue, message),
-            other => panic!("unknown command {other:?}"),
+        if !server.is_open(server.connection(Machine(at))) {
+            return;
+        }
+        let receivers = server.perform(Machine(at), command.clone()).expect("a valid command");
+        let (to, message) = match command {
+            ClientCommand::Publish(message) => (message.subject.clone(), message),
+            ClientCommand::Deliver { to, message, .. } => (to, message),
+            _ => return,
         };
-        assert!(message.size() <= nats.max_payload, "{to:?}: the message exceeds max_payload");
+        assert!(message.size() <= *max_payload, "{to:?}: the message exceeds max_payload");
         assert!(!to.is_empty(), "a message without a subject: {message:?}");
         if to.starts_with(b"_REQUEST.") {
-            let first = nats.received.iter().find(|(other, _)| *other == to);
+            let first = received.iter().find(|(other, _)| *other == to);
             assert_eq!(first, None, "a second response: {message:?}");
         }
-        let hears = |(filter, group): &Subscription| {
-            matches(filter, &to) && (group.is_empty() || *group == queue)
-        };
-        if nats.interest.iter().any(hears) {
-            nats.received.push((to, message));
+        if !receivers.is_empty() {
+            received.push((to, message));
         }
     }
 }

@@ -16,7 +16,7 @@ impl Origin {
         servers.listen("$JS.>", "");
         let origin = json!({ "name": "O", "external": { "api": "$JS.hub.API" } });
         let origin = if field == "mirror" { origin } else { json!([origin]) };
-        create(&mut servers, json!({ "name": "S", field: origin, "num_replicas": 3 }));
+        servers.js_create(json!({ "name": "S", field: origin, "num_replicas": 3 }));
         Self { servers, deliver: String::new() }
     }
 
@@ -107,7 +107,7 @@ fn a_source_reports_bad_responses_and_starts_over_with_a_new_origin() {
     origin.accept("A");
     origin.deliver(1, 5);
     origin.servers.restart_as_they_are();
-    origin.servers.wait_for("a leader", |servers| servers.stream_leader("S").is_some());
+    origin.servers.await_stream_leader("S");
     assert_eq!([origin.accept("B"), origin.accept("B")], [6, 1]);
     origin.deliver(1, 1);
     assert_eq!(listing(&mut origin.servers, "S"), "1:o.5 2:o.1");

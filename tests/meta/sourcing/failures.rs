@@ -12,8 +12,8 @@ fn await_leaders(servers: &mut Servers, streams: &[&str]) {
 #[test]
 fn copies_resume_after_each_server_has_crashed() {
     let mut servers = with_origin(3, "");
-    create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" } }));
-    create(&mut servers, json!({ "name": "S", "sources": [{ "name": "O" }], "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "M", "mirror": { "name": "O" } }));
+    servers.js_create(json!({ "name": "S", "sources": [{ "name": "O" }], "num_replicas": 3 }));
     for at in 0..3 {
         publish(&mut servers, "a");
         servers.stop(at);
@@ -29,8 +29,8 @@ fn copies_resume_after_each_server_has_crashed() {
 #[test]
 fn a_link_finds_the_leader_of_an_origin_on_other_servers() {
     let mut servers = Servers::serving(4);
-    create(&mut servers, json!({ "name": "O", "subjects": ["o.>"], "num_replicas": 3 }));
-    create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" } }));
+    servers.js_create(json!({ "name": "O", "subjects": ["o.>"], "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "M", "mirror": { "name": "O" } }));
     let mirror = servers.stream_leader("M").expect("it has a leader");
     assert_eq!(servers.group(mirror, "O"), None);
     publish(&mut servers, "a");
@@ -47,7 +47,7 @@ fn a_link_finds_the_leader_of_an_origin_on_other_servers() {
 #[test]
 fn a_position_outlasts_its_messages_in_the_store_and_in_snapshots() {
     let mut servers = with_origin(3, "a");
-    create(&mut servers, json!({ "name": "S", "sources": [{ "name": "O" }], "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "S", "sources": [{ "name": "O" }], "num_replicas": 3 }));
     let behind = (servers.stream_leader("S").expect("it has a leader") + 1) % 3;
     servers.stop(behind);
     await_leaders(&mut servers, &["O", "S"]);
@@ -78,13 +78,13 @@ fn a_position_outlasts_its_messages_in_the_store_and_in_snapshots() {
 #[test]
 fn a_source_starts_over_with_a_new_origin_and_a_mirror_reports_it() {
     let mut servers = with_origin(1, "a b");
-    create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" } }));
-    create(&mut servers, json!({ "name": "S", "sources": [{ "name": "O" }] }));
+    servers.js_create(json!({ "name": "M", "mirror": { "name": "O" } }));
+    servers.js_create(json!({ "name": "S", "sources": [{ "name": "O" }] }));
     assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.b");
     servers.js("STREAM.DELETE.O", "");
     servers.wait(Duration::from_secs(3));
     assert_eq!(info(&mut servers, "M")["mirror"]["error"]["err_code"], 10059);
-    create(&mut servers, json!({ "name": "O", "subjects": ["o.>"] }));
+    servers.js_create(json!({ "name": "O", "subjects": ["o.>"] }));
     publish(&mut servers, "c");
     assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.b 3:o.c");
     assert_eq!(info(&mut servers, "S")["sources"][0]["error"], Value::Null);
@@ -98,20 +98,15 @@ fn an_interest_stream_or_work_queue_keeps_what_is_not_copied_yet() {
         let mut servers = Servers::serving(3);
         let origin =
             json!({ "name": "O", "subjects": ["o.>"], "retention": retention, "num_replicas": 3 });
-        create(&mut servers, origin);
+        servers.js_create(origin);
         let sources = json!([{ "name": "O", "filter_subject": "o.a" }]);
-        create(
-            &mut servers,
-            json!({ "name": "S", "sources": sources, "max_msgs": 1, "discard": "new" }),
-        );
-        let consumer =
-            r#"{"stream_name":"O","config":{"durable_name":"C","ack_policy":"explicit"}}"#;
-        servers.js("CONSUMER.CREATE.O.C", consumer);
+        servers
+            .js_create(json!({ "name": "S", "sources": sources, "max_msgs": 1, "discard": "new" }));
+        servers.js("CONSUMER.CREATE.O.C", &consumer_request("O", "C", ""));
         let consume = |servers: &mut Servers, tokens: &str| {
             for token in tokens.split(' ') {
                 publish(servers, token);
-                let delivery = servers.request("$JS.API.CONSUMER.MSG.NEXT.O.C", "", "");
-                servers.request(&text(&delivery.expect("a delivery").reply), "", "");
+                acknowledge_next(servers);
             }
         };
         consume(&mut servers, "a a b");

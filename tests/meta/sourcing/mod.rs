@@ -8,35 +8,23 @@ use jetwake::event::Request;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use crate::rig::Servers;
+use crate::rig::{Servers, consumer_request, ok};
 
 fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into()
 }
 
-/// Creates or updates a stream, which must succeed.
-fn configure(servers: &mut Servers, action: &str, config: &Value) -> Value {
-    let name = config["name"].as_str().expect("it has a name");
-    let response = servers.js(&format!("STREAM.{action}.{name}"), &config.to_string());
-    assert_eq!(response["error"], Value::Null, "{config}");
-    response
-}
-
-fn create(servers: &mut Servers, config: Value) -> Value {
-    configure(servers, "CREATE", &config)
-}
-
 /// Three servers with the stream `O`, which stores `o.>` and has a message for each token.
 fn with_origin(replicas: u64, tokens: &str) -> Servers {
     let mut servers = Servers::serving(3);
-    create(&mut servers, json!({ "name": "O", "subjects": ["o.>"], "num_replicas": replicas }));
+    servers.js_create(json!({ "name": "O", "subjects": ["o.>"], "num_replicas": replicas }));
     publish(&mut servers, tokens);
     servers
 }
 
 fn publish(servers: &mut Servers, tokens: &str) {
     for token in tokens.split_whitespace() {
-        assert_eq!(servers.js_publish(&format!("o.{token}"), token)["error"], Value::Null);
+        ok(servers.js_publish(&format!("o.{token}"), token));
         servers.wait(Duration::from_millis(1));
     }
 }
@@ -74,8 +62,13 @@ fn header(servers: &mut Servers, stream: &str, sequence: u64) -> String {
     text(&servers.request(&subject, "", &request.to_string()).expect("a replica responds").header)
 }
 
+fn acknowledge_next(servers: &mut Servers) {
+    let delivery = servers.request("$JS.API.CONSUMER.MSG.NEXT.O.C", "", "");
+    servers.request(&text(&delivery.expect("a delivery").reply), "", "");
+}
+
 fn compact(servers: &mut Servers, stream: &str) {
-    assert_eq!(servers.ask_stream(stream, Request::Snapshot)["error"], Value::Null);
+    ok(servers.ask_stream(stream, Request::Snapshot));
 }
 
 #[test]
@@ -86,10 +79,8 @@ fn a_mirror_keeps_sequences_times_and_gaps() {
         for sequence in [3, 4, 6] {
             servers.js("STREAM.MSG.DELETE.O", &json!({ "seq": sequence }).to_string());
         }
-        create(
-            &mut servers,
-            json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": mirror }),
-        );
+        servers
+            .js_create(json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": mirror }));
         assert_eq!(listing(&mut servers, "M"), "2:o.b 5:o.e");
         assert_eq!(info(&mut servers, "M")["state"]["last_seq"], 6);
         publish(&mut servers, "g");
@@ -121,8 +112,8 @@ fn filters_starts_and_transforms_select_the_copies() {
     for (number, (mut origin, mirrored, sourced)) in cases.into_iter().enumerate() {
         origin["name"] = json!("O");
         let (mirror, source) = (format!("M{number}"), format!("S{number}"));
-        create(&mut servers, json!({ "name": mirror, "mirror": origin }));
-        create(&mut servers, json!({ "name": source, "sources": [origin] }));
+        servers.js_create(json!({ "name": mirror, "mirror": origin }));
+        servers.js_create(json!({ "name": source, "sources": [origin] }));
         assert_eq!(listing(&mut servers, &mirror), mirrored, "{origin}");
         assert_eq!(listing(&mut servers, &source), sourced, "{origin}");
     }
@@ -136,10 +127,7 @@ fn a_sourced_message_names_its_origin_and_drops_its_conditions() {
     servers.request("o.a", sent, "");
     let sources = json!([{ "name": "O" }, { "name": "O", "filter_subject": "o.*" }]);
     let window = 60_000_000_000_u64;
-    create(
-        &mut servers,
-        json!({ "name": "S", "sources": sources, "allow_direct": true, "duplicate_window": window }),
-    );
+    servers.js_create(json!({ "name": "S", "sources": sources, "allow_direct": true, "duplicate_window": window }));
     assert_eq!(listing(&mut servers, "S"), "1:o.a", "the second copy has the same id");
     let header = header(&mut servers, "S", 1);
     assert!(
@@ -154,14 +142,14 @@ fn a_sourced_message_names_its_origin_and_drops_its_conditions() {
 fn sources_are_added_removed_and_resumed() {
     let mut servers = with_origin(3, "a");
     let mut config = json!({ "name": "S", "subjects": ["s"], "num_replicas": 3 });
-    create(&mut servers, config.clone());
+    servers.js_create(config.clone());
     for (sources, published, expected) in [
         (json!([{ "name": "O" }]), "b", "1:o.a 2:o.b"),
         (json!([]), "c", "1:o.a 2:o.b"),
         (json!([{ "name": "O" }]), "d", "1:o.a 2:o.b 3:o.c 4:o.d"),
     ] {
         config["sources"] = sources;
-        configure(&mut servers, "UPDATE", &config);
+        servers.js_configure("UPDATE", &config);
         publish(&mut servers, published);
         assert_eq!(listing(&mut servers, "S"), expected);
     }
@@ -170,13 +158,9 @@ fn sources_are_added_removed_and_resumed() {
 #[test]
 fn a_promoted_mirror_continues_the_sequence() {
     let mut servers = with_origin(3, "a b");
-    create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
+    servers.js_create(json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
     assert_eq!(listing(&mut servers, "M"), "1:o.a 2:o.b");
-    configure(
-        &mut servers,
-        "UPDATE",
-        &json!({ "name": "M", "subjects": ["m"], "num_replicas": 3 }),
-    );
+    servers.js_configure("UPDATE", &json!({ "name": "M", "subjects": ["m"], "num_replicas": 3 }));
     publish(&mut servers, "c");
     assert_eq!(servers.js_publish("m", "")["seq"], 3);
     assert_eq!(listing(&mut servers, "M"), "1:o.a 2:o.b 3:m");
@@ -189,7 +173,7 @@ fn a_full_stream_reports_its_lag_and_loses_nothing() {
         let mut config = origin;
         (config["name"], config["max_msgs"], config["discard"]) =
             (json!("S"), json!(2), json!("new"));
-        create(&mut servers, config);
+        servers.js_create(config);
         assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.b");
         let info = info(&mut servers, "S");
         let state = info.get("mirror").unwrap_or(&info["sources"][0]);
@@ -204,10 +188,9 @@ fn a_counter_adds_up_its_sources_under_a_new_leader() {
     let mut servers = Servers::serving(3);
     let source = |name: &str| json!({ "name": name, "subject_transforms": [{ "src": name, "dest": "sum" }] });
     for name in ["A", "B"] {
-        create(&mut servers, json!({ "name": name, "allow_msg_counter": true }));
+        servers.js_create(json!({ "name": name, "allow_msg_counter": true }));
     }
-    create(
-        &mut servers,
+    servers.js_create(
         json!({ "name": "S", "allow_msg_counter": true, "sources": [source("A"), source("B")] }),
     );
     for subject in ["A", "B", "A"] {
@@ -225,10 +208,10 @@ fn a_counter_adds_up_its_sources_under_a_new_leader() {
 #[test]
 fn a_mirror_serves_the_direct_gets_of_its_origin() {
     let mut servers = Servers::serving(3);
-    create(&mut servers, json!({ "name": "O", "subjects": ["o.>"], "allow_direct": true }));
+    servers.js_create(json!({ "name": "O", "subjects": ["o.>"], "allow_direct": true }));
     publish(&mut servers, "a");
     let created =
-        create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
+        servers.js_create(json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
     assert_eq!(created["config"]["mirror_direct"], true);
     // The rig fails on a second response, which the node that has both streams must not send.
     for _ in 0..6 {
@@ -247,8 +230,8 @@ fn a_republished_message_reaches_clients_and_other_streams() {
     let rule = json!({ "src": "o.a.>", "dest": "copy.>" });
     let mut config =
         json!({ "name": "O", "subjects": ["o.>"], "republish": rule, "num_replicas": 3 });
-    create(&mut servers, config.clone());
-    create(&mut servers, json!({ "name": "R", "subjects": ["copy.>"] }));
+    servers.js_create(config.clone());
+    servers.js_create(json!({ "name": "R", "subjects": ["copy.>"] }));
     for _ in 0..3 {
         publish(&mut servers, "a.x b");
         servers.js("STREAM.LEADER.STEPDOWN.O", "");
@@ -268,14 +251,14 @@ fn a_republished_message_reaches_clients_and_other_streams() {
     );
 
     config["republish"]["headers_only"] = json!(true);
-    configure(&mut servers, "UPDATE", &config);
+    servers.js_configure("UPDATE", &config);
     publish(&mut servers, "a.y");
     let copy = servers.received("copy.y").remove(0);
     assert!(copy.payload.is_empty() && copy.header.ends_with(b"\r\nNats-Msg-Size: 3\r\n\r\n"));
 
     servers.listen("$JS.API.>", "");
     config["republish"] = json!({ "src": "o.*", "dest": "$JS.API.STREAM.DELETE.{{wildcard(1)}}" });
-    configure(&mut servers, "UPDATE", &config);
+    servers.js_configure("UPDATE", &config);
     publish(&mut servers, "R");
     assert_eq!(servers.received("$JS.API.>"), [], "the API is no destination");
 }

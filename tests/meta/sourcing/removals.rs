@@ -12,19 +12,8 @@ fn with_retained_origin(retention: &str, storage: &str) -> Servers {
     let mut servers = Servers::serving(3);
     let origin =
         json!({ "name": "O", "subjects": ["o.>"], "retention": retention, "storage": storage });
-    create(&mut servers, origin);
+    servers.js_create(origin);
     servers
-}
-
-fn add_consumer(servers: &mut Servers, filter: &str) {
-    let config = json!({ "durable_name": "C", "ack_policy": "explicit", "filter_subject": filter });
-    let request = json!({ "stream_name": "O", "config": config }).to_string();
-    assert_eq!(servers.js("CONSUMER.CREATE.O.C", &request)["error"], Value::Null);
-}
-
-fn acknowledge_next(servers: &mut Servers) {
-    let delivery = servers.request("$JS.API.CONSUMER.MSG.NEXT.O.C", "", "");
-    servers.request(&text(&delivery.expect("a delivery").reply), "", "");
 }
 
 #[test]
@@ -36,7 +25,7 @@ fn a_copied_rollup_removes_messages_only_where_rollups_are_allowed() {
     ] {
         let mut servers = Servers::serving(3);
         let origin = json!({ "name": "O", "subjects": ["o.>"], "allow_msg_schedules": true });
-        create(&mut servers, origin);
+        servers.js_create(origin);
         let origin = json!({ "name": "O" });
         let copies = [
             (json!({ "name": "A", "sources": [origin] }), "1:o.a 2:o.b 3:o.a"),
@@ -51,7 +40,7 @@ fn a_copied_rollup_removes_messages_only_where_rollups_are_allowed() {
             ),
         ];
         for (config, _) in &copies {
-            create(&mut servers, config.clone());
+            servers.js_create(config.clone());
         }
         publish(&mut servers, "a");
         let schedule = "Nats-Schedule: @at 2100-01-01T00:00:00Z\r\nNats-Schedule-Target: o.c";
@@ -71,8 +60,8 @@ fn a_delete_marker_and_a_ttl_remove_nothing_from_an_archive() {
     let minute = 60_000_000_000_u64;
     let origin = json!({ "name": "O", "subjects": ["o.>"], "subject_delete_marker_ttl": minute,
         "max_msgs_per_subject": 1 });
-    create(&mut servers, origin);
-    create(&mut servers, json!({ "name": "S", "sources": [{ "name": "O" }] }));
+    servers.js_create(origin);
+    servers.js_create(json!({ "name": "S", "sources": [{ "name": "O" }] }));
     publish_with(&mut servers, "o.a", "Nats-TTL: 5s");
     servers.wait(Duration::from_secs(70));
     assert_eq!([listing(&mut servers, "O"), listing(&mut servers, "S")], ["", "1:o.a 2:o.a"]);
@@ -83,7 +72,7 @@ fn sources_without_a_duplicate_window_keep_messages_with_equal_ids() {
     let mut servers = with_origin(1, "");
     publish_with(&mut servers, "o.a", "Nats-Msg-Id: 7");
     let sources = json!([{ "name": "O" }, { "name": "O", "filter_subject": "o.*" }]);
-    create(&mut servers, json!({ "name": "S", "subjects": ["s"], "sources": sources }));
+    servers.js_create(json!({ "name": "S", "subjects": ["s"], "sources": sources }));
     assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.a");
     publish_with(&mut servers, "s", "Nats-Msg-Id: 7");
     assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.a 3:s");
@@ -95,7 +84,7 @@ fn restart_origin_empty(servers: &mut Servers) {
     servers.stop(at);
     servers.keep_meta_alone(at);
     servers.start(at);
-    servers.wait_for("the origin", |servers| servers.stream_leader("O").is_some());
+    servers.await_stream_leader("O");
 }
 
 #[test]
@@ -106,7 +95,7 @@ fn a_source_starts_over_when_an_origin_in_memory_does() {
         {
             let mut servers = with_retained_origin(retention, "memory");
             let sources = json!([{ "name": "O" }]);
-            create(&mut servers, json!({ "name": "S", "sources": sources, "num_replicas": 3 }));
+            servers.js_create(json!({ "name": "S", "sources": sources, "num_replicas": 3 }));
             publish(&mut servers, "a b");
             assert_eq!(listing(&mut servers, "S"), "1:o.a 2:o.b");
             restart_origin_empty(&mut servers);
@@ -120,13 +109,13 @@ fn a_source_starts_over_when_an_origin_in_memory_does() {
 #[test]
 fn a_source_keeps_its_position_while_an_origin_in_memory_keeps_its_state() {
     let mut servers = with_retained_origin("limits", "memory");
-    create(&mut servers, json!({ "name": "S", "sources": [{ "name": "O" }] }));
+    servers.js_create(json!({ "name": "S", "sources": [{ "name": "O" }] }));
     publish(&mut servers, "a");
     compact(&mut servers, "O");
     let first = servers.stream_leader("O");
     let origin =
         json!({ "name": "O", "subjects": ["o.>"], "storage": "memory", "num_replicas": 3 });
-    configure(&mut servers, "UPDATE", &origin);
+    servers.js_configure("UPDATE", &origin);
     servers.wait_for("three replicas", |servers| servers.members_of_stream("O") == Some(3));
     servers.wait(Duration::from_secs(5));
     for stream in ["O", "S"] {
@@ -142,7 +131,7 @@ fn a_source_keeps_its_position_while_an_origin_in_memory_keeps_its_state() {
 fn a_new_origin_keeps_the_messages_that_its_mirror_cannot_copy() {
     for (retention, later) in [("interest", "c"), ("interest", "c d e"), ("workqueue", "c d e")] {
         let mut servers = with_retained_origin(retention, "memory");
-        create(&mut servers, json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
+        servers.js_create(json!({ "name": "M", "mirror": { "name": "O" }, "num_replicas": 3 }));
         publish(&mut servers, "a b");
         assert_eq!(listing(&mut servers, "M"), "1:o.a 2:o.b");
         restart_origin_empty(&mut servers);
@@ -158,10 +147,10 @@ fn a_new_origin_keeps_the_messages_that_its_mirror_cannot_copy() {
 fn a_source_that_is_behind_holds_only_its_own_subjects() {
     for retention in ["interest", "workqueue"] {
         let mut servers = with_retained_origin(retention, "file");
-        add_consumer(&mut servers, "o.job");
+        servers.js_consumer("O", "C", json!({ "filter_subject": "o.job" }));
         let sources = json!([{ "name": "O", "filter_subject": "o.a" }]);
         let full = json!({ "name": "S", "sources": sources, "max_msgs": 1, "discard": "new" });
-        create(&mut servers, full);
+        servers.js_create(full);
         publish(&mut servers, "a a job job");
         acknowledge_next(&mut servers);
         assert_eq!(listing(&mut servers, "O"), "2:o.a 4:o.job", "{retention}");
@@ -173,10 +162,10 @@ fn a_source_that_is_behind_holds_only_its_own_subjects() {
 #[test]
 fn a_work_queue_removes_what_is_copied_unless_a_consumer_matches_it() {
     let mut servers = with_retained_origin("workqueue", "file");
-    add_consumer(&mut servers, "o.a.job");
+    servers.js_consumer("O", "C", json!({ "filter_subject": "o.a.job" }));
     publish(&mut servers, "a.early a.x b a.job a.y");
     let sources = json!([{ "name": "O", "filter_subject": "o.a.*", "opt_start_seq": 2 }]);
-    create(&mut servers, json!({ "name": "S", "sources": sources }));
+    servers.js_create(json!({ "name": "S", "sources": sources }));
     assert_eq!(listing(&mut servers, "S"), "1:o.a.x 2:o.a.job 3:o.a.y");
     assert_eq!(listing(&mut servers, "O"), "1:o.a.early 3:o.b 4:o.a.job");
     acknowledge_next(&mut servers);
@@ -184,7 +173,7 @@ fn a_work_queue_removes_what_is_copied_unless_a_consumer_matches_it() {
 
     // A second link holds a message that the first has copied, until it is deleted.
     let mirror = json!({ "name": "O", "opt_start_seq": 6 });
-    create(&mut servers, json!({ "name": "M", "mirror": mirror, "max_msgs": 1, "discard": "new" }));
+    servers.js_create(json!({ "name": "M", "mirror": mirror, "max_msgs": 1, "discard": "new" }));
     publish(&mut servers, "a.x a.y");
     assert_eq!(listing(&mut servers, "O"), "1:o.a.early 3:o.b 7:o.a.y");
     servers.js("STREAM.DELETE.M", "");

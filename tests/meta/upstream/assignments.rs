@@ -1,13 +1,13 @@
 //! Streams and consumers as the meta group assigns them to servers: `jetstream_cluster_*_test.go` of
 //! upstream.
 
-use jetwake::consumer::Wish;
+use jetwake::event::ConsumerAction;
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
-use super::{consume, create};
-use crate::rig::{META, Servers, api};
+use super::create;
+use crate::rig::{META, Servers, api, ok};
 
 /// How many messages of a stream each server's disk holds.
 fn copies(servers: &Servers, stream: &str) -> Vec<Option<usize>> {
@@ -21,8 +21,8 @@ fn jetstream_cluster_double_add() {
     let first = create(&mut servers, "TEST", "");
     let again = create(&mut servers, "TEST", "");
     assert_eq!(again["cluster"]["raft_group"], first["cluster"]["raft_group"]);
-    let first = consume(&mut servers, "TEST", "");
-    let again = consume(&mut servers, "TEST", "");
+    let first = servers.create_consumer("TEST", "d", "");
+    let again = servers.create_consumer("TEST", "d", "");
     assert_eq!(again["created"], first["created"]);
 }
 
@@ -43,7 +43,7 @@ fn jetstream_clustered_stream_create_idempotent() {
 fn jetstream_cluster_delete() {
     let mut servers = Servers::led(3);
     create(&mut servers, "C22", r#","max_msgs":100,"subjects":["foo","bar","baz"]"#);
-    consume(&mut servers, "C22", "");
+    servers.create_consumer("C22", "d", "");
     assert_eq!(servers.api("CONSUMER.DELETE.C22.d", "")["success"], true);
     assert_eq!(servers.api("STREAM.DELETE.C22", "")["success"], true);
     assert_eq!(servers.api("STREAM.NAMES", "")["total"], 0);
@@ -85,7 +85,7 @@ fn jetstream_cluster_unset_empty_placement() {
 #[test]
 fn jetstream_cluster_parallel_stream_creation_dupe_raft_groups() {
     let mut servers = Servers::led(3);
-    let leader = servers.leader().expect("it is led");
+    let leader = servers.meta_leader();
     let config = r#"{"name":"TEST","subjects":["common.*.*"],"num_replicas":3}"#;
     let ids: Vec<_> =
         (0..20).map(|_| servers.ask(leader, META, api("STREAM.CREATE.TEST", config))).collect();
@@ -95,8 +95,7 @@ fn jetstream_cluster_parallel_stream_creation_dupe_raft_groups() {
         assert_eq!(told["error"], Value::Null, "{told}");
     }
     let at = (leader + 1) % 3;
-    servers.stop(at);
-    servers.start(at);
+    servers.restart_each([at]);
     servers.wait(Duration::from_secs(15));
     let groups: std::collections::BTreeSet<_> = (0..3).flat_map(|at| servers.on_disk(at)).collect();
     assert_eq!(groups.len(), 1, "{groups:?}");
@@ -109,17 +108,14 @@ fn jetstream_cluster_create_ephemeral_consumer_with_offline_nodes() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", "");
     servers.wait(Duration::from_secs(3));
-    let gone = (servers.leader().expect("it is led") + 1) % 3;
+    let gone = (servers.meta_leader() + 1) % 3;
     servers.stop(gone);
-    servers.wait_for("a leader of the stream", |servers| servers.stream_leader("TEST").is_some());
+    servers.await_stream_leader("TEST");
     servers.wait(Duration::from_secs(15));
     for _ in 0..10 {
-        let told = servers.api("CONSUMER.CREATE.TEST", r#"{"stream_name":"TEST","config":{}}"#);
-        assert_eq!(told["error"], Value::Null, "{told}");
+        let told = ok(servers.api("CONSUMER.CREATE.TEST", r#"{"stream_name":"TEST","config":{}}"#));
         let name = told["name"].as_str().expect("a name").to_string();
-        servers.wait_for("a leader of the consumer", |servers| {
-            servers.consumer_leader("TEST", &name).is_some()
-        });
+        servers.await_consumer_leader("TEST", &name);
         assert_ne!(servers.consumer_leader("TEST", &name), Some(gone));
     }
 }
@@ -136,14 +132,13 @@ fn jetstream_cluster_meta_recovery_recreate_stream() {
             servers.publish("TEST", "TEST", "");
         }
         servers.wait_for("all of it", |servers| copies(servers, "TEST") == [Some(5); 3]);
-        let away = (servers.leader().expect("it is led") + 1) % 3;
+        let away = (servers.meta_leader() + 1) % 3;
         servers.stop(away);
         assert_eq!(servers.api("STREAM.DELETE.TEST", "")["success"], true);
         create(&mut servers, "TEST", "");
         create(&mut servers, "RANDOM", "");
         if by_snapshot {
-            let leader = servers.leader().expect("it is led");
-            servers.ask(leader, META, jetwake::event::Request::Snapshot);
+            servers.snapshot_meta([servers.meta_leader()]);
         }
         servers.start(away);
         assert_eq!(servers.publish("TEST", "TEST", "")["seq"], 1);
@@ -163,24 +158,24 @@ fn jetstream_cluster_meta_recovery_recreate_consumer() {
     let each = |servers: &mut Servers, sequences: std::ops::RangeInclusive<u64>| {
         for sequence in sequences {
             let sequence = Sequence::new(sequence);
-            servers.step("TEST", "d", Wish::Deliver { sequence });
-            let wish = Wish::Acknowledge { sequence, delivery: sequence };
+            servers.step("TEST", "d", ConsumerAction::Deliver { sequence });
+            let wish = ConsumerAction::Acknowledge { sequence, delivery: sequence };
             assert_eq!(servers.step("TEST", "d", wish)["success"], true);
         }
     };
-    consume(&mut servers, "TEST", r#","num_replicas":3"#);
+    servers.create_consumer("TEST", "d", r#","num_replicas":3"#);
     each(&mut servers, 1..=5);
     servers.wait(Duration::from_secs(2));
-    let away = (servers.leader().expect("it is led") + 1) % 3;
+    let away = (servers.meta_leader() + 1) % 3;
     servers.stop(away);
     assert_eq!(servers.api("CONSUMER.DELETE.TEST.d", "")["success"], true);
-    consume(&mut servers, "TEST", r#","num_replicas":3"#);
+    servers.create_consumer("TEST", "d", r#","num_replicas":3"#);
     servers.wait(Duration::from_secs(3));
     servers.start(away);
     each(&mut servers, 1..=1);
     servers.wait(Duration::from_secs(15));
     // It has it from the others, and tells it when it leads.
-    let others: Vec<_> = (0..3).filter(|at| *at != away).collect();
+    let others = servers.others(away);
     for _ in 0..20 {
         if servers.consumer_leader("TEST", "d") == Some(away) {
             break;
@@ -207,29 +202,22 @@ fn jetstream_cluster_recreate_consumer_from_meta_snapshot() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", "");
     servers.publish("TEST", "TEST", "");
-    consume(&mut servers, "TEST", "");
+    servers.create_consumer("TEST", "d", "");
     servers.wait_for("the consumer everywhere", |servers| {
         (0..3).all(|at| servers.consumer_runs(at, "TEST", "d"))
     });
-    let away = (servers.leader().expect("it is led") + 1) % 3;
+    let away = (servers.meta_leader() + 1) % 3;
     servers.stop(away);
     let before = servers.on_disk((away + 1) % 3);
     assert_eq!(servers.api("CONSUMER.DELETE.TEST.d", "")["success"], true);
-    consume(&mut servers, "TEST", "");
+    servers.create_consumer("TEST", "d", "");
     servers.wait(Duration::from_secs(3));
-    for at in (0..3).filter(|at| *at != away) {
-        servers.ask(at, META, jetwake::event::Request::Snapshot);
-    }
+    servers.snapshot_meta(servers.others(away));
     servers.start(away);
     servers.wait(Duration::from_secs(15));
-    let groups: Vec<_> = (0..3).map(|at| servers.open_groups(at)).collect();
-    let sorted = |mut groups: Vec<String>| {
-        groups.sort();
-        groups
-    };
-    let first = sorted(groups[0].clone());
-    assert!(groups.into_iter().all(|each| sorted(each) == first));
-    assert_ne!(first, sorted(before), "the consumer has another group");
+    let first = servers.open_groups(0);
+    assert!((1..3).all(|at| servers.open_groups(at) == first));
+    assert_ne!(first, before, "the consumer has another group");
     assert_eq!(servers.on_disk(away).len(), 2);
 }
 
@@ -240,8 +228,7 @@ fn jetstream_cluster_hard_kill_after_stream_add() {
     let told = create(&mut servers, "TEST", "");
     // The rig's disks have what was written, and no more: this is the moment.
     servers.restart_as_they_are();
-    let info = servers.api("STREAM.INFO.TEST", "");
-    assert_eq!(info["error"], Value::Null, "{info}");
+    let info = ok(servers.api("STREAM.INFO.TEST", ""));
     assert_eq!(info["created"], told["created"]);
     assert_eq!(servers.publish("TEST", "TEST", "")["seq"], 1);
 }

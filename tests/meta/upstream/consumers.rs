@@ -1,23 +1,17 @@
 //! Consumers on servers that start, stop and lead: `jetstream_consumer_test.go` and
 //! `jetstream_cluster_*_test.go` of upstream.
 
-use jetwake::consumer::Wish;
+use jetwake::event::ConsumerAction;
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::Value;
 
-use super::{consume, create, refuse};
-use crate::rig::Servers;
-
-fn deliver(servers: &mut Servers, sequence: u64) -> Value {
-    let told = servers.step("TEST", "d", Wish::Deliver { sequence: Sequence::new(sequence) });
-    assert_eq!(told["error"], Value::Null, "{told}");
-    told
-}
+use super::{create, refuse};
+use crate::rig::{Servers, ok};
 
 fn acknowledge(servers: &mut Servers, sequence: u64, delivery: u64) -> Value {
     let [sequence, delivery] = [sequence, delivery].map(Sequence::new);
-    servers.step("TEST", "d", Wish::Acknowledge { sequence, delivery })
+    servers.step("TEST", "d", ConsumerAction::Acknowledge { sequence, delivery })
 }
 
 /// What was delivered and the floor, each as the consumer's number and the stream's, and how many wait.
@@ -41,7 +35,7 @@ fn started(messages: u64, more: &str) -> Servers {
     for number in 1..=messages {
         servers.publish("TEST", "foo", &format!("msg{number}"));
     }
-    consume(&mut servers, "TEST", more);
+    servers.create_consumer("TEST", "d", more);
     servers
 }
 
@@ -50,7 +44,7 @@ fn started(messages: u64, more: &str) -> Servers {
 fn jetstream_consumer_ack_floor_fill() {
     let mut servers = started(4, "");
     for sequence in 1..=4 {
-        deliver(&mut servers, sequence);
+        servers.deliver("TEST", sequence);
     }
     // Neither the first nor the fourth.
     for sequence in [2, 3] {
@@ -67,13 +61,12 @@ fn jetstream_consumer_ack_floor_fill() {
 fn jetstream_consumer_reset_to_sequence() {
     let mut servers = started(4, r#","max_ack_pending":1"#);
     let reset = |servers: &mut Servers, sequence: u64| {
-        let told = servers.step("TEST", "d", Wish::Reset { sequence: Sequence::new(sequence) });
-        assert_eq!(told["error"], Value::Null, "{told}");
+        ok(servers.step("TEST", "d", ConsumerAction::Reset { sequence: Sequence::new(sequence) }));
     };
-    deliver(&mut servers, 1);
+    servers.deliver("TEST", 1);
     acknowledge(&mut servers, 1, 1);
     assert_eq!(standing(&mut servers), ([1, 1, 1, 1], 0));
-    deliver(&mut servers, 2);
+    servers.deliver("TEST", 2);
     assert_eq!(standing(&mut servers), ([2, 2, 1, 1], 1));
     // Back to the floor, once with nothing to go back from.
     for _ in 0..2 {
@@ -82,7 +75,7 @@ fn jetstream_consumer_reset_to_sequence() {
     }
     reset(&mut servers, 4);
     assert_eq!(standing(&mut servers), ([0, 3, 0, 3], 0));
-    deliver(&mut servers, 4);
+    servers.deliver("TEST", 4);
     assert_eq!(standing(&mut servers), ([1, 4, 0, 3], 1));
     acknowledge(&mut servers, 4, 1);
     assert_eq!(standing(&mut servers), ([1, 4, 1, 4], 0));
@@ -92,18 +85,17 @@ fn jetstream_consumer_reset_to_sequence() {
 #[test]
 fn jetstream_consumer_reset_to_sequence_constraint_on_start_seq() {
     let mut servers = started(4, r#","deliver_policy":"by_start_sequence","opt_start_seq":3"#);
-    deliver(&mut servers, 3);
+    servers.deliver("TEST", 3);
     acknowledge(&mut servers, 3, 1);
-    let told = servers.step("TEST", "d", Wish::Reset { sequence: Sequence::new(2) });
+    let told = servers.step("TEST", "d", ConsumerAction::Reset { sequence: Sequence::new(2) });
     let error = &told["error"];
     assert_eq!(
         (&error["err_code"], &error["description"]),
         (&Value::from(10204), &Value::from("invalid reset: below start seq"),)
     );
-    let told = servers.step("TEST", "d", Wish::Reset { sequence: Sequence::new(3) });
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(servers.step("TEST", "d", ConsumerAction::Reset { sequence: Sequence::new(3) }));
     assert_eq!(standing(&mut servers), ([0, 2, 0, 2], 0));
-    assert_eq!(deliver(&mut servers, 3)["consumer_seq"], 1, "the same message again");
+    assert_eq!(servers.deliver("TEST", 3)["consumer_seq"], 1, "the same message again");
     assert_eq!(acknowledge(&mut servers, 3, 1)["success"], true);
 }
 
@@ -111,7 +103,7 @@ fn jetstream_consumer_reset_to_sequence_constraint_on_start_seq() {
 #[test]
 fn jetstream_cluster_consumer_ack_out_of_bounds() {
     let mut servers = started(10, "");
-    deliver(&mut servers, 1);
+    servers.deliver("TEST", 1);
     acknowledge(&mut servers, 1, 1);
     assert_eq!(standing(&mut servers), ([1, 1, 1, 1], 0));
     acknowledge(&mut servers, 10_000_000_000, 0);
@@ -136,8 +128,7 @@ fn jetstream_consumer_with_name_and_durable() {
             r#"{{"stream_name":"TEST","config":{{"name":"{name}","durable_name":"{durable}"}}}}"#
         )
     };
-    let told = servers.api("CONSUMER.CREATE.TEST.consumer", &both("consumer", "consumer"));
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(servers.api("CONSUMER.CREATE.TEST.consumer", &both("consumer", "consumer")));
     let why = "consumer name in subject does not match durable name in request";
     refuse(&mut servers, "CONSUMER.CREATE.TEST.name", &both("name", "durable"), (10017, why));
 }

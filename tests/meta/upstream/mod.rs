@@ -16,24 +16,12 @@ use jetwake::ids::Sequence;
 use jetwake::time::Duration;
 use serde_json::Value;
 
-use crate::rig::Servers;
+use crate::rig::{Servers, ok};
 
 /// Creates a stream of three replicas with its name as its subject, and more fields of its configuration.
 fn create(servers: &mut Servers, name: &str, more: &str) -> Value {
     let config = format!(r#"{{"name":"{name}","num_replicas":3{more}}}"#);
-    let told = servers.api(&format!("STREAM.CREATE.{name}"), &config);
-    assert_eq!(told["error"], Value::Null, "{told}");
-    told
-}
-
-/// Creates the durable consumer `d` of a stream, with more fields of its configuration.
-fn consume(servers: &mut Servers, stream: &str, more: &str) -> Value {
-    let config = format!(
-        r#"{{"stream_name":"{stream}","config":{{"durable_name":"d","ack_policy":"explicit"{more}}}}}"#
-    );
-    let told = servers.api(&format!("CONSUMER.CREATE.{stream}.d"), &config);
-    assert_eq!(told["error"], Value::Null, "{told}");
-    told
+    ok(servers.api(&format!("STREAM.CREATE.{name}"), &config))
 }
 
 /// That a wish is refused with this code and text.
@@ -49,10 +37,7 @@ fn refuse(servers: &mut Servers, subject: &str, payload: &str, (code, why): (u64
 
 /// Publishes so many messages to the stream `TEST`.
 fn send(servers: &mut Servers, count: u64) {
-    for _ in 0..count {
-        let told = servers.publish("TEST", "foo", "HELLO JSC");
-        assert_eq!(told["error"], Value::Null, "{told}");
-    }
+    (0..count).for_each(|_| _ = ok(servers.publish("TEST", "foo", "HELLO JSC")));
 }
 
 fn delete(servers: &mut Servers, sequence: u64) {
@@ -66,10 +51,7 @@ fn same_everywhere(servers: &mut Servers, messages: usize) -> Value {
     servers.wait_for("the same everywhere", |servers| {
         (0..servers.count()).all(|at| servers.stored(at, "TEST") == Some(messages))
     });
-    servers.wait(Duration::from_secs(5));
-    let states: Vec<_> =
-        (0..servers.count()).map(|at| servers.stream_info(at, "TEST")["state"].clone()).collect();
-    assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
-    assert!((0..servers.count()).all(|at| servers.healthy(at)));
-    states[0].clone()
+    let state = servers.common_state("TEST", Duration::from_secs(5));
+    assert!(servers.all_healthy());
+    state
 }

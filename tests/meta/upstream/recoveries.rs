@@ -3,18 +3,14 @@
 
 use jetwake::cluster::assignments::{Assignments, Change};
 use jetwake::cluster::recovery::Recovery;
-use jetwake::wire::{ConsumerAssignment, RaftGroup, StorageType, StreamAssignment};
+use jetwake::wire::{ConsumerAssignment, StorageType, StreamAssignment};
 
-use crate::recovery::{key, stage};
-use crate::{consumer, stream};
-
-fn group(name: &str) -> RaftGroup {
-    RaftGroup { name: name.into(), ..RaftGroup::default() }
-}
+use crate::recovery::stage;
+use crate::{consumer, group, key, stream};
 
 fn in_group(name: &str) -> (StreamAssignment, ConsumerAssignment) {
-    let stream = StreamAssignment { group: group(name), ..stream("TEST", StorageType::File) };
-    let consumer = ConsumerAssignment { group: group(name), ..consumer("TEST", "consumer") };
+    let stream = StreamAssignment { group: group(name, &[]), ..stream("TEST", StorageType::File) };
+    let consumer = ConsumerAssignment { group: group(name, &[]), ..consumer("TEST", "consumer") };
     (stream, consumer)
 }
 

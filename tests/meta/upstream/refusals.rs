@@ -3,8 +3,8 @@
 
 use serde_json::Value;
 
-use super::{consume, create, refuse};
-use crate::rig::Servers;
+use super::{create, refuse};
+use crate::rig::{Servers, ok};
 
 const INVALID: u64 = 10052;
 
@@ -115,7 +115,7 @@ fn jetstream_cluster_negative_replicas() {
     let why = (10133, "replicas count cannot be negative");
     let with = |replicas: i64| format!(r#"{{"name":"TEST","num_replicas":{replicas}}}"#);
     refuse(&mut servers, "STREAM.CREATE.TEST", &with(-1), why);
-    assert_eq!(servers.api("STREAM.CREATE.TEST", &with(1))["error"], Value::Null);
+    ok(servers.api("STREAM.CREATE.TEST", &with(1)));
     refuse(&mut servers, "STREAM.UPDATE.TEST", &with(-11), why);
     let consumer = |replicas: i64, action: &str| {
         format!(
@@ -124,8 +124,7 @@ fn jetstream_cluster_negative_replicas() {
         )
     };
     refuse(&mut servers, "CONSUMER.CREATE.TEST.d", &consumer(-1, ""), why);
-    let told = servers.api("CONSUMER.CREATE.TEST.d", &consumer(1, ""));
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(servers.api("CONSUMER.CREATE.TEST.d", &consumer(1, "")));
     refuse(&mut servers, "CONSUMER.CREATE.TEST.d", &consumer(-11, "update"), why);
 }
 
@@ -193,7 +192,7 @@ fn jetstream_cluster_max_consumers() {
     let mut servers = Servers::led(3);
     let told = create(&mut servers, "MAXC", r#","max_consumers":1,"storage":"memory""#);
     assert_eq!(told["config"]["max_consumers"], 1);
-    consume(&mut servers, "MAXC", "");
+    servers.create_consumer("MAXC", "d", "");
     let second = r#"{"stream_name":"MAXC","config":{"durable_name":"e"}}"#;
     let why = "maximum consumers limit reached";
     refuse(&mut servers, "CONSUMER.CREATE.MAXC.e", second, (10026, why));
@@ -216,7 +215,7 @@ fn jetstream_cluster_stream_update_max_consumers_limit() {
         };
         for name in ["C1", "C2"] {
             let (subject, config) = wish(name);
-            assert_eq!(servers.api(&subject, &config)["error"], Value::Null);
+            ok(servers.api(&subject, &config));
         }
         let told = servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":1"#));
         assert_eq!((&told["error"], count(&mut servers)), (&Value::Null, 2));
@@ -233,11 +232,10 @@ fn jetstream_cluster_stream_update_max_consumers_limit() {
         }
         servers.restart();
         assert_eq!(count(&mut servers), if remove { 1 } else { 2 });
-        let told = servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":-1"#));
-        assert_eq!(told["error"], Value::Null);
+        ok(servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":-1"#)));
         for name in ["C1", "C2", "C3"] {
             let (subject, config) = wish(name);
-            assert_eq!(servers.api(&subject, &config)["error"], Value::Null);
+            ok(servers.api(&subject, &config));
         }
         assert_eq!(count(&mut servers), 3);
     }

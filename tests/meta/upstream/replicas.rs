@@ -4,14 +4,12 @@
 //! There the leader of a stream stays when there are fewer replicas, as the leader of the meta group asks for
 //! it; here another may lead then.
 
-use jetwake::consumer::Wish;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::time::Duration;
-use serde_json::Value;
 
-use super::{consume, send};
-use crate::rig::Servers;
+use super::send;
+use crate::rig::{Servers, ok};
 
 fn config(replicas: usize, more: &str) -> String {
     format!(r#"{{"name":"TEST","subjects":["foo"],"num_replicas":{replicas}{more}}}"#)
@@ -19,28 +17,16 @@ fn config(replicas: usize, more: &str) -> String {
 
 /// Creates the stream `TEST`.
 fn create(servers: &mut Servers, replicas: usize, more: &str) {
-    let told = servers.api("STREAM.CREATE.TEST", &config(replicas, more));
-    assert_eq!(told["error"], Value::Null, "{told}");
+    ok(servers.api("STREAM.CREATE.TEST", &config(replicas, more)));
 }
 
 fn update(servers: &mut Servers, replicas: usize, more: &str) {
-    let told = servers.api("STREAM.UPDATE.TEST", &config(replicas, more));
-    assert_eq!(told["error"], Value::Null, "{told}");
-}
-
-/// The servers on which the stream runs.
-fn places(servers: &Servers) -> Vec<usize> {
-    (0..servers.count()).filter(|at| servers.group(*at, "TEST").is_some()).collect()
+    ok(servers.api("STREAM.UPDATE.TEST", &config(replicas, more)));
 }
 
 /// Waits until the stream has so many replicas, each with so many messages.
 fn wait_for(servers: &mut Servers, replicas: usize, messages: usize) {
-    servers.wait_for("the replicas", |servers| {
-        let places = places(servers);
-        places.len() == replicas
-            && servers.members_of_stream("TEST") == Some(replicas)
-            && places.iter().all(|at| servers.stored(*at, "TEST") == Some(messages))
-    });
+    servers.wait_for("the replicas", |servers| servers.is_replicated("TEST", replicas, messages));
 }
 
 /// Red when a number of replicas is not reached, or messages are lost on the way.
@@ -53,7 +39,7 @@ fn jetstream_cluster_stream_replica_updates() {
         update(&mut servers, replicas, "");
         wait_for(&mut servers, replicas, 1000);
         servers.wait(Duration::from_secs(3));
-        assert!((0..7).all(|at| servers.healthy(at)));
+        assert!(servers.all_healthy());
     }
 }
 
@@ -62,7 +48,7 @@ fn jetstream_cluster_stream_replica_updates() {
 fn jetstream_cluster_stream_and_consumer_scale_up_and_down() {
     let mut servers = Servers::led(3);
     create(&mut servers, 3, "");
-    consume(&mut servers, "TEST", "");
+    servers.create_consumer("TEST", "d", "");
     let mut messages = 0;
     for replicas in [3, 1, 3] {
         update(&mut servers, replicas, "");
@@ -71,16 +57,11 @@ fn jetstream_cluster_stream_and_consumer_scale_up_and_down() {
         });
         send(&mut servers, 10);
         messages += 10;
-        let sequence = Sequence::new(messages);
-        let told = servers.step("TEST", "d", Wish::Deliver { sequence });
-        assert_eq!(told["stream_seq"], messages, "{told}");
+        servers.deliver("TEST", messages);
         wait_for(&mut servers, replicas, messages as usize);
     }
-    let states: Vec<_> =
-        (0..3).map(|at| servers.stream_info(at, "TEST")["state"].clone()).collect();
-    for state in &states {
-        assert_eq!((&state["first_seq"], &state["last_seq"]), (&1.into(), &30.into()), "{state}");
-    }
+    let state = servers.common_state("TEST", Duration::ZERO);
+    assert_eq!((&state["first_seq"], &state["last_seq"]), (&1.into(), &30.into()), "{state}");
 }
 
 /// Red when a restart undoes one of the changes.
@@ -144,7 +125,7 @@ fn jetstream_cluster_scale_down_during_server_offline() {
     servers.wait_for("health", |servers| servers.healthy(away));
     wait_for(&mut servers, 1, 100);
     servers.wait(Duration::from_secs(2));
-    assert_eq!(servers.on_disk(away).len(), usize::from(places(&servers) == [away]));
+    assert_eq!(servers.on_disk(away).len(), usize::from(servers.hosts("TEST") == [away]));
 }
 
 /// Red when what ends has no end on a replica that came later.
@@ -180,23 +161,19 @@ fn jetstream_cluster_stream_scale_down_changes_raft_group() {
     create(&mut servers, 3, "");
     send(&mut servers, 2);
     wait_for(&mut servers, 3, 2);
-    let leads = servers.stream_leader("TEST").expect("it is led");
-    let away = (0..3).find(|at| *at != leads && Some(*at) != servers.leader()).expect("one");
+    let away = servers.follower("TEST");
     servers.cut_off(away, true);
     servers.wait(Duration::from_secs(12));
     for (replicas, payload) in [(1, "B"), (3, "C")] {
         update(&mut servers, replicas, "");
         servers.wait(Duration::from_secs(2));
         for _ in 0..2 {
-            assert_eq!(servers.publish("TEST", "foo", payload)["error"], Value::Null);
+            ok(servers.publish("TEST", "foo", payload));
         }
     }
     servers.cut_off(away, false);
     wait_for(&mut servers, 3, 6);
-    servers.wait(Duration::from_secs(3));
-    let states: Vec<_> =
-        (0..3).map(|at| servers.stream_info(at, "TEST")["state"].clone()).collect();
-    assert!(states.iter().all(|state| *state == states[0]), "{states:?}");
+    servers.common_state("TEST", Duration::from_secs(3));
 }
 
 /// Upstream's two clusters are two halves of one here.
@@ -214,7 +191,7 @@ fn jetstream_super_cluster_moving_stream_and_move_back() {
         for (cloud, first) in [("gcp", 3), ("aws", 0)] {
             update(&mut servers, replicas, &at(cloud));
             wait_for(&mut servers, replicas, 1000);
-            let places = places(&servers);
+            let places = servers.hosts("TEST");
             assert!(places.iter().all(|at| (first..first + 3).contains(at)), "{places:?}");
         }
     }
@@ -227,14 +204,11 @@ fn jetstream_cluster_consumer_replicas_after_scale_move_consumer() {
     let mut servers = Servers::led(3);
     create(&mut servers, 3, "");
     send(&mut servers, 1);
-    consume(&mut servers, "TEST", r#","num_replicas":1"#);
-    let told = servers.step("TEST", "d", Wish::Deliver { sequence: Sequence::new(1) });
-    assert_eq!(told["stream_seq"], 1, "{told}");
+    servers.create_consumer("TEST", "d", r#","num_replicas":1"#);
+    servers.deliver("TEST", 1);
     update(&mut servers, 1, "");
     wait_for(&mut servers, 1, 1);
-    let stays = places(&servers)[0];
-    servers.wait_for("the consumer", |servers| {
-        (0..3).all(|at| servers.consumer_runs(at, "TEST", "d") == (at == stays))
-    });
+    let stays = servers.hosts("TEST")[0];
+    servers.wait_for("the consumer", |servers| servers.consumer_hosts("TEST", "d") == [stays]);
     assert_eq!(servers.consumer_info("TEST", "d")["delivered"]["stream_seq"], 1);
 }

@@ -1,11 +1,9 @@
 //! Streams whose servers come and go: `jetstream_cluster_*_test.go` of upstream.
 
-use jetwake::event::Request;
 use jetwake::time::Duration;
-use serde_json::Value;
 
-use super::{consume, create, delete, same_everywhere, send};
-use crate::rig::{META, Servers, published};
+use super::{create, delete, same_everywhere, send};
+use crate::rig::{Servers, ok, published};
 
 /// Stops the leader of the stream; another leads when this returns.
 fn stop_leader(servers: &mut Servers) -> usize {
@@ -41,8 +39,7 @@ fn jetstream_cluster_stream_snapshot_catchup() {
     send(&mut servers, 100);
     delete(&mut servers, 51);
     delete(&mut servers, 52);
-    let taken = servers.ask_stream("TEST", Request::Snapshot);
-    assert!(taken["compacted"].as_u64().is_some_and(|index| index > 0), "{taken}");
+    servers.compact("TEST");
     delete(&mut servers, 101);
     send(&mut servers, 100);
     servers.start(away);
@@ -64,7 +61,7 @@ fn jetstream_cluster_multi_restart_bug() {
     servers.start(lost);
     same_everywhere(&mut servers, 200);
     servers.restart_as_they_are();
-    servers.wait_for("a leader", |servers| servers.stream_leader("TEST").is_some());
+    servers.await_stream_leader("TEST");
     let state = same_everywhere(&mut servers, 200);
     assert_eq!(state["last_seq"], 200, "{state}");
     assert_eq!(servers.publish("TEST", "foo", "")["seq"], 201);
@@ -75,18 +72,18 @@ fn jetstream_cluster_multi_restart_bug() {
 fn jetstream_cluster_desync_after_publish_to_leader_without_quorum() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", r#","subjects":["foo"]"#);
-    servers.wait_for("a leader", |servers| servers.stream_leader("TEST").is_some());
+    servers.await_stream_leader("TEST");
     servers.wait(Duration::from_secs(3));
     let leads = servers.stream_leader("TEST").expect("it is led");
     let group = servers.group(leads, "TEST").expect("it leads it");
-    let followers: Vec<_> = (0..3).filter(|at| *at != leads).collect();
-    followers.iter().for_each(|at| servers.stop(*at));
+    let followers = servers.others(leads);
+    servers.stop_each(followers.clone());
     let first = servers.ask(leads, group, published("foo", "first"));
     servers.wait(Duration::from_secs(1));
     assert_eq!(servers.answer(first), None, "it is on one disk alone");
     servers.stop(leads);
-    followers.iter().for_each(|at| servers.start(*at));
-    servers.wait_for("a leader", |servers| servers.leader().is_some());
+    servers.start_each(followers);
+    servers.await_leader();
     let retry = servers.publish("TEST", "foo", "first, this is a retry");
     assert_eq!(retry["seq"], 1, "{retry}");
     servers.start(leads);
@@ -100,7 +97,7 @@ fn jetstream_cluster_delete_consumer_while_server_down() {
     for by_snapshot in [false, true] {
         let mut servers = Servers::led(3);
         create(&mut servers, "TEST", r#","subjects":["foo"]"#);
-        consume(&mut servers, "TEST", r#","num_replicas":3"#);
+        servers.create_consumer("TEST", "d", r#","num_replicas":3"#);
         servers.wait_for("the consumer", |servers| {
             servers.consumer_leader("TEST", "d").is_some()
                 && (0..3).all(|at| servers.consumer_runs(at, "TEST", "d"))
@@ -108,11 +105,10 @@ fn jetstream_cluster_delete_consumer_while_server_down() {
         let leads = servers.consumer_leader("TEST", "d").expect("it is led");
         let away = (leads + 1) % 3;
         servers.stop(away);
-        servers.wait_for("a leader", |servers| servers.leader().is_some());
+        servers.await_leader();
         assert_eq!(servers.api("CONSUMER.DELETE.TEST.d", "")["success"], true);
         if by_snapshot {
-            let leader = servers.leader().expect("it is led");
-            servers.ask(leader, META, Request::Snapshot);
+            servers.snapshot_meta([servers.meta_leader()]);
         }
         servers.start(away);
         servers.wait(Duration::from_secs(15));
@@ -128,21 +124,19 @@ fn jetstream_cluster_delete_consumer_while_server_down() {
 fn jetstream_cluster_meta_snapshots_and_catchup() {
     let mut servers = Servers::led(3);
     servers.wait(Duration::from_secs(3));
-    let away = (servers.leader().expect("it is led") + 1) % 3;
+    let away = (servers.meta_leader() + 1) % 3;
     servers.stop(away);
     servers.wait(Duration::from_secs(15));
     for number in 1..=4 {
         let config = format!(r#"{{"name":"T-{number}"}}"#);
-        let told = servers.api(&format!("STREAM.CREATE.T-{number}"), &config);
-        assert_eq!(told["error"], Value::Null, "{told}");
+        ok(servers.api(&format!("STREAM.CREATE.T-{number}"), &config));
     }
-    let leader = servers.leader().expect("it is led");
-    servers.ask(leader, META, Request::Snapshot);
+    servers.snapshot_meta([servers.meta_leader()]);
     servers.start(away);
     servers.wait(Duration::from_secs(10));
     assert!(servers.has_meta_snapshot(away) && servers.healthy(away));
     servers.stop(away);
-    servers.wait_for("a leader", |servers| servers.leader().is_some());
+    servers.await_leader();
     for number in 1..=4 {
         let told = servers.api(&format!("STREAM.DELETE.T-{number}"), "");
         assert_eq!(told["success"], true, "{told}");

@@ -1,19 +1,16 @@
 //! Streams that are changed while they run: `jetstream_cluster_*_test.go`, `jetstream_test.go` and
 //! `filestore_test.go` of upstream.
 
-use jetwake::event::Request;
 use jetwake::time::Duration;
 use serde_json::{Value, json};
 
 use super::{create, delete, refuse, same_everywhere, send};
-use crate::rig::{META, Servers, api};
+use crate::rig::{META, Servers, api, ok};
 
 /// Changes the stream `TEST` of three replicas.
 fn update(servers: &mut Servers, more: &str) -> Value {
     let config = format!(r#"{{"name":"TEST","num_replicas":3{more}}}"#);
-    let told = servers.api("STREAM.UPDATE.TEST", &config);
-    assert_eq!(told["error"], Value::Null, "{told}");
-    told
+    ok(servers.api("STREAM.UPDATE.TEST", &config))
 }
 
 /// Red when a leader keeps to the subjects of before.
@@ -96,7 +93,7 @@ fn jetstream_update_stream() {
     let config = update(&mut servers, more)["config"].clone();
     same_everywhere(&mut servers, 90);
     servers.restart();
-    servers.wait_for("a leader", |servers| servers.stream_leader("TEST").is_some());
+    servers.await_stream_leader("TEST");
     assert_eq!(servers.api("STREAM.INFO.TEST", "")["config"], config);
     send(&mut servers, 5);
     assert_eq!(same_everywhere(&mut servers, 90)["last_seq"], 208);
@@ -122,10 +119,10 @@ fn file_store_update_max_msgs_per_subject() {
 fn jetstream_cluster_concurrent_stream_update() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", r#","subjects":["foo"]"#);
-    servers.wait_for("a leader", |servers| servers.stream_leader("TEST").is_some());
-    let leader = servers.leader().expect("it is led");
-    let others: Vec<_> = (0..3).filter(|at| *at != leader).collect();
-    others.iter().for_each(|at| servers.stop(*at));
+    servers.await_stream_leader("TEST");
+    let leader = servers.meta_leader();
+    let others = servers.others(leader);
+    servers.stop_each(others.clone());
     let config = |more: &str| {
         format!(r#"{{"name":"TEST","num_replicas":3,"subjects":["foo"],"sealed":{more}}}"#)
     };
@@ -135,7 +132,7 @@ fn jetstream_cluster_concurrent_stream_update() {
     let why = "stream configuration update can not unseal a sealed stream";
     assert_eq!(refused["error"]["description"], why);
     assert_eq!(servers.answer(sealed), None);
-    others.iter().for_each(|at| servers.start(*at));
+    servers.start_each(others);
     servers.wait(Duration::from_secs(20));
     assert_eq!(servers.api("STREAM.INFO.TEST", "")["config"]["sealed"], true);
     assert_eq!(servers.publish("TEST", "foo", "")["error"]["err_code"], 10109);
@@ -155,8 +152,7 @@ fn jetstream_cluster_stream_update_sync_bug() {
     for sequence in (200..300).step_by(4) {
         delete(&mut servers, sequence);
     }
-    let taken = servers.ask_stream("TEST", Request::Snapshot);
-    assert!(taken["compacted"].as_u64().is_some_and(|index| index > 0), "{taken}");
+    servers.compact("TEST");
     servers.start(away);
     same_everywhere(&mut servers, 475);
 }

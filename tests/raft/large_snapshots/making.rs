@@ -1,8 +1,8 @@
 //! A checkpoint of a large state.
 
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, Report, SnapshotRefusal};
-use jetwake::event::{CheckpointStep, MachineSays};
+use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
+use jetwake::event::{CheckpointStep, StateMachineEvent};
 use jetwake::ids::Index;
 use jetwake_sim::lone::{Append, Applied, Lone};
 
@@ -17,7 +17,7 @@ fn a_large_checkpoint_is_written_in_parts_and_read_back() {
     let id = begin(&mut node);
     hear_records(&mut node, 3, 2);
     let told = write_all(&mut node, id, &state(1));
-    let [CheckpointNews::Durable { index, freed, .. }] = told[..] else { panic!("{told:?}") };
+    let [CheckpointUpdate::Durable { index, freed, .. }] = told[..] else { panic!("{told:?}") };
     assert_eq!((index, freed.records), (Index::new(3), 3), "appends went on meanwhile");
     assert_eq!(on_disk(&node), Some((3, state(1))));
     assert_eq!((node.status().first.get(), node.status().last.index.get()), (4, 5));
@@ -36,13 +36,13 @@ fn a_machine_that_does_not_wait_for_the_disk_has_its_checkpoint_ended() {
     }
     let bytes = 4 * PART as u64;
     node.perform_writes();
-    assert_eq!(node.news().last(), Some(&CheckpointNews::Written { id, bytes }));
+    assert_eq!(node.news().last(), Some(&CheckpointUpdate::Written { id, bytes }));
     for _ in 0..4 {
         assert_eq!(node.checkpoint(write.clone()), []);
     }
     let limit = 4 * PART as u64;
     let why = SnapshotRefusal::TooFast { limit, found: limit + PART as u64 };
-    assert_eq!(node.checkpoint(write), [CheckpointNews::Ended { id, why }]);
+    assert_eq!(node.checkpoint(write), [CheckpointUpdate::Ended { id, why }]);
     node.release_writes();
     assert_eq!(on_disk(&node), None);
     checkpoint(&mut node, &state(2));
@@ -84,9 +84,10 @@ fn a_part_that_is_damaged_on_the_disk_takes_no_place() {
         let told = node.checkpoint(CheckpointStep::Finish(id));
         let told: Vec<_> = told
             .into_iter()
-            .filter(|news| !matches!(news, CheckpointNews::Written { .. }))
+            .filter(|news| !matches!(news, CheckpointUpdate::Written { .. }))
             .collect();
-        let [CheckpointNews::Ended { why: SnapshotRefusal::Unreadable(_), .. }] = &told[..] else {
+        let [CheckpointUpdate::Ended { why: SnapshotRefusal::Unreadable(_), .. }] = &told[..]
+        else {
             panic!("byte {at}: {told:?}")
         };
         assert!(node.reports().iter().any(|told| matches!(told, Report::Damaged(_))));
@@ -139,7 +140,7 @@ fn a_full_disk_in_the_middle_costs_nothing_that_was_there() {
     node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(vec![1; 3 * PART]) });
     node.disk.fail_writes = true;
     let told = node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(vec![1; PART]) });
-    let [CheckpointNews::Ended { why: SnapshotRefusal::Aside(_), .. }] = &told[..] else {
+    let [CheckpointUpdate::Ended { why: SnapshotRefusal::Aside(_), .. }] = &told[..] else {
         panic!("{told:?}")
     };
     assert!(node.status().aside.is_some());
@@ -164,7 +165,7 @@ fn a_leaders_snapshot_ends_a_large_checkpoint_at_any_step() {
         let snapshot = Append::by("n2", 1).after(1, 9).led_in(1).snapshot("leader's", &MEMBERS);
         node.feed(&snapshot);
         let why = SnapshotRefusal::Replaced { index: Index::new(9) };
-        assert_eq!(node.news(), [CheckpointNews::Ended { id, why }]);
+        assert_eq!(node.news(), [CheckpointUpdate::Ended { id, why }]);
         node.disk.answer_loads();
         hear_records(&mut node, 9, 1);
         assert_eq!(on_disk(&node), Some((9, Bytes::from("leader's"))));
@@ -185,7 +186,7 @@ fn a_checkpoint_is_made_from_a_large_snapshot_part_by_part() {
         let (mut data, mut step) = (Vec::new(), CheckpointStep::LoadSnapshot(id));
         loop {
             let told = node.checkpoint(step);
-            let [CheckpointNews::SnapshotPart { part, last, .. }] = &told[..] else {
+            let [CheckpointUpdate::SnapshotPart { part, last, .. }] = &told[..] else {
                 panic!("{told:?}")
             };
             assert!(part.len() <= PART && !part.is_empty() || *last);
@@ -198,8 +199,8 @@ fn a_checkpoint_is_made_from_a_large_snapshot_part_by_part() {
         assert_eq!(data, state(1));
         assert_eq!(node.checkpoint(CheckpointStep::NextPart(id)), [], "nothing follows the last");
     }
-    assert!(matches!(write_all(&mut node, id, &state(2))[..], [CheckpointNews::Durable { .. }]));
-    let over = CheckpointNews::Ended { id, why: SnapshotRefusal::Over };
+    assert!(matches!(write_all(&mut node, id, &state(2))[..], [CheckpointUpdate::Durable { .. }]));
+    let over = CheckpointUpdate::Ended { id, why: SnapshotRefusal::Over };
     assert_eq!(node.checkpoint(CheckpointStep::NextPart(id)), [over]);
 }
 
@@ -209,17 +210,17 @@ fn a_machine_that_needs_its_snapshot_again_gets_it_from_the_beginning() {
     let mut node = member(1);
     checkpoint(&mut node, &state(1));
     node.hold_applies = true;
-    node.machine_says(MachineSays::NeedsSnapshot);
+    node.machine_says(StateMachineEvent::NeedsSnapshot);
     let parts = |node: &Lone| {
         node.applied().iter().filter(|applied| matches!(applied, Applied::Part { .. })).count()
     };
     assert_eq!(parts(&node), 1, "one at a time");
-    node.machine_says(MachineSays::NeedsSnapshot);
+    node.machine_says(StateMachineEvent::NeedsSnapshot);
     assert_eq!(parts(&node), 2);
     node.hold_applies = false;
     node.finish_applies();
     assert_eq!(taken(&node), [(1, state(1))]);
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     hear_records(&mut node, 1, 1);
     assert_eq!(
         node.applied().last().map(|applied| matches!(applied, Applied::Entries { .. })),

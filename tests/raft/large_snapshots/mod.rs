@@ -9,7 +9,7 @@ mod sending;
 mod taking;
 
 use bytes::Bytes;
-use jetwake::command::CheckpointNews;
+use jetwake::command::CheckpointUpdate;
 use jetwake::config::GroupKind;
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, CheckpointId};
@@ -49,21 +49,21 @@ fn state(seed: u8) -> Bytes {
 
 fn begin(node: &mut Lone) -> CheckpointId {
     match node.checkpoint(CheckpointStep::Begin { force: true })[..] {
-        [CheckpointNews::Begun { id, .. }] => id,
+        [CheckpointUpdate::Begun { id, .. }] => id,
         ref other => panic!("no checkpoint begins: {other:?}"),
     }
 }
 
 /// Writes a whole state, as fast as the disk does; what is told at the end.
-fn write_all(node: &mut Lone, id: CheckpointId, state: &Bytes) -> Vec<CheckpointNews> {
+fn write_all(node: &mut Lone, id: CheckpointId, state: &Bytes) -> Vec<CheckpointUpdate> {
     for part in state.chunks(PART - 3) {
         let part = Bytes::copy_from_slice(part);
         for news in node.checkpoint(CheckpointStep::Write { id, part }) {
-            assert!(matches!(news, CheckpointNews::Written { .. }), "{news:?}");
+            assert!(matches!(news, CheckpointUpdate::Written { .. }), "{news:?}");
         }
     }
     let mut told = node.checkpoint(CheckpointStep::Finish(id));
-    told.retain(|news| !matches!(news, CheckpointNews::Written { .. }));
+    told.retain(|news| !matches!(news, CheckpointUpdate::Written { .. }));
     told
 }
 
@@ -71,7 +71,7 @@ fn write_all(node: &mut Lone, id: CheckpointId, state: &Bytes) -> Vec<Checkpoint
 fn checkpoint(node: &mut Lone, state: &Bytes) {
     let id = begin(node);
     let told = write_all(node, id, state);
-    assert!(matches!(told[..], [CheckpointNews::Durable { .. }]), "{told:?}");
+    assert!(matches!(told[..], [CheckpointUpdate::Durable { .. }]), "{told:?}");
 }
 
 /// What the snapshot on disk covers, and its data.

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use core::time::Duration;
-use jetwake::command::{CheckpointNews, Report, SnapshotRefusal};
+use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, Damaged};
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::raft::{Cancelled, Catchup};
@@ -412,8 +412,8 @@ fn one_file_in_parts_is_written_at_a_time() {
     let snapshot = offered(9, &state(5));
     offer(&mut node, N2, &snapshot);
     let why = SnapshotRefusal::Replaced { index: Index::new(9) };
-    assert_eq!(node.news().last(), Some(&CheckpointNews::Ended { id, why }));
-    let refused = [CheckpointNews::Refused(SnapshotRefusal::UnderWay)];
+    assert_eq!(node.news().last(), Some(&CheckpointUpdate::Ended { id, why }));
+    let refused = [CheckpointUpdate::Refused(SnapshotRefusal::UnderWay)];
     assert_eq!(node.checkpoint(CheckpointStep::Begin { force: true }), refused);
     serve(&mut node, N2, &snapshot, usize::MAX);
     assert_eq!(on_disk(&node), Some((9, state(5))));

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, Report, SnapshotRefusal};
+use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, PeerId, Term};
 use jetwake::subject::Subject;
@@ -223,7 +223,7 @@ fn a_follower_that_goes_on_keeps_its_feed() {
         }
         let told = node.checkpoint(CheckpointStep::Begin { force: false });
         let why = SnapshotRefusal::CatchupsRunning { followers: 1 };
-        assert_eq!(told == [CheckpointNews::Refused(why)], alive, "{told:?}");
+        assert_eq!(told == [CheckpointUpdate::Refused(why)], alive, "{told:?}");
     }
 }
 

@@ -1,8 +1,8 @@
 //! A large snapshot at a start, and on its way to the machine.
 
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, Report};
-use jetwake::event::{CheckpointStep, Damaged, MachineSays};
+use jetwake::command::{CheckpointUpdate, Report};
+use jetwake::event::{CheckpointStep, Damaged, StateMachineEvent};
 use jetwake::ids::Index;
 use jetwake_sim::lone::{Append, Applied, Lone};
 
@@ -59,10 +59,10 @@ fn the_machine_gets_the_next_part_when_it_took_the_one_before() {
             break;
         }
         for (index, through) in [(3, through - 1), (3, through + 1), (2, through)] {
-            node.machine_says(MachineSays::TookPart { index: Index::new(index), through });
+            node.machine_says(StateMachineEvent::TookPart { index: Index::new(index), through });
         }
         assert_eq!(node.applied().len(), before);
-        node.machine_says(MachineSays::TookPart { index: Index::new(3), through });
+        node.machine_says(StateMachineEvent::TookPart { index: Index::new(3), through });
         assert_eq!(node.applied().len(), before + 1);
     }
     assert_eq!(taken(&node), [(3, state(1))]);
@@ -112,7 +112,7 @@ fn a_damaged_snapshot_is_not_missed_by_a_whole_log() {
 fn a_snapshot_that_goes_bad_is_not_handed_out_to_its_end() {
     let mut node = restarted();
     node.hold_applies = true;
-    node.machine_says(MachineSays::NeedsSnapshot);
+    node.machine_says(StateMachineEvent::NeedsSnapshot);
     node.disk.spoil_snapshot(200);
     node.hold_applies = false;
     node.finish_applies();
@@ -128,7 +128,7 @@ fn a_newer_snapshot_takes_the_place_of_one_that_is_being_handed_out() {
     checkpoint(&mut node, &state(1));
     node.hold_applies = true;
     node.restart();
-    node.machine_says(MachineSays::TookPart { index: Index::new(3), through: 1 });
+    node.machine_says(StateMachineEvent::TookPart { index: Index::new(3), through: 1 });
     node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
     let newer = Bytes::from(vec![9; 3 * PART]);
     node.feed(&Append::by("n2", 1).after(1, 9).led_in(1).snapshot(newer.clone(), &MEMBERS));
@@ -156,5 +156,5 @@ fn a_leader_reads_its_large_snapshot_for_a_follower() {
     let first = sent.first().and_then(|append| append.entries.iter().next()).expect("a snapshot");
     assert_eq!((sent[0].previous_index.get(), first.data), (3, state(1)));
     assert!(sent.len() > 2, "and the records behind it");
-    assert_eq!(node.news(), Vec::<CheckpointNews>::new());
+    assert_eq!(node.news(), Vec::<CheckpointUpdate>::new());
 }

@@ -1,6 +1,6 @@
 //! When a member says that it is healthy, and what it says before.
 
-use jetwake::event::MachineSays;
+use jetwake::event::StateMachineEvent;
 use jetwake::raft::{Health, Lacking};
 use jetwake_sim::lone::{Append, Lone};
 
@@ -107,13 +107,13 @@ fn nrg_health_check_wait_for_pending_commits_when_paused() {
     applied(&mut node, 1);
     assert!(node.health().is_healthy());
 
-    node.machine_says(MachineSays::Paused);
+    node.machine_says(StateMachineEvent::Paused);
     assert!(node.status().paused && node.health().is_healthy());
     node.hear(&heartbeat(2, 2));
     assert_eq!(node.health(), Health::Paused { waiting: 1 });
     assert_eq!(node.applied_texts().len(), 1, "nothing is handed out");
 
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     assert_eq!((node.applied_texts().len(), node.health()), (2, Health::Applying { left: 1 }));
     applied(&mut node, 2);
     assert!(node.health().is_healthy());

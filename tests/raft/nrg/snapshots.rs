@@ -1,8 +1,8 @@
 //! What a snapshot takes the place of, what it never takes the place of, and how it is made.
 
 use bytes::Bytes;
-use jetwake::command::{CheckpointNews, Report, SnapshotRefusal};
-use jetwake::event::{CheckpointStep, MachineSays};
+use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
+use jetwake::event::{CheckpointStep, StateMachineEvent};
 use jetwake::ids::{CheckpointId, Index, LogSize};
 use jetwake::subject::Subject;
 use jetwake_sim::lone::{Append, Applied, Lone};
@@ -38,8 +38,8 @@ fn snapshot(node: &Lone) -> Option<(u64, u64)> {
     on_disk
 }
 
-fn nothing_new(covered: u64) -> CheckpointNews {
-    CheckpointNews::Refused(SnapshotRefusal::NothingNew { covered: Index::new(covered) })
+fn nothing_new(covered: u64) -> CheckpointUpdate {
+    CheckpointUpdate::Refused(SnapshotRefusal::NothingNew { covered: Index::new(covered) })
 }
 
 /// A log that is cut down to the last record that a snapshot covers keeps the snapshot.
@@ -261,7 +261,7 @@ fn nrg_drain_and_replay_snapshot() {
     let place = |node: &Lone| (node.status().commit.get(), node.status().applied.get());
     assert_eq!((place(&node), node.applied_texts()), ((3, 3), texts(&["a", "b", "c"])));
 
-    node.machine_says(MachineSays::NeedsSnapshot);
+    node.machine_says(StateMachineEvent::NeedsSnapshot);
     assert_eq!((place(&node), node.applied().len()), ((3, 3), 3), "there is none");
     assert!(!node.status().paused);
 
@@ -269,14 +269,14 @@ fn nrg_drain_and_replay_snapshot() {
     node.take_snapshot(1, "snapshot");
     let replayed = |node: &mut Lone| {
         let before = node.applied().len();
-        node.machine_says(MachineSays::NeedsSnapshot);
+        node.machine_says(StateMachineEvent::NeedsSnapshot);
         let snapshot = Applied::Snapshot { index: Index::new(1), data: Bytes::from("snapshot") };
         assert_eq!(node.applied()[before..], [snapshot]);
         assert!(node.status().paused && node.status().applied == Index::new(1));
     };
     replayed(&mut node);
     assert_eq!(place(&node), (3, 1));
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     assert!(!node.status().paused);
     assert_eq!((place(&node), node.applied_texts()), ((3, 3), texts(&["a", "b", "c", "b", "c"])));
 
@@ -287,7 +287,7 @@ fn nrg_drain_and_replay_snapshot() {
     assert_eq!((place(&node), node.applied().len()), ((4, 1), handed));
     replayed(&mut node);
     assert_eq!(place(&node), (4, 1));
-    node.machine_says(MachineSays::Resumed);
+    node.machine_says(StateMachineEvent::Resumed);
     assert_eq!(place(&node), (4, 4));
     assert_eq!(node.applied_texts()[5..], ["b", "c", "d"]);
 }
@@ -299,7 +299,7 @@ fn texts(texts: &[&str]) -> Vec<String> {
 /// Begins a checkpoint: its number, what it covers and what the one before covers.
 fn begin(node: &mut Lone) -> (CheckpointId, u64, u64) {
     match &node.checkpoint(CheckpointStep::Begin { force: false })[..] {
-        [CheckpointNews::Begun { id, index, before, .. }] => (*id, index.get(), before.get()),
+        [CheckpointUpdate::Begun { id, index, before, .. }] => (*id, index.get(), before.get()),
         other => panic!("no checkpoint begins: {other:?}"),
     }
 }
@@ -307,7 +307,7 @@ fn begin(node: &mut Lone) -> (CheckpointId, u64, u64) {
 /// The data of the snapshot before a checkpoint.
 fn last(node: &mut Lone, id: CheckpointId) -> Option<Bytes> {
     match &node.checkpoint(CheckpointStep::LoadSnapshot(id))[..] {
-        [CheckpointNews::Snapshot { data, .. }] => data.clone(),
+        [CheckpointUpdate::Snapshot { data, .. }] => data.clone(),
         other => panic!("the snapshot before is not told: {other:?}"),
     }
 }
@@ -316,14 +316,14 @@ fn last(node: &mut Lone, id: CheckpointId) -> Option<Bytes> {
 fn added(node: &mut Lone, id: CheckpointId) -> Vec<u64> {
     let first = Index::new(1);
     match &node.checkpoint(CheckpointStep::LoadRecords { id, first })[..] {
-        [CheckpointNews::Records { records, next: None, .. }] => {
+        [CheckpointUpdate::Records { records, next: None, .. }] => {
             records.iter().map(|(index, _)| index.get()).collect()
         }
         other => panic!("the records are not told: {other:?}"),
     }
 }
 
-fn install(node: &mut Lone, id: CheckpointId, data: &'static str) -> Vec<CheckpointNews> {
+fn install(node: &mut Lone, id: CheckpointId, data: &'static str) -> Vec<CheckpointUpdate> {
     let mut told = node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(data) });
     told.extend(node.checkpoint(CheckpointStep::Finish(id)));
     told
@@ -341,7 +341,7 @@ fn assert_over(node: &mut Lone, id: CheckpointId) {
         CheckpointStep::Abandon(id),
     ] {
         let why = SnapshotRefusal::Over;
-        assert_eq!(node.checkpoint(step), [CheckpointNews::Ended { id, why }]);
+        assert_eq!(node.checkpoint(step), [CheckpointUpdate::Ended { id, why }]);
     }
 }
 
@@ -365,7 +365,7 @@ fn nrg_install_snapshot_from_checkpoint() {
         (Index::new(index), LogSize { records, bytes })
     };
     let (index, size) = freed(1, 1);
-    assert_eq!(durable, [CheckpointNews::Durable { id, index, freed: size }]);
+    assert_eq!(durable, [CheckpointUpdate::Durable { id, index, freed: size }]);
     assert_eq!((snapshot(&node), node.status().first.get()), (Some((1, 1)), 2));
     assert_over(&mut node, id);
 
@@ -374,11 +374,11 @@ fn nrg_install_snapshot_from_checkpoint() {
     node.hear(&entry(3, (1, 3), "d"));
     applied(&mut node, 3);
     let (id, ..) = begin(&mut node);
-    let under_way = [CheckpointNews::Refused(SnapshotRefusal::UnderWay)];
+    let under_way = [CheckpointUpdate::Refused(SnapshotRefusal::UnderWay)];
     assert_eq!(node.checkpoint(CheckpointStep::Begin { force: true }), under_way);
     let why = SnapshotRefusal::Over;
     let told = node.checkpoint(CheckpointStep::Abandon(id));
-    assert_eq!(told, [CheckpointNews::Ended { id, why }]);
+    assert_eq!(told, [CheckpointUpdate::Ended { id, why }]);
     assert_over(&mut node, id);
     assert_eq!(snapshot(&node), Some((1, 1)), "nothing came of it");
 
@@ -386,7 +386,7 @@ fn nrg_install_snapshot_from_checkpoint() {
     assert_eq!((index, before, last(&mut node, id)), (3, 1, Some(Bytes::from("old"))));
     assert_eq!(added(&mut node, id), [2, 3]);
     let (index, size) = freed(3, 2);
-    let durable = [CheckpointNews::Durable { id, index, freed: size }];
+    let durable = [CheckpointUpdate::Durable { id, index, freed: size }];
     assert_eq!(install(&mut node, id, "new"), durable);
     assert_eq!(snapshot(&node), Some((1, 3)));
 
@@ -402,7 +402,7 @@ fn nrg_install_snapshot_from_checkpoint() {
     node.hear(&heartbeat(9, 9));
     node.feed(&Append::by("n2", 1).after(1, 9).led_in(1).snapshot("leader's", &MEMBERS));
     let why = SnapshotRefusal::Replaced { index: Index::new(9) };
-    assert_eq!(node.news(), [CheckpointNews::Ended { id, why }]);
+    assert_eq!(node.news(), [CheckpointUpdate::Ended { id, why }]);
     assert_over(&mut node, id);
     assert_eq!(snapshot(&node), Some((1, 9)));
 }
@@ -422,15 +422,15 @@ fn nrg_install_snapshot_force() {
     node.ask_catchup("n3", (0, 0), &Subject::from(String::from("$NRG.CR.inbox")));
 
     let why = SnapshotRefusal::CatchupsRunning { followers: 1 };
-    let refused = [CheckpointNews::Refused(why)];
+    let refused = [CheckpointUpdate::Refused(why)];
     node.take_snapshot(1, "");
     assert_eq!((node.news(), snapshot(&node)), (refused.to_vec(), None));
     assert_eq!(node.checkpoint(CheckpointStep::Begin { force: false }), refused);
 
     let told = node.checkpoint(CheckpointStep::Begin { force: true });
-    let [CheckpointNews::Begun { id, .. }] = told[..] else { panic!("{told:?}") };
+    let [CheckpointUpdate::Begun { id, .. }] = told[..] else { panic!("{told:?}") };
     let told = install(&mut node, id, "");
-    assert!(matches!(told[..], [CheckpointNews::Durable { .. }]), "{told:?}");
+    assert!(matches!(told[..], [CheckpointUpdate::Durable { .. }]), "{told:?}");
     assert_eq!(snapshot(&node), Some((1, 1)));
 }
 

@@ -4,7 +4,7 @@
 //! acknowledged, so here the member is impaired as well: it promises nothing until a leader has given
 //! it all of it again.
 
-use jetwake::event::{Loss, Standing};
+use jetwake::event::{Loss, RecoveryStatus};
 use jetwake::ids::{Index, Term};
 use jetwake_sim::lone::{Append, Lone};
 
@@ -26,7 +26,7 @@ const TEXTS: [&str; 3] = ["one", "two", "three"];
 
 fn lost(node: &Lone) -> Loss {
     match node.status().standing {
-        Standing::Impaired(impairment) => impairment.lost,
+        RecoveryStatus::Impaired(impairment) => impairment.lost,
         standing => panic!("it is {standing:?}"),
     }
 }
@@ -50,9 +50,9 @@ fn is_repaired(node: &mut Lone, from: u64, through: u64) {
         node.feed(&append.entry(TEXTS[index as usize - 1]).led_in(1));
     }
     assert_eq!(node.acks(), [], "what comes by a catchup is not acknowledged");
-    assert!(matches!(node.status().standing, Standing::Impaired(_)));
+    assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
     node.feed(&Append::by("n2", 1).after(1, through).commit(through).led_in(1));
-    assert_eq!(node.status().standing, Standing::Whole);
+    assert_eq!(node.status().standing, RecoveryStatus::Whole);
     node.hear(&Append::by("n2", 1).after(1, through).commit(through));
     assert_eq!(node.acks().last(), Some(&(1, through)));
     assert_eq!(node.status().last.index, Index::new(through));
