@@ -22,7 +22,6 @@ use crate::ids::{
     ByteCount, GroupId, GroupName, Index, LoadId, PeerId, RequestId, Sequence, StoreId, WriteId,
 };
 use crate::subject::Subject;
-use crate::time::Time;
 use crate::wire::StorageType;
 
 mod change;
@@ -32,6 +31,8 @@ mod misuse;
 mod outcome;
 mod report;
 
+#[doc(inline)]
+pub use crate::wire::control::Message;
 pub use change::{Exchange, LogChange, Place, RepairRange, StoreChange};
 pub use checkpoint::{CheckpointUpdate, SnapshotRefusal};
 pub use client::ClientCommand;
@@ -313,19 +314,4 @@ impl Answer {
             other => other,
         }
     }
-}
-
-/// A message as clients see it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Message {
-    /// The stream sequence.
-    pub sequence: Sequence,
-    /// The wall-clock time at which the leader accepted the message.
-    pub time: Time,
-    /// The subject.
-    pub subject: Bytes,
-    /// The header block, or empty.
-    pub header: Bytes,
-    /// The body.
-    pub payload: Bytes,
 }

@@ -17,15 +17,15 @@ use crate::time::Duration;
 mod client;
 mod disk;
 mod request;
-mod server;
 
-pub use client::{ClientEvent, ClientMessage};
+#[doc(inline)]
+pub use crate::wire::control::{ClientMessage, Resources, Server};
+pub use client::ClientEvent;
 pub use disk::{
     Damage, Damaged, Failure, Impairment, Loss, LostMessages, Opened, RecoveryStatus,
     SnapshotFound, StoreMark, StoredMessage, StoredSummary, TermAndVote,
 };
 pub use request::{ConsumerAction, Query, Request};
-pub use server::{Resources, Server};
 
 #[doc(hidden)]
 pub use self::{RecoveryStatus as Standing, StateMachineEvent as MachineSays};

@@ -177,8 +177,10 @@ pub mod consumer;
 pub mod event;
 #[cfg(feature = "arbitrary")]
 mod generate;
+mod groups;
 pub mod ids;
 mod internal;
+mod jetstream;
 pub mod limits;
 pub mod machine;
 pub mod memory;
@@ -210,5 +212,7 @@ pub use crate::{
     time::Time,
 };
 
+#[doc(hidden)]
+pub use internal::filter_tree::FilterTree;
 #[doc(hidden)]
 pub use internal::{budget, context, outbox, pace, random, usage};

@@ -1,4 +1,5 @@
-//! The top-level modules of `src/` form layers: each names only modules that come before it.
+//! The top-level modules of `src/` form layers: each names only modules that come before it. So
+//! do the parts of `src/jetstream/`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,7 +39,9 @@ const LAYERS: &[&str] = &[
     "consumer",
     "stream",
     "cluster",
-    // The node, and what is built on it.
+    // The node, its two halves, and what is built on it.
+    "groups",
+    "jetstream",
     "node",
     "trace",
     "api",
@@ -46,14 +49,27 @@ const LAYERS: &[&str] = &[
     "generate",
 ];
 
-fn rank(module: &str) -> Option<usize> {
-    LAYERS.iter().position(|layer| *layer == module)
-}
+/// The parts of `src/jetstream/`, lowest first.
+const PARTS: &[&str] =
+    &["link", "get", "backup", "delivery", "sourcing", "retention", "parts", "api"];
 
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(directory).expect("the directory is readable");
-    let paths = entries.map(|entry| entry.expect("the entry is readable").path());
-    paths.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect()
+/// `Node` has the contract and the queries. All other behaviour belongs to a lower layer.
+const MAX_NODE_METHODS: usize = 60;
+
+/// The path below `src/` and the text of each Rust file in a directory.
+fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
+    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let mut found = Vec::new();
+    for entry in fs::read_dir(src.join(directory)).expect("the directory is readable") {
+        let file = directory.join(entry.expect("the entry is readable").file_name());
+        if src.join(&file).is_dir() {
+            found.extend(sources(&file));
+        } else if file.extension().is_some_and(|extension| extension == "rs") {
+            let text = fs::read_to_string(src.join(&file)).expect("the file is readable");
+            found.push((file, text));
+        }
+    }
+    found
 }
 
 /// The first segments of the paths that follow `prefix`, outside comment lines. A group such as
@@ -66,34 +82,64 @@ fn segments_after<'a>(source: &'a str, prefix: &'a str) -> impl Iterator<Item = 
     })
 }
 
-#[test]
-fn modules_name_only_lower_layers() {
-    let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
-    let (mut faults, mut unseen) = (Vec::new(), LAYERS.to_vec());
-    for path in files(&src).iter().filter(|path| path.extension().is_some_and(|e| e == "rs")) {
-        let file = path.strip_prefix(&src).expect("the file is in src");
-        let stem = file.with_extension("");
+/// Asserts that the modules of a directory, whose path is `root`, name only lower ones.
+fn assert_layered(directory: &str, root: &str, layers: &[&str]) {
+    let rank = |module: &str| layers.iter().position(|layer| *layer == module);
+    let (mut faults, mut unseen) = (Vec::new(), layers.to_vec());
+    for (file, source) in sources(Path::new(directory)) {
+        let stem = file.strip_prefix(directory).expect("it is in the directory").with_extension("");
         let mut module: Vec<_> = stem.iter().filter_map(|segment| segment.to_str()).collect();
         module.retain(|segment| !["lib", "mod", "internal"].contains(segment));
         let Some(layer) = module.first() else { continue };
         unseen.retain(|other| other != layer);
         let Some(own) = rank(layer) else {
-            faults.push(format!("{}: `{layer}` is missing from LAYERS", file.display()));
+            faults.push(format!("{}: `{layer}` is not listed as a layer", file.display()));
             continue;
         };
-        let source = fs::read_to_string(path).expect("the file is readable");
         // This many `super`s lead out of the layer.
         let outside = "super::".repeat(module.len());
         let relative = segments_after(&source, &outside).filter(|name| rank(name).is_some());
-        for name in segments_after(&source, "crate::").chain(relative) {
+        for name in segments_after(&source, root).chain(relative) {
             let why = match rank(name) {
                 Some(other) if other <= own => continue,
                 Some(_) => "is in a higher layer",
                 None => "is not a layer: import from the defining module, one module per `use`",
             };
-            faults.push(format!("{}: `crate::{name}` {why}", file.display()));
+            faults.push(format!("{}: `{root}{name}` {why}", file.display()));
         }
     }
     assert!(faults.is_empty(), "{}", faults.join("\n"));
-    assert!(unseen.is_empty(), "LAYERS names modules that do not exist: {unseen:?}");
+    assert!(unseen.is_empty(), "these layers do not exist: {unseen:?}");
+}
+
+#[test]
+fn modules_name_only_lower_layers() {
+    assert_layered("", "crate::", LAYERS);
+}
+
+#[test]
+fn parts_of_jetstream_name_only_lower_parts() {
+    assert_layered("jetstream", "crate::jetstream::", PARTS);
+}
+
+/// A method needs no import, so the order of the layers holds only if these stay in their modules.
+#[test]
+fn the_central_types_have_methods_only_in_their_own_modules() {
+    let homes = [("Node", "node"), ("Groups", "groups"), ("JetStream", "jetstream/mod")];
+    for (file, source) in sources(Path::new("")) {
+        for (name, home) in homes {
+            let is_home = file.with_extension("").starts_with(home);
+            let has_methods = source.contains(&format!("impl {name} {{"));
+            assert!(is_home || !has_methods, "{}: `impl {name}`", file.display());
+        }
+    }
+}
+
+#[test]
+fn the_node_has_few_methods() {
+    let sources = sources(Path::new(""));
+    let blocks = sources.iter().flat_map(|(_, source)| source.split("\nimpl Node {").skip(1));
+    let lines = blocks.flat_map(|block| block.lines().take_while(|line| *line != "}"));
+    let methods = lines.filter(|line| !line.contains("//") && line.contains(" fn ")).count();
+    assert!((1..=MAX_NODE_METHODS).contains(&methods), "`Node` has {methods} methods");
 }

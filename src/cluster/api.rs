@@ -6,13 +6,13 @@
 use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::vec::Vec;
 
 use bytes::Bytes;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
+use super::call::{Call, Form};
 use super::consumer_request::Action;
 use super::stream_check::is_valid_name;
 use crate::limits::Limits;
@@ -21,9 +21,6 @@ use crate::wire::{
     PublishAckResponse, ResponseType, StreamConfig, StreamInfoResponse, null_as_default, read_json,
     read_json_allowing,
 };
-
-/// The prefix of every API subject.
-const PREFIX: &str = "$JS.API.";
 
 /// A client's JetStream API request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -163,83 +160,52 @@ impl ApiRequest {
     /// # Errors
     /// [`Refused`], with the error that nats-server returns.
     pub fn parse(subject: &[u8], payload: &Bytes, limits: &Limits) -> Result<Self, Refused> {
+        use ResponseType as T;
         let unknown = || Refused { response_type: None, error: ApiError::BAD_REQUEST };
-        let subject = core::str::from_utf8(subject).map_err(|_| unknown())?;
-        let tokens: Vec<&str> =
-            subject.strip_prefix(PREFIX).ok_or_else(unknown)?.split('.').collect();
-        let (response_type, parsed) = match tokens[..] {
-            ["STREAM", "CREATE", name] => {
-                let parsed = stream_config(name, payload, limits)
-                    .map(|(config, pedantic)| Self::CreateStream { config, pedantic });
-                (ResponseType::StreamCreate, parsed)
-            }
-            ["STREAM", "UPDATE", name] => {
-                let parsed = stream_config(name, payload, limits)
-                    .map(|(config, pedantic)| Self::UpdateStream { config, pedantic });
-                (ResponseType::StreamUpdate, parsed)
-            }
-            ["STREAM", "DELETE", name] => {
-                let parsed = empty(payload).map(|()| Self::DeleteStream(name.into()));
-                (ResponseType::StreamDelete, parsed)
-            }
+        let text = core::str::from_utf8(subject).map_err(|_| unknown())?;
+        let call = Call::parse(subject);
+        let names = || (String::from(call.stream), String::from(call.consumer));
+        let parsed = match call.kind {
+            T::StreamCreate => stream_config(call.stream, payload, limits)
+                .map(|(config, pedantic)| Self::CreateStream { config, pedantic }),
+            T::StreamUpdate => stream_config(call.stream, payload, limits)
+                .map(|(config, pedantic)| Self::UpdateStream { config, pedantic }),
+            T::StreamDelete => empty(payload).map(|()| Self::DeleteStream(call.stream.into())),
             // Request options are ignored; the extra details that they select are not returned.
-            ["STREAM", "INFO", name] => {
-                (ResponseType::StreamInfo, Ok(Self::StreamInfo(name.into())))
+            T::StreamInfo => Ok(Self::StreamInfo(call.stream.into())),
+            T::StreamRemovePeer => peer(payload, limits)
+                .map(|peer| Self::RemoveStreamPeer { stream: call.stream.into(), peer }),
+            T::StreamNames => Part::parse(payload, limits).map(Self::StreamNames),
+            T::StreamList => Part::parse(payload, limits).map(Self::StreamList),
+            T::ConsumerCreate => {
+                // `$JS.API.CONSUMER.CREATE.<stream>.<consumer>.<filter>`
+                let filter = text.splitn(7, '.').nth(6).unwrap_or_default();
+                let named = match call.form {
+                    Form::Named => NameInSubject::Present { name: call.consumer, filter },
+                    Form::Durable => NameInSubject::Durable(call.consumer),
+                    Form::Plain | Form::Direct => NameInSubject::Absent,
+                };
+                consumer(call.stream, named, payload, limits)
             }
-            ["STREAM", "PEER", "REMOVE", stream] => {
-                let parsed = peer(payload, limits);
-                let parsed =
-                    parsed.map(|peer| Self::RemoveStreamPeer { stream: stream.into(), peer });
-                (ResponseType::StreamRemovePeer, parsed)
+            T::ConsumerDelete => {
+                let (stream, consumer) = names();
+                empty(payload).map(|()| Self::DeleteConsumer { stream, consumer })
             }
-            ["STREAM", "NAMES"] => {
-                (ResponseType::StreamNames, Part::parse(payload, limits).map(Self::StreamNames))
+            T::ConsumerPause => {
+                let (stream, consumer) = names();
+                pause(payload, limits).map(|until| Self::PauseConsumer { stream, consumer, until })
             }
-            ["STREAM", "LIST"] => {
-                (ResponseType::StreamList, Part::parse(payload, limits).map(Self::StreamList))
+            T::ConsumerInfo => {
+                let (stream, consumer) = names();
+                empty(payload).map(|()| Self::ConsumerInfo { stream, consumer })
             }
-            ["CONSUMER", "CREATE", stream] => {
-                let parsed = consumer(stream, NameInSubject::Absent, payload, limits);
-                (ResponseType::ConsumerCreate, parsed)
-            }
-            ["CONSUMER", "CREATE", stream, name, ref filter @ ..] => {
-                let filter = filter.join(".");
-                let named = NameInSubject::Present { name, filter: &filter };
-                (ResponseType::ConsumerCreate, consumer(stream, named, payload, limits))
-            }
-            ["CONSUMER", "DURABLE", "CREATE", stream, name] => {
-                let parsed = consumer(stream, NameInSubject::Durable(name), payload, limits);
-                (ResponseType::ConsumerCreate, parsed)
-            }
-            ["CONSUMER", "DELETE", stream, name] => {
-                let (stream, consumer) = (stream.into(), name.into());
-                let parsed = empty(payload).map(|()| Self::DeleteConsumer { stream, consumer });
-                (ResponseType::ConsumerDelete, parsed)
-            }
-            ["CONSUMER", "PAUSE", stream, name] => {
-                let (stream, consumer) = (stream.into(), name.into());
-                let parsed = pause(payload, limits);
-                let parsed = parsed.map(|until| Self::PauseConsumer { stream, consumer, until });
-                (ResponseType::ConsumerPause, parsed)
-            }
-            ["CONSUMER", "INFO", stream, name] => {
-                let (stream, consumer) = (stream.into(), name.into());
-                let parsed = empty(payload).map(|()| Self::ConsumerInfo { stream, consumer });
-                (ResponseType::ConsumerInfo, parsed)
-            }
-            ["CONSUMER", "NAMES", stream] => {
-                let parsed = consumer_page(payload, limits);
-                let parsed = parsed.map(|part| Self::ConsumerNames(stream.into(), part));
-                (ResponseType::ConsumerNames, parsed)
-            }
-            ["CONSUMER", "LIST", stream] => {
-                let parsed = consumer_page(payload, limits);
-                let parsed = parsed.map(|part| Self::ConsumerList(stream.into(), part));
-                (ResponseType::ConsumerList, parsed)
-            }
+            T::ConsumerNames => consumer_page(payload, limits)
+                .map(|part| Self::ConsumerNames(call.stream.into(), part)),
+            T::ConsumerList => consumer_page(payload, limits)
+                .map(|part| Self::ConsumerList(call.stream.into(), part)),
             _ => return Err(unknown()),
         };
-        parsed.map_err(|error| Refused { response_type: Some(response_type), error })
+        parsed.map_err(|error| Refused { response_type: Some(call.kind), error })
     }
 
     /// The type of the response to this request.

@@ -7,7 +7,7 @@
 //!   `committed` collects the changes that NATS clients wait for.
 //! * Placement: `servers` describes the servers. `placement` selects among them for streams and
 //!   `consumer_group` for consumers; `consumer_remap` moves consumers after their stream.
-//! * Changes: `api` parses client requests and `requests` turns them into proposals.
+//! * Changes: `call` and `api` parse client requests, and `requests` turns them into proposals.
 //!   `stream_request` and `consumer_request` decide on them, using the rules in `stream_check`,
 //!   `consumer_check` and `levels`.
 //! * Queries: `info` and `alternates` report where a stream is, `info_request` decides which
@@ -17,6 +17,7 @@ pub mod alternates;
 pub mod api;
 pub mod assignments;
 mod bootstrap;
+pub(crate) mod call;
 pub(crate) mod committed;
 pub mod consumer_check;
 pub mod consumer_group;

@@ -4,7 +4,7 @@
 //! floor ever exceeds the last delivery, and neither decreases except by a reset. The leader
 //! decides on steps using the state as it will be once all its proposals are committed.
 //!
-//! The steps come from the node's delivery to NATS clients (`node/delivery`), or from an
+//! The steps come from the node's delivery to NATS clients (`jetstream/delivery`), or from an
 //! application that delivers by itself ([`ConsumerAction`](crate::event::ConsumerAction)).
 //!
 //! Upstream: `ConsumerStore` as implemented by `consumerFileStore` in `server/filestore.go` and

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::ClientMessage;
+
 /// An event from the connection to the NATS server that JetStream clients use. A node ignores these
 /// events unless [`Options::clients`](crate::options::Options::clients) is set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,24 +45,4 @@ pub enum ClientEvent {
         /// The reply subject, or empty.
         reply: Bytes,
     },
-}
-
-/// A NATS message, with its bytes as they are on the wire.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ClientMessage {
-    /// The subject.
-    pub subject: Bytes,
-    /// The reply subject, or empty.
-    pub reply: Bytes,
-    /// The header block, `NATS/1.0…\r\n\r\n`, or empty.
-    pub header: Bytes,
-    /// The body.
-    pub payload: Bytes,
-}
-
-impl ClientMessage {
-    /// The size that a server compares with its `max_payload`: header and payload.
-    pub const fn size(&self) -> u64 {
-        (self.header.len() + self.payload.len()) as u64
-    }
 }

@@ -123,6 +123,10 @@ impl ClientLink {
         self.max_payload
     }
 
+    pub(crate) const fn is_connected(&self) -> bool {
+        self.max_payload.is_some()
+    }
+
     /// Whether consumers could receive a publish. If not, it is counted. A server passes on larger
     /// messages than it takes from this node if a reload or another server has a higher limit.
     pub(crate) fn admit_publish(&mut self, message: &ClientMessage) -> bool {

@@ -10,7 +10,7 @@ const MAX_DEPTH: usize = 32;
 
 /// Values by subject filter. A lookup visits only the filters that share a prefix with the subject.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct FilterTree<T> {
+pub struct FilterTree<T> {
     value: Option<T>,
     children: BTreeMap<Box<[u8]>, Self>,
 }
@@ -27,23 +27,24 @@ fn tokens(subject: &[u8]) -> impl Iterator<Item = &[u8]> {
 
 impl<T> FilterTree<T> {
     /// The value of exactly this filter.
-    pub(crate) fn get(&self, filter: &[u8]) -> Option<&T> {
+    pub fn get(&self, filter: &[u8]) -> Option<&T> {
         tokens(filter).try_fold(self, |node, token| node.children.get(token))?.value.as_ref()
     }
 
-    pub(crate) fn is_empty(&self) -> bool {
+    /// Whether no filter has a value.
+    pub fn is_empty(&self) -> bool {
         self.value.is_none() && self.children.is_empty()
     }
 
     /// Sets the value of a filter, and returns the previous one.
-    pub(crate) fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
+    pub fn insert(&mut self, filter: &[u8], value: T) -> Option<T> {
         let node =
             tokens(filter).fold(self, |node, token| node.children.entry(token.into()).or_default());
         node.value.replace(value)
     }
 
     /// Removes a filter, and returns its value.
-    pub(crate) fn remove(&mut self, filter: &[u8]) -> Option<T> {
+    pub fn remove(&mut self, filter: &[u8]) -> Option<T> {
         self.remove_path(&tokens(filter).collect::<Vec<_>>())
     }
 
@@ -59,7 +60,7 @@ impl<T> FilterTree<T> {
 
     /// Calls `visit` for the value of each filter that matches the subject. As in nats-server, a
     /// wildcard in the subject is an ordinary token.
-    pub(crate) fn matching(&self, subject: &[u8], visit: &mut dyn FnMut(&T)) {
+    pub fn matching(&self, subject: &[u8], visit: &mut dyn FnMut(&T)) {
         self.descend(Some(subject), 0, visit);
     }
 

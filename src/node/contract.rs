@@ -4,41 +4,20 @@
 use alloc::vec::Vec;
 
 use super::Node;
-use super::group::{Group, StateMachine};
 use crate::command::{Command, Misuse, Report};
 use crate::event::{Event, StateMachineEvent};
+use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, Index, LoadId, StoreId, WriteId};
-use crate::raft::{Awaited, AwaitedCommand, Health};
-use crate::time::Time;
+use crate::raft::{Awaited, AwaitedCommand};
 
 impl Node {
     /// Returns the commands of a group that the driver has polled and not completed, oldest first.
     /// Of a long backlog of records to apply, it lists the oldest and the last.
     pub fn awaited(&self, group: GroupId) -> Vec<Awaited> {
-        let started = self.started.unwrap_or(self.now);
-        let mut awaited: Vec<_> = self.ledger.of(group, started, self.now).collect();
+        let started = self.groups.started.unwrap_or(self.groups.now);
+        let mut awaited: Vec<_> = self.groups.ledger.of(group, started, self.groups.now).collect();
         awaited.sort_by_key(|awaited| awaited.since);
         awaited
-    }
-
-    /// Replaces `health` if a command is overdue, which is then the cause of any other fault.
-    pub(super) fn unless_overdue(&self, group: &Group, now: Time, health: Health) -> Health {
-        let (Some(started), false) = (self.started, matches!(health, Health::Aside(_))) else {
-            return health;
-        };
-        let limit = self.pace.options.overdue_after;
-        let Some(age) = now.since(Time::ZERO).checked_sub(limit) else { return health };
-        // A paused state machine has announced that it will be late.
-        let excused = |awaited: &Awaited| {
-            group.raft.paused() && matches!(awaited.command, AwaitedCommand::Apply(_))
-        };
-        let overdue = self.ledger.of(group.id, started, Time::ZERO + age);
-        match overdue.filter(|awaited| !excused(awaited)).min_by_key(|awaited| awaited.since) {
-            Some(Awaited { command, since, .. }) => {
-                Health::Overdue { command, waited: now.since(since) }
-            }
-            None => health,
-        }
     }
 
     /// Checks an event against the contract without handling it. [`handle`](Self::handle) makes the
@@ -53,7 +32,7 @@ impl Node {
         use AwaitedCommand::{Load, LoadSnapshot, Read};
         match *event {
             Event::Request { id, .. } | Event::Submit { id, .. }
-                if self.out.submitted.contains(id) =>
+                if self.groups.out.submitted.contains(id) =>
             {
                 Err(Misuse::RepeatedRequest(id))
             }
@@ -101,7 +80,7 @@ impl Node {
     /// event, which it may have corrected.
     pub(super) fn admit(&mut self, event: &mut Event) -> bool {
         if let Err(misuse) = self.check_event(event) {
-            self.out.push(Command::Report { group: None, report: Report::Misuse(misuse) });
+            self.groups.out.push(Command::Report { group: None, report: Report::Misuse(misuse) });
             match (misuse, &mut *event) {
                 // Otherwise later writes would count as durable from the moment they are issued.
                 (Misuse::WriteNotIssued { issued, .. }, Event::Written { through }) => {
@@ -118,45 +97,45 @@ impl Node {
                 _ => return false,
             }
         }
-        self.ledger.completed(event);
+        self.groups.ledger.completed(event);
         true
     }
 
     /// The group, or `None` if it was closed.
     fn known(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
-        match u64::from(id.0) < self.groups_opened {
-            true => Ok(self.group_at(id)),
+        match u64::from(id.0) < self.groups.groups_opened {
+            true => Ok(self.groups.group_at(id)),
             false => Err(Misuse::UnknownGroup(id)),
         }
     }
 
     fn opened_group(&self, id: GroupId) -> Result<Option<&Group>, Misuse> {
         match self.known(id)? {
-            Some(_) if self.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
+            Some(_) if self.groups.ledger.is_opening(id) => Err(Misuse::NotOpened(id)),
             group => Ok(group),
         }
     }
 
     fn check_not_opened(&self, id: GroupId, late: fn(GroupId) -> Misuse) -> Result<(), Misuse> {
         match self.known(id)? {
-            Some(_) if !self.ledger.is_opening(id) => Err(late(id)),
+            Some(_) if !self.groups.ledger.is_opening(id) => Err(late(id)),
             _ => Ok(()),
         }
     }
 
     fn check_write(&self, found: WriteId) -> Result<(), Misuse> {
-        let issued = self.ledger.last_write;
+        let issued = self.groups.ledger.last_write;
         if found <= issued { Ok(()) } else { Err(Misuse::WriteNotIssued { found, issued }) }
     }
 
     fn check_store(&self, found: StoreId) -> Result<(), Misuse> {
-        let issued = self.ledger.last_store;
+        let issued = self.groups.ledger.last_store;
         if found <= issued { Ok(()) } else { Err(Misuse::StoreNotIssued { found, issued }) }
     }
 
     /// Checks that the load is pending and, if `kind` is given, that it is of this kind.
     fn check_load(&self, id: LoadId, kind: Option<AwaitedCommand>) -> Result<(), Misuse> {
-        match self.ledger.load(id) {
+        match self.groups.ledger.load(id) {
             None => Err(Misuse::UnknownLoad(id)),
             Some(load) if kind.is_some_and(|kind| kind != load) => Err(Misuse::WrongCompletion(id)),
             Some(_) => Ok(()),

@@ -58,6 +58,7 @@
 //! * The final state of a stream catchup: [`CatchupState`]
 //! * Configuration changes in a stream's log: [`ConfigureStream`]
 //! * Consistency checks between replicas: [`Comparison`], [`RangeDigest`]
+//! * Private to the nodes, and hidden here: `RecordRequest`, and the messages of `control`
 //!
 //! ## Building blocks (`codec`)
 //!
@@ -112,8 +113,11 @@ pub use ext::catchup_state::CatchupState;
 pub use ext::comparison::ComparisonMessage as ComparisonSays;
 pub use ext::comparison::{Comparison, ComparisonMessage};
 pub use ext::configure_stream::ConfigureStream;
+#[doc(hidden)]
+pub use ext::control;
 pub use ext::range_digest::RangeDigest;
-pub(crate) use ext::record_request::RecordRequest;
+#[doc(hidden)]
+pub use ext::record_request::RecordRequest;
 #[doc(hidden)]
 pub use ext::snapshot_transfer::TransferMessage as TransferSays;
 pub use ext::snapshot_transfer::{SnapshotId, SnapshotTransfer, TransferMessage};

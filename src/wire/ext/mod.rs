@@ -3,6 +3,7 @@
 pub(super) mod catchup_state;
 pub(super) mod comparison;
 pub(super) mod configure_stream;
+pub mod control;
 mod envelope;
 pub(super) mod range_digest;
 pub(super) mod record_request;

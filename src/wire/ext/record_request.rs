@@ -16,29 +16,36 @@ const ENVELOPE: Envelope = Envelope {
 /// A request for one record of any log that contains the record at `anchor_index` and
 /// `anchor_term`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecordRequest {
-    pub(crate) sender: PeerId,
+pub struct RecordRequest {
+    /// The member whose record is corrupt.
+    pub sender: PeerId,
     /// The requested record. It is not after the anchor.
-    pub(crate) index: Index,
-    pub(crate) anchor_index: Index,
-    pub(crate) anchor_term: Term,
+    pub index: Index,
+    /// The index of a record that the sender has.
+    pub anchor_index: Index,
+    /// That record's term.
+    pub anchor_term: Term,
 }
 
 impl RecordRequest {
     /// Encodes the request. It shares a subject with vote requests, so it is padded to exceed their
     /// length: no other version may take it for one.
-    pub(crate) fn to_bytes(self) -> Bytes {
+    pub fn to_bytes(self) -> Bytes {
         let mut buffer = BytesMut::new();
         ENVELOPE.seal(&self, &[0; 16], &mut buffer);
         buffer.freeze()
     }
 
     /// Whether a message on the subject for votes is a record request.
-    pub(crate) fn is_one(bytes: &[u8]) -> bool {
+    pub fn is_one(bytes: &[u8]) -> bool {
         bytes.len() > crate::wire::VoteRequest::LEN && ENVELOPE.has_magic(bytes)
     }
 
-    pub(crate) fn decode(message: &Bytes) -> Result<Self, WireError> {
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// [`WireError`] if the message is corrupt, or is no record request.
+    pub fn decode(message: &Bytes) -> Result<Self, WireError> {
         ENVELOPE.open(message).map(|(request, _padding)| request)
     }
 }

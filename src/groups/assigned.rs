@@ -1,0 +1,428 @@
+//! Opens, updates and closes the groups that the meta group assigned to this server.
+//!
+//! Invariant: a group's disk is erased only when a meta entry or snapshot shows that its stream or
+//! consumer was deleted, or that this server was removed from it; never for lack of information.
+//!
+//! Upstream: `processClusterCreateStream`, `processClusterUpdateStream` and `processStreamRemoval`
+//! in `server/jetstream_cluster.go`.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Groups;
+use super::group::{NewGroup, StateMachine};
+use super::journal::Entry;
+use super::replica_gc::RemovedReplicas;
+use crate::cluster::assignments::{self, Assignments, Change, StreamKey};
+use crate::cluster::consumer_group::wanted_peers;
+use crate::cluster::info_request::Topic;
+use crate::cluster::meta::{Changes, Meta};
+use crate::command::{Command, Report};
+use crate::config::GroupKind;
+use crate::event::Opened;
+use crate::ids::{GroupId, GroupName, PeerId};
+use crate::raft::Founding;
+use crate::subject::Subject;
+use crate::wire::{ConsumerAssignment, RaftGroup, StreamAssignment};
+
+/// The groups that are open because they are assigned to this server.
+#[derive(Debug, Default)]
+pub(crate) struct Assigned {
+    streams: BTreeMap<StreamKey, Running>,
+    consumers: BTreeMap<(StreamKey, String), Running>,
+    /// The stream of each group, and the consumer name if it is a consumer's group.
+    owners: BTreeMap<GroupId, (StreamKey, Option<String>)>,
+    pub(super) removed: RemovedReplicas,
+    /// Groups with an empty disk, held back until their assignment is confirmed. Otherwise a
+    /// deleted group would be bootstrapped again.
+    blank: Vec<(GroupId, Opened)>,
+    /// Streams that conflict with this server's settings, held back until their assignment is
+    /// confirmed. A later entry may delete or update them.
+    conflicting: BTreeSet<StreamKey>,
+}
+
+/// An open group.
+#[derive(Debug)]
+struct Running {
+    group: GroupId,
+    name: GroupName,
+}
+
+impl Assigned {
+    /// The stream that a group belongs to.
+    pub(crate) fn stream_of(&self, group: GroupId) -> Option<&StreamKey> {
+        self.owners.get(&group).filter(|(_, consumer)| consumer.is_none()).map(|(key, _)| key)
+    }
+
+    /// The consumer that a group belongs to.
+    pub(crate) fn consumer_of(&self, group: GroupId) -> Option<(&StreamKey, &str)> {
+        let (key, consumer) = self.owners.get(&group)?;
+        Some((key, consumer.as_deref()?))
+    }
+
+    /// Registers the open group of a stream or consumer.
+    fn put(&mut self, key: StreamKey, consumer: Option<String>, running: Running) {
+        self.owners.insert(running.group, (key.clone(), consumer.clone()));
+        match consumer {
+            Some(name) => self.consumers.insert((key, name), running),
+            None => self.streams.insert(key, running),
+        };
+    }
+
+    /// The consumers of a stream that run here.
+    fn consumers_of(&self, key: &StreamKey) -> impl Iterator<Item = &str> {
+        let running = self.consumers.range((key.clone(), String::new())..);
+        running.map_while(move |((stream, name), _)| (stream == key).then_some(name.as_str()))
+    }
+
+    /// Unregisters a group. Returns its name if it was registered.
+    pub(super) fn take(&mut self, group: GroupId) -> Option<GroupName> {
+        let running = match self.owners.remove(&group)? {
+            (key, Some(name)) => self.consumers.remove(&(key, name)),
+            (key, None) => self.streams.remove(&key),
+        };
+        running.map(|running| running.name)
+    }
+}
+
+impl Groups {
+    /// The group of a stream that the meta group assigned to this server; `None` unless it is
+    /// running here.
+    pub(crate) fn assigned_stream(&self, key: &StreamKey) -> Option<GroupId> {
+        self.assigned.streams.get(key).map(|running| running.group)
+    }
+
+    /// The group of a consumer that the meta group assigned to this server; `None` unless it is
+    /// running here.
+    pub(crate) fn assigned_consumer(&self, key: &StreamKey, name: &str) -> Option<GroupId> {
+        let running = self.assigned.consumers.get(&(key.clone(), name.into()));
+        running.map(|running| running.group)
+    }
+
+    /// The meta group's assignments, as far as this node has applied them; `None` if the node has
+    /// no meta group.
+    pub(crate) fn assignments(&self) -> Option<&Assignments> {
+        Some(self.meta_group()?.meta()?.assignments())
+    }
+
+    /// The assignment of a stream, and those of its consumers.
+    pub(crate) fn assignment(&self, key: &StreamKey) -> Option<&assignments::Assigned> {
+        self.assignments()?.stream(key)
+    }
+
+    /// Handles [`Event::Opened`](crate::event::Event::Opened).
+    pub(super) fn opened(&mut self, group: GroupId, disk: Opened) {
+        let fixed = (group.0 as usize) < self.config.groups.len();
+        match !fixed && disk.is_blank() && !self.knows_assignments() {
+            true => self.assigned.blank.push((group, disk)),
+            false => self.with(group, |group, cx| group.open(cx, disk)),
+        }
+    }
+
+    /// Starts the groups with an empty disk once the assignments are confirmed.
+    pub(super) fn open_blank(&mut self) {
+        if !self.assigned.blank.is_empty() && self.knows_assignments() {
+            for (group, disk) in core::mem::take(&mut self.assigned.blank) {
+                self.with(group, |group, cx| group.open(cx, disk));
+            }
+        }
+    }
+
+    /// Whether this server has caught up with a meta leader, and its disk holds those assignments.
+    fn knows_assignments(&self) -> bool {
+        let group = self.meta_group();
+        group.is_some_and(|group| {
+            group.meta().is_some_and(Meta::was_current) && !group.raft.receiving_snapshot()
+        })
+    }
+
+    /// Lets a received meta snapshot replace the log. Call it after the groups that the snapshot
+    /// does not name were erased, because the log may hold the last reference to them.
+    pub(super) fn replace_meta_log(&mut self) {
+        let meta = self.meta.filter(|meta| {
+            self.group_at(*meta).is_some_and(|group| group.raft.received().is_some())
+        });
+        if let Some(meta) = meta {
+            self.with(meta, |group, cx| group.raft.let_log_go(cx));
+        }
+    }
+
+    /// Applies one of the meta group's assignment changes to the local groups.
+    pub(crate) fn follow_change(&mut self, change: &Change) {
+        match change {
+            Change::StreamAssigned(key)
+            | Change::StreamUpdated(key)
+            | Change::StreamRemoved(key) => self.settle_stream(key),
+            // An unsupported consumer takes its stream offline.
+            Change::ConsumerAssigned(key, _) | Change::ConsumerRemoved(key, _)
+                if self.has_to_stop(key) =>
+            {
+                self.settle_stream(key);
+            }
+            Change::ConsumerAssigned(key, name) | Change::ConsumerRemoved(key, name) => {
+                self.settle_consumer(key, name);
+            }
+        }
+    }
+
+    /// Erases the group of a deleted stream or consumer, unless it is open or already erased.
+    pub(crate) fn erase_deleted(&mut self, name: String) {
+        // A group with an invalid name was never opened, and is on no disk.
+        let Ok(name) = GroupName::new(name) else { return };
+        if !self.assigned.removed.forget(&name) && !self.names.contains_key(&name) {
+            self.out.push(Command::EraseGroup(name));
+        }
+    }
+
+    /// Reports the streams that conflict with the settings, once the assignments are confirmed.
+    pub(super) fn report_conflicts(&mut self) {
+        if let Some(meta) = self.meta
+            && !self.assigned.conflicting.is_empty()
+            && self.knows_assignments()
+        {
+            for key in core::mem::take(&mut self.assigned.conflicting) {
+                if let Some(why) = self.settings_conflict(&key) {
+                    self.out.report(meta, Report::SettingsConflict(why));
+                }
+            }
+        }
+    }
+
+    /// Describes the conflict between an assigned stream and this server's settings, if any.
+    fn settings_conflict(&self, key: &StreamKey) -> Option<String> {
+        let meta = self.group_at(self.meta?)?.meta()?;
+        let configured =
+            meta.configured_like(&meta.assignments().stream(key)?.assignment.config)?;
+        let what = if configured.name == key.name { "the name" } else { "a subject" };
+        Some(format!(
+            "stream {:?} in the settings has {what} of stream {:?}, which a client created or \
+             restored: remove it from the settings",
+            configured.name, key.name
+        ))
+    }
+
+    /// Takes the assignment changes that this server must act on.
+    pub(crate) fn take_changes(&mut self) -> Option<Changes> {
+        self.slots.get_mut(self.meta?)?.take_changes()
+    }
+
+    /// Whether a stream is offline, and it or one of its consumers runs here.
+    fn has_to_stop(&self, key: &StreamKey) -> bool {
+        let assigned = self.assignment(key);
+        assigned.is_some_and(|stream| stream.offline().is_some())
+            && (self.assigned.streams.contains_key(key)
+                || self.assigned.consumers_of(key).next().is_some())
+    }
+
+    /// Reconciles a stream's group, and those of its running consumers, with the assignment.
+    fn settle_stream(&mut self, key: &StreamKey) {
+        if self.settings_conflict(key).is_some() {
+            self.assigned.conflicting.insert(key.clone());
+        } else {
+            self.assigned.conflicting.remove(key);
+        }
+        if let Err(why) = self.check_described(key) {
+            self.stop_stream(key, format!("stopped - {why}"));
+        }
+        self.settle_stream_group(key);
+        let names: Vec<String> = self.assigned.consumers_of(key).map(String::from).collect();
+        for name in names {
+            self.settle_consumer(key, &name);
+        }
+    }
+
+    /// Checks that the stream's configuration fits into a log entry, whichever servers it is on.
+    fn check_described(&self, key: &StreamKey) -> Result<(), String> {
+        let stream = self.assignment(key);
+        match stream.filter(|stream| stream.offline().is_none()) {
+            Some(stream) => {
+                crate::stream::check_described(&stream.assignment.config, &self.config.limits)
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Reconciles a consumer's group with its assignment.
+    fn settle_consumer(&mut self, key: &StreamKey, name: &str) {
+        let wanted = self.wanted_consumer(key, name);
+        let owner = (key.clone(), String::from(name));
+        if let Some(running) = self.assigned.consumers.get(&owner) {
+            let group = running.group;
+            match wanted {
+                Some((wanted, members)) if running.name.as_str() == wanted.group.name => {
+                    self.assigned.removed.note(group, &wanted.group, self.me);
+                    return self.with(group, |group, _| {
+                        if let StateMachine::Consumer(consumer) = &mut group.machine {
+                            consumer.reconfigure(wanted.config);
+                        }
+                        group.want_members(&members, &wanted.group);
+                    });
+                }
+                _ => {
+                    self.assigned.take(group);
+                    self.close_group(group);
+                }
+            }
+        }
+        if let Some((wanted, members)) = self.wanted_consumer(key, name)
+            && let Err(why) = self.open_consumer(owner, wanted, &members)
+        {
+            self.stop_stream(key, format!("stopped - consumer {name:?}: {why}"));
+        }
+    }
+
+    /// The consumer's assignment and target members, if it should run on this server.
+    fn wanted_consumer(
+        &self,
+        key: &StreamKey,
+        name: &str,
+    ) -> Option<(ConsumerAssignment, Vec<PeerId>)> {
+        let stream = self.assignment(key);
+        let stream = stream.filter(|stream| stream.offline().is_none())?;
+        let consumer = stream.consumer(name).filter(|consumer| consumer.offline().is_none())?;
+        let consumer = &consumer.assignment;
+        let members = || wanted_peers(consumer, &stream.assignment.config).to_vec();
+        let here = self.assigned.removed.wants(&consumer.group, self.me);
+        here.then(|| (consumer.clone(), members()))
+    }
+
+    fn open_consumer(
+        &mut self,
+        owner: (StreamKey, String),
+        consumer: ConsumerAssignment,
+        members: &[PeerId],
+    ) -> Result<(), String> {
+        let ConsumerAssignment { config, group, created, .. } = consumer;
+        // A new member has an empty disk, and takes no part until the existing members admit it.
+        let kind = GroupKind::Consumer(config);
+        let (stream, name) = owner.clone();
+        let topic =
+            Topic { account: stream.account, stream: stream.name, consumer: Some(name), created };
+        let running = self.open_group(group.clone(), kind, topic, None)?;
+        let id = running.group;
+        self.assigned.removed.note(id, &group, self.me);
+        let (key, name) = owner;
+        self.assigned.put(key, Some(name), running);
+        self.with(id, |running, _| running.want_members(members, &group));
+        Ok(())
+    }
+
+    fn settle_stream_group(&mut self, key: &StreamKey) {
+        let wanted = self.wanted_stream(key);
+        if let Some(running) = self.assigned.streams.get(key) {
+            let same = |wanted: &StreamAssignment| running.name.as_str() == wanted.group.name;
+            let group = running.group;
+            match wanted {
+                Some(wanted) if same(&wanted) => {
+                    self.assigned.removed.note(group, &wanted.group, self.me);
+                    return self.with(group, |group, _| group.follow_assignment(&wanted));
+                }
+                _ => {
+                    self.assigned.take(group);
+                    self.close_group(group);
+                }
+            }
+        }
+        // Look the assignment up again: closing a group may have changed the result.
+        if let Some(wanted) = self.wanted_stream(key)
+            && let Err(why) = self.open_stream(key, wanted)
+        {
+            self.stop_stream(key, format!("stopped - {why}"));
+        }
+    }
+
+    /// The stream's assignment, if it should run on this server.
+    fn wanted_stream(&self, key: &StreamKey) -> Option<StreamAssignment> {
+        let stream = self.assignment(key)?;
+        let group = &stream.assignment.group;
+        let here = stream.offline().is_none() && self.assigned.removed.wants(group, self.me);
+        here.then(|| stream.assignment.clone())
+    }
+
+    fn stop_stream(&mut self, key: &StreamKey, why: String) {
+        if let Some(meta) = self.meta {
+            self.with(meta, |group, _| group.stop_stream(key, why));
+        }
+    }
+
+    fn open_stream(&mut self, key: &StreamKey, stream: StreamAssignment) -> Result<(), String> {
+        let sync = (!stream.sync.is_empty()).then(|| Subject::from(stream.sync.clone()));
+        let kind = GroupKind::Stream(stream.config.clone());
+        let topic = Topic {
+            account: key.account.clone(),
+            stream: key.name.clone(),
+            consumer: None,
+            created: stream.created,
+        };
+        let running = self.open_group(stream.group.clone(), kind, topic, sync)?;
+        let id = running.group;
+        self.assigned.removed.note(id, &stream.group, self.me);
+        self.assigned.put(key.clone(), None, running);
+        self.with(id, |group, _| group.follow_assignment(&stream));
+        Ok(())
+    }
+
+    fn open_group(
+        &mut self,
+        group: RaftGroup,
+        kind: GroupKind,
+        topic: Topic,
+        sync: Option<Subject>,
+    ) -> Result<Running, String> {
+        let (members, founding) = match (self.founders(&group.name), group.founded_by()) {
+            (Some(founders), _) => (founders.to_vec(), Founding::New),
+            (None, []) => (group.peers.clone(), Founding::Unknown),
+            (None, founders) if founders.contains(&self.me) => {
+                (founders.to_vec(), Founding::WithThis)
+            }
+            (None, founders) => (founders.to_vec(), Founding::WithOthers),
+        };
+        let RaftGroup { name, storage, preferred, .. } = group;
+        let name = GroupName::new(name).map_err(|error| format!("{error}"))?;
+        if members.len() > self.config.limits.members {
+            return Err(format!("{} members exceed limits.members", members.len()));
+        }
+        if self.names.contains_key(&name) {
+            return Err(format!("this server already has a group named {name}"));
+        }
+        let group = u32::try_from(self.groups_opened)
+            .map(GroupId)
+            .map_err(|_| String::from("this server has run out of group ids"))?;
+        self.out.push(Command::OpenGroup { group, name: name.clone(), storage });
+        let topic = Some(topic);
+        let new = NewGroup { name: name.clone(), members, kind, topic, sync, preferred, founding };
+        self.add_group(group, new);
+        let meta = self.meta_group();
+        if meta.is_some_and(|meta| meta.raft.is_self_managed()) {
+            self.with(group, |group, _| group.raft.set_assigned());
+        }
+        Ok(Running { group, name })
+    }
+
+    /// A group's initial members, if it is new to this server's disk.
+    fn founders(&self, group: &str) -> Option<&[PeerId]> {
+        self.group_at(self.meta?)?.meta()?.founders(group)
+    }
+
+    pub(super) fn close_group(&mut self, id: GroupId) {
+        let Some(mut group) = self.slots.remove(id) else { return };
+        self.assigned.removed.closed(id);
+        self.assigned.blank.retain(|(blank, _)| *blank != id);
+        self.names.remove(group.raft.name());
+        let acked = match &mut group.machine {
+            StateMachine::Consumer(consumer) => core::mem::take(&mut consumer.released.acked),
+            _ => BTreeSet::new(),
+        };
+        group.close(&mut self.context());
+        self.usage.changed(group.account, (group.charged.iter().sum(), 0));
+        self.pace.count_stored(group.charged, [0; 2]);
+        self.pace.uncounted.remove(&id);
+        self.out.forget(id);
+        self.timers.set(id, None);
+        self.flushes.remove(id);
+        self.journal.push(Entry::Closed(id, acked));
+        self.out.push(Command::CloseGroup(id));
+    }
+}

@@ -1,0 +1,80 @@
+//! Sends the control messages between nodes, and admits those that arrive.
+
+use alloc::format;
+use alloc::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Groups;
+use crate::command::{Command, Destination, Report};
+use crate::ids::{GroupId, PeerId};
+use crate::subject::Subject;
+use crate::wire::control::{Channel, Control};
+
+/// The owner of the subscriptions that belong to no group. No group has this id.
+pub(crate) const NO_GROUP: GroupId = GroupId(u32::MAX);
+
+impl Groups {
+    /// The owner of a channel's subscription; `None` if the channel needs a missing meta group.
+    const fn owner(&self, channel: Channel) -> Option<GroupId> {
+        match channel {
+            Channel::Service | Channel::Backup => Some(NO_GROUP),
+            Channel::Source | Channel::MetaRead | Channel::Server => self.meta,
+        }
+    }
+
+    /// Starts to receive a channel's messages.
+    pub(crate) fn listen(&mut self, channel: Channel) {
+        if let Some(owner) = self.owner(channel) {
+            self.out.subscribe(owner, channel.subject(self.me));
+        }
+    }
+
+    /// Sends a message to another node.
+    pub(crate) fn send_control(&mut self, to: PeerId, control: &Control) {
+        let (subject, payload) = (control.channel().subject(to), control.to_bytes());
+        let to = Destination::Peers(Arc::from([to]));
+        self.out.push(Command::Send { to, subject, reply: None, payload });
+    }
+
+    /// Sends a message of a channel whose subject is the same for all nodes.
+    pub(crate) fn broadcast_control(&mut self, to: Destination, control: &Control) {
+        let (subject, payload) = (control.channel().subject(self.me), control.to_bytes());
+        self.out.push(Command::Send { to, subject, reply: None, payload });
+    }
+
+    /// Decodes a message, and returns it if it is from this cluster and for this node. Other
+    /// clusters may use the same NATS server for their peers.
+    pub(crate) fn admit_control(
+        &mut self,
+        channel: Channel,
+        from: Option<PeerId>,
+        subject: &Subject,
+        payload: &Bytes,
+    ) -> Option<Control> {
+        let group = self.owner(channel).filter(|owner| *owner != NO_GROUP);
+        let mut refuse = |why| {
+            self.out.push(Command::Report { group, report: Report::Refused { from, why } });
+        };
+        let decoded = Control::decode(channel, payload);
+        let control = decoded.map_err(|error| refuse(format!("{subject}: {error}"))).ok()?;
+        let sender = control.sender();
+        if from.is_some_and(|from| from != sender) {
+            if channel == Channel::Server {
+                refuse(format!(
+                    "{subject}: found a report about {sender}, expected one about its sender"
+                ));
+            }
+            return None;
+        }
+        let is_known = || self.peers.contains_key(&sender);
+        let is_member = || self.meta_group().is_some_and(|meta| meta.has(sender));
+        let admitted = match control {
+            Control::Service(..) => sender != self.me && is_known(),
+            Control::Backup(..) => is_known(),
+            Control::Source(..) | Control::Server(_) => sender != self.me && is_member(),
+            Control::MetaRead(_, to, _) => to == self.me && is_member(),
+        };
+        admitted.then_some(control)
+    }
+}

@@ -1,0 +1,248 @@
+//! Passes each event to the groups that it concerns.
+
+use alloc::boxed::Box;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::group::{Group, StateMachine};
+use super::meta::ApiChange;
+use super::step::Effect;
+use super::{Groups, error_answer, names_of_peers};
+use crate::cluster::api::ApiRequest;
+use crate::command::Answer;
+use crate::event::{Event, Request, StateMachineEvent};
+use crate::ids::{GroupId, PeerId, RequestId};
+use crate::subject::Subject;
+use crate::time::Duration;
+use crate::wire::ApiError;
+
+/// The number of consecutive times that a handled deadline may recur before it counts as a bug.
+const MAX_DEADLINE_REPEATS: u32 = 8;
+
+impl Groups {
+    /// Handles an event that concerns only groups.
+    pub(crate) fn handle(&mut self, event: Event) {
+        match event {
+            Event::Opened { group, disk } => self.opened(group, disk),
+            Event::Connected(peer) if self.pace.options.quick_rejoin => {
+                for group in self.ids().collect::<Vec<_>>() {
+                    self.with(group, |group, cx| group.raft.greet(cx, peer));
+                }
+            }
+            Event::Connected(_) | Event::Disconnected(_) => {}
+            Event::Announced { peer, binary_snapshots } => self.announced(peer, binary_snapshots),
+            Event::Written { through } => {
+                self.flushes.written(through);
+                while let Some(group) = self.out.next_written(through) {
+                    self.with(group, |group, cx| group.raft.handle_written(cx, through));
+                }
+            }
+            Event::WriteFailed { group, failure, .. } => {
+                self.with(group, |group, cx| group.handle_failure(cx, &failure));
+            }
+            Event::StoreFailed { group, failure } => {
+                self.with(group, |group, cx| group.handle_store_failure(cx, &failure));
+            }
+            Event::Stored { through } => {
+                while let Some(group) = self.out.next_stored(through) {
+                    self.with(group, |group, _| group.handle_stored(through));
+                }
+            }
+            Event::StoreSynced { group, through } => {
+                self.with(group, |group, cx| group.handle_synced(cx, through));
+            }
+            Event::Loaded { load, records } => {
+                self.with_load(load, |group, cx| group.handle_loaded(cx, load, &records));
+            }
+            Event::Read { load, messages, next } => {
+                self.with_load(load, |group, cx| group.handle_read(cx, load, &messages, next));
+            }
+            Event::LoadFailed { load, failure } => {
+                self.with_load(load, |group, cx| group.handle_load_failed(cx, load, &failure));
+            }
+            Event::MessagesLost { load, lost } => {
+                self.with_load(load, |group, cx| group.handle_messages_lost(cx, load, lost));
+            }
+            Event::Applied { group, through } => {
+                let says = StateMachineEvent::Processed { through, applied: through };
+                self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
+            }
+            Event::SnapshotTaken { group, index, data } => {
+                self.with(group, |group, cx| group.handle_snapshot_taken(cx, index, data));
+            }
+            Event::Machine { group, says } => {
+                self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
+            }
+            Event::Assigned { group, sync } => {
+                self.with(group, |group, _| group.assigned(sync));
+            }
+            Event::ConfigurationLogged { group } => {
+                self.with(group, |group, _| group.configure_from_log());
+            }
+            Event::SnapshotLoaded { load, part } => {
+                self.with_load(load, |group, cx| group.raft.handle_snapshot_loaded(cx, load, part));
+            }
+            Event::DiskFull(full) => self.pace.disk_full = full,
+            Event::DiskExhausted(exhausted) => self.pace.disk_exhausted = exhausted,
+            Event::Corrupt { group, damaged } => {
+                self.with(group, |group, cx| group.handle_corruption(cx, damaged));
+            }
+            Event::Summaries { load, summaries, next } => self.with_load(load, |group, cx| {
+                if let StateMachine::Stream(stream) = &mut group.machine {
+                    stream.handle_summaries(cx, load, &summaries, next);
+                }
+            }),
+            Event::CompactLog(group) => {
+                self.with(group, |group, _| group.compaction_requested = true)
+            }
+            Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
+            Event::ServersNamed(names) => self.name_servers(names),
+            Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
+            Event::WallClockBehind { by } => self.wall_clock_behind(by),
+            // The node routes these, because they also concern JetStream.
+            Event::Received { .. }
+            | Event::Request { .. }
+            | Event::Submit { .. }
+            | Event::DeadlineReached
+            | Event::Options(_)
+            | Event::Client(_) => {}
+        }
+    }
+
+    /// Passes a server's support for binary snapshots to every group.
+    fn announced(&mut self, peer: PeerId, binary_snapshots: bool) {
+        for group in self.ids().collect::<Vec<_>>() {
+            self.with(group, |group, cx| group.announced(cx, peer, binary_snapshots));
+        }
+    }
+
+    /// Replaces the known names of servers, but keeps those of current members.
+    fn name_servers(&mut self, names: Vec<String>) {
+        let groups = self.slots.iter();
+        self.peers.retain(|peer, _| groups.clone().any(|group| group.has(*peer)));
+        self.peers.extend(names_of_peers(&self.config));
+        let names = names.into_iter().chain([self.config.name.clone()]);
+        self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
+    }
+
+    /// Moves the deadlines of all groups that depend on message timestamps.
+    fn wall_clock_behind(&mut self, by: Duration) {
+        self.pace.wall.behind = by;
+        for group in self.ids().collect::<Vec<_>>() {
+            self.with(group, |group, cx| group.wall_clock_changed(cx));
+        }
+    }
+
+    /// Whether a message is on the subject of a group's info requests.
+    pub(crate) fn is_info_request(&self, id: GroupId, subject: &Subject) -> bool {
+        self.group_at(id).is_some_and(|group| group.is_info_subject(subject))
+    }
+
+    /// Handles another server's info request.
+    pub(crate) fn receive_info_request(&mut self, id: GroupId, reply: Option<Subject>) {
+        let started = self.started.unwrap_or(self.now);
+        self.with_names(id, |group, cx, names| {
+            group.handle_info_request(cx, names, started, reply)
+        });
+    }
+
+    /// Handles any other message on a subject that the group `id` subscribes to.
+    pub(crate) fn receive(
+        &mut self,
+        id: GroupId,
+        from: Option<PeerId>,
+        subject: &Subject,
+        mut reply: Option<Subject>,
+        payload: &Bytes,
+    ) {
+        if self.group_at(id).is_some_and(|group| group.info.fanouts.await_at(subject)) {
+            return self
+                .with(id, |group, cx| group.handle_info_response(cx, from, subject, payload));
+        }
+        self.run_step(id, &mut |group, cx, _| {
+            let before = group.raft.idle_with(cx, from, subject).filter(|_| group.meta().is_none());
+            let Some(before) = before else {
+                return group.handle_message(cx, from, subject, reply.take(), payload);
+            };
+            group.raft.handle_message(cx, from, subject, reply.take(), payload);
+            match group.raft.idle_with(cx, from, subject) == Some(before) {
+                true => Effect::Contact,
+                false => Effect::Any,
+            }
+        });
+    }
+
+    /// Handles a request. A change to the assignments is returned instead, for the caller to complete
+    /// and pass to [`propose_change`](Self::propose_change).
+    #[must_use]
+    pub(crate) fn request(
+        &mut self,
+        id: RequestId,
+        group: GroupId,
+        request: Request,
+    ) -> Option<Box<ApiChange>> {
+        let Some(is_meta) = self.group_at(group).map(|group| group.meta().is_some()) else {
+            self.out.answer(id, error_answer(ApiError::STREAM_NOT_FOUND));
+            return None;
+        };
+        if let Request::Linearizable(query) = request {
+            let max = self.pace.options.linearizable_reads;
+            self.with(group, |group, cx| group.begin_query(cx, (id, query), max));
+            return None;
+        }
+        if let Request::Api { client, subject, payload } = &request {
+            match ApiRequest::parse(subject, payload, &self.config.limits) {
+                Ok(query) if query.is_question() => {
+                    self.handle_api_query(id, group, client, query);
+                    return None;
+                }
+                Ok(change) if is_meta => return self.prepare_change(id, client, subject, change),
+                Err(refused) if is_meta => {
+                    self.out.answer(id, Answer::Json(refused.to_bytes()));
+                    return None;
+                }
+                _ => {}
+            }
+        }
+        let only_proposes = match &request {
+            Request::Publish { header, .. } => header.is_empty(),
+            request => matches!(request, Request::Propose { .. }),
+        };
+        let mut request = Some(request);
+        self.run_step(group, &mut |group, cx, names| {
+            let before = group.raft.queued_bytes();
+            if let Some(request) = request.take() {
+                group.request(cx, names, id, request);
+            }
+            match only_proposes && group.raft.queued_bytes() > before {
+                true => Effect::Queued,
+                false => Effect::Any,
+            }
+        });
+        None
+    }
+
+    /// Handles the expired deadlines of all groups.
+    pub(crate) fn deadline_reached(&mut self) {
+        let mut repeats = 0;
+        while let Some((time, group, wake)) = self.timers.first()
+            && time <= self.now
+        {
+            self.with_names(group, |group, cx, names| {
+                group.handle_deadline(cx);
+                group.answer_due(cx, names);
+                group.retry_fanouts(cx);
+            });
+            // A deadline that never moves is a bug, and would loop forever. It may recur a few
+            // times, because several timers of one group can expire at the same time.
+            repeats =
+                if self.timers.first() == Some((time, group, wake)) { repeats + 1 } else { 0 };
+            assert!(
+                repeats < MAX_DEADLINE_REPEATS,
+                "the {wake:?} deadline of group {group} is still {time} after it was handled"
+            );
+        }
+    }
+}

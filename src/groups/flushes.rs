@@ -1,0 +1,72 @@
+//! Decides which leader sends its queued proposals next.
+//!
+//! A record costs about the same on every replica, however many entries it has. When many groups
+//! are busy, sending each proposal at once would spend the processor on records of one entry. With
+//! [`Options::flushes_in_flight`](crate::options::Options::flushes_in_flight) the groups take turns
+//! at the pace of the local disk, and their proposals accumulate while they wait.
+
+use alloc::collections::{BTreeSet, VecDeque};
+use core::num::NonZeroUsize;
+
+use super::Groups;
+use crate::ids::{GroupId, WriteId};
+use crate::time::{Duration, Time};
+
+/// The time after which a flush no longer holds others back. Followers can commit without the
+/// leader's disk, and a leader learns only from such commits that its disk has stalled.
+const MAX_WAIT: Duration = Duration::from_millis(50);
+
+/// The groups that have something to flush.
+#[derive(Debug, Default)]
+pub(super) struct Flushes {
+    waiting: BTreeSet<GroupId>,
+    /// The first waiting group with this id or a higher one is next.
+    turn: u32,
+    /// The last write of each flush in flight, and when it stops counting.
+    in_flight: VecDeque<(WriteId, Time)>,
+}
+
+impl Flushes {
+    pub(super) fn insert(&mut self, group: GroupId) {
+        self.waiting.insert(group);
+    }
+
+    pub(super) fn remove(&mut self, group: GroupId) {
+        self.waiting.remove(&group);
+    }
+
+    pub(super) fn written(&mut self, through: WriteId) {
+        while self.in_flight.pop_front_if(|(write, _)| *write <= through).is_some() {}
+    }
+
+    /// When the next group may flush, unless a write completes earlier; `None` if none waits.
+    pub(super) fn due(&self, now: Time, max: Option<NonZeroUsize>) -> Option<Time> {
+        let is_full = max.is_some_and(|max| self.in_flight.len() >= max.get());
+        let oldest = self.in_flight.front().filter(|_| is_full);
+        (!self.waiting.is_empty()).then(|| oldest.map_or(now, |(_, until)| now.max(*until)))
+    }
+}
+
+impl Groups {
+    /// Flushes the next group. Returns false if none may flush now.
+    pub(crate) fn flush_next(&mut self) -> bool {
+        let (flushes, max) = (&mut self.flushes, self.pace.options.flushes_in_flight);
+        if flushes.due(self.now, max) != Some(self.now) {
+            return false;
+        }
+        let next = flushes.waiting.range(GroupId(flushes.turn)..).next();
+        let Some(&id) = next.or(flushes.waiting.first()) else { return false };
+        flushes.remove(id);
+        let before = self.out.last_write();
+        self.with(id, |group, context| group.raft.flush(context));
+        if max.is_some() {
+            let Flushes { turn, in_flight, .. } = &mut self.flushes;
+            *turn = id.0.wrapping_add(1);
+            while in_flight.pop_front_if(|(_, until)| *until <= self.now).is_some() {}
+            if self.out.last_write() > before {
+                in_flight.push_back((self.out.last_write(), self.now + MAX_WAIT));
+            }
+        }
+        true
+    }
+}

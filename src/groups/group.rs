@@ -1,0 +1,633 @@
+//! One group: connects its Raft instance to its state machine.
+
+use alloc::boxed::Box;
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::evacuation::Evacuation;
+use super::info::Names;
+use super::info_requests::PendingInfoRequests;
+use super::linearizable::Queries;
+use super::member_settings::MemberSettings;
+use super::membership::{Changes, check_server_removal};
+use super::plain::Plain;
+use super::resizing::ResizeTarget;
+use super::step::Effect;
+use super::{error_answer, refusal};
+use crate::cluster::info_request::Topic;
+use crate::cluster::meta::{self, Meta};
+use crate::command::{Answer, Leadership, Report};
+use crate::config::{GroupConfig, GroupKind};
+use crate::consumer::{self, Consumer};
+use crate::context::Context;
+use crate::event::{Damaged, Failure, Opened, Request};
+use crate::ids::{GroupId, GroupName, Index, LoadId, PeerId, RequestId, Term};
+use crate::limits::Limits;
+use crate::raft::{self, Change, Raft, StateForm, Status};
+use crate::stream::{Stream, decode_snapshot};
+use crate::subject::{Kind, Subject};
+use crate::time::Time;
+use crate::usage::AccountNumber;
+use crate::wake::Wake;
+use crate::wire::{ApiError, ApiResponse, EntryKind, ResponseType, StorageType, WireError};
+
+/// A Raft instance and its state machine.
+#[derive(Debug)]
+pub(crate) struct Group {
+    pub(crate) id: GroupId,
+    pub(crate) raft: Raft,
+    pub(crate) machine: StateMachine,
+    /// The term in which the state machine was last notified that this member leads, if it does.
+    pub(crate) leading: Option<Term>,
+    /// Requests waiting for the snapshot in progress.
+    pub(super) snapshot_requests: Vec<RequestId>,
+    /// The compactable log bytes at which the next snapshot is attempted.
+    snapshot_at: u64,
+    /// See [`Event::CompactLog`](crate::event::Event::CompactLog).
+    pub(super) compaction_requested: bool,
+    /// Whether the last snapshot describes messages that were since repaired, so that followers
+    /// must not receive it.
+    pub(super) snapshot_stale: bool,
+    pub(crate) info: PendingInfoRequests,
+    /// The account that the group's storage is charged to.
+    pub(crate) account: AccountNumber,
+    /// Pending membership requests.
+    changes: Changes,
+    /// The membership that the meta group has assigned.
+    pub(super) wanted: Option<ResizeTarget>,
+    /// The members' settings, if this is a self-managed stream.
+    pub(super) settings: Option<MemberSettings>,
+    /// In the meta group, the progress in moving replicas off former members.
+    pub(super) evacuation: Evacuation,
+    /// Pending linearizable reads.
+    pub(super) queries: Queries,
+    /// The leadership that the driver was last told of.
+    pub(super) announced: Leadership,
+    /// The bytes in memory and in files that are charged to `account`.
+    pub(super) charged: [u64; 2],
+    /// The result of [`deadline_besides_raft`](Self::deadline_besides_raft) when the group was last
+    /// settled.
+    pub(super) other_deadline: Option<(Time, Wake)>,
+    /// Whether the group was last settled for a heartbeat that changed nothing.
+    pub(super) at_rest: bool,
+}
+
+#[derive(Debug)]
+pub(crate) enum StateMachine {
+    Plain(Plain),
+    Stream(Box<Stream>),
+    Consumer(Box<Consumer>),
+    Meta(Box<Meta>),
+}
+
+/// The parameters for creating a group.
+#[derive(Debug)]
+pub(super) struct NewGroup {
+    pub(super) name: GroupName,
+    pub(super) members: Vec<PeerId>,
+    pub(super) kind: GroupKind,
+    /// The target of info requests; `None` unless the group is a stream or consumer.
+    pub(super) topic: Option<Topic>,
+    /// The catchup subject of an assigned stream.
+    pub(super) sync: Option<Subject>,
+    /// The preferred first leader.
+    pub(super) preferred: Option<PeerId>,
+    /// This server's part in the group's bootstrap, as far as it is known.
+    pub(super) founding: raft::Founding,
+}
+
+impl From<&GroupConfig> for NewGroup {
+    fn from(config: &GroupConfig) -> Self {
+        let topic = match &config.kind {
+            GroupKind::Stream(stream) => {
+                Some(Topic { stream: stream.name.clone(), ..Topic::default() })
+            }
+            _ => None,
+        };
+        Self {
+            name: config.name.clone(),
+            members: config.members.iter().map(|name| PeerId::from_name(name)).collect(),
+            kind: config.kind.clone(),
+            topic,
+            sync: None,
+            preferred: None,
+            founding: raft::Founding::Unknown,
+        }
+    }
+}
+
+fn check_stream_snapshot(data: &Bytes, limits: &Limits) -> Result<(), WireError> {
+    decode_snapshot(data, limits).map(|_| ())
+}
+
+impl Group {
+    pub(super) fn new(id: GroupId, new: NewGroup, me: PeerId, context: &mut Context<'_>) -> Self {
+        let NewGroup { name, members, kind, topic, sync, preferred, founding } = new;
+        let info = PendingInfoRequests::new(topic);
+        let (form, machine) = match kind {
+            GroupKind::Plain => (StateForm::InParts, StateMachine::Plain(Plain::default())),
+            GroupKind::Stream(stream) => {
+                let mut stream = Stream::new(id, &name, me, stream, context);
+                if let Some(sync) = sync {
+                    stream.set_sync(sync);
+                }
+                (StateForm::Whole(check_stream_snapshot), StateMachine::Stream(Box::new(stream)))
+            }
+            GroupKind::Consumer(config) => {
+                let consumer = StateMachine::Consumer(Box::new(Consumer::new(config)));
+                (StateForm::Whole(|data, _| consumer::check_snapshot(data)), consumer)
+            }
+            GroupKind::Meta(config) => {
+                let meta = StateMachine::Meta(Box::new(Meta::new(me, config)));
+                (StateForm::Whole(meta::check_snapshot), meta)
+            }
+        };
+        let mut raft = Raft::new(id, &name, &members, me, form, context);
+        if preferred == Some(me) {
+            raft.prefer();
+        }
+        raft.set_founding(founding);
+        match machine {
+            StateMachine::Stream(_) => raft.keeps_messages_apart(),
+            StateMachine::Meta(_) => raft.names_what_may_go(),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
+        }
+        if matches!(&machine, StateMachine::Stream(it) if it.config().storage == StorageType::File)
+        {
+            raft.stores_messages_on_disk();
+        }
+        let snapshot_at = context.limits.log_before_snapshot.get();
+        Self {
+            id,
+            raft,
+            machine,
+            leading: None,
+            snapshot_requests: Vec::new(),
+            snapshot_at,
+            compaction_requested: false,
+            snapshot_stale: false,
+            info,
+            account: AccountNumber::default(),
+            changes: Changes::default(),
+            wanted: None,
+            settings: None,
+            evacuation: Evacuation::default(),
+            queries: Queries::default(),
+            announced: Leadership::default(),
+            charged: [0; 2],
+            other_deadline: None,
+            at_rest: false,
+        }
+    }
+
+    pub(crate) fn status(&self) -> Status {
+        self.raft.status()
+    }
+
+    /// The last record dispatched to the state machine.
+    pub(crate) fn applied(&self) -> Index {
+        self.raft.handed().index
+    }
+
+    /// Whether the state machine has all committed records, and is not catching up.
+    pub(super) fn is_settled(&self) -> bool {
+        let behind = matches!(&self.machine, StateMachine::Stream(stream) if !stream.is_current());
+        self.raft.is_current() && !behind
+    }
+
+    /// The next deadline of the group's parts other than Raft, and its reason.
+    pub(super) fn deadline_besides_raft(&self) -> Option<(Time, Wake)> {
+        let machine = match &self.machine {
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => None,
+            StateMachine::Stream(stream) => stream.deadline(),
+            StateMachine::Meta(meta) => meta.deadline().map(|time| (time, Wake::Recovery)),
+        };
+        let info = self.info.deadline().map(|time| (time, Wake::Info));
+        let wanted = self.wanted.as_ref().and_then(ResizeTarget::deadline);
+        let settings = self.settings.as_ref().and_then(MemberSettings::deadline);
+        let changes = self.changes.deadline().into_iter().chain(wanted).chain(settings).min();
+        let changes = changes.map(|time| (time, Wake::Members));
+        machine.into_iter().chain(info).chain(changes).min()
+    }
+
+    pub(super) fn handle_deadline(&mut self, context: &mut Context<'_>) {
+        self.raft.handle_deadline(context);
+        if let StateMachine::Stream(stream) = &mut self.machine
+            && stream.deadline().is_some_and(|(time, _)| time <= context.now)
+        {
+            stream.handle_deadline(context);
+        }
+    }
+
+    pub(super) fn open(&mut self, context: &mut Context<'_>, disk: Opened) {
+        self.info.opened = context.now;
+        if let Some(subject) = &self.info.subject {
+            context.out.subscribe(self.id, subject.clone());
+        }
+        self.begin_as_assigned(context.limits, &disk);
+        let mark = disk.store;
+        let store_damaged = disk.damage.iter().any(|damaged| matches!(damaged, Damaged::Store(_)));
+        match &mut self.machine {
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {
+                self.raft.open(context, disk, None)
+            }
+            StateMachine::Stream(stream) => {
+                // The member must not lead until the store has been read.
+                self.raft.set_may_lead(false);
+                // A store that must be cleared counts as having applied nothing.
+                let only_adds = disk.only_adds.clone();
+                let applied = Stream::known_mark(mark, only_adds.as_ref(), context.limits);
+                stream.remember_schedules(disk.schedules.as_ref());
+                let configured = disk.configured.clone();
+                self.raft.open(context, disk, applied);
+                stream.remember_configuration(context.limits, configured.as_ref());
+                stream.open(context, mark, only_adds.as_ref(), store_damaged);
+            }
+            StateMachine::Meta(meta) => {
+                meta.open(context.now + context.timers.lost_quorum);
+                self.raft.open(context, disk, None);
+            }
+        }
+    }
+
+    /// Handles a peer's message on a subject that this group subscribes to.
+    pub(super) fn handle_message(
+        &mut self,
+        context: &mut Context<'_>,
+        from: Option<PeerId>,
+        subject: &Subject,
+        reply: Option<Subject>,
+        payload: &Bytes,
+    ) -> Effect {
+        if self.raft.is_forwarded(subject) {
+            self.take_forwarded(context, from, payload);
+            return Effect::Any;
+        }
+        if let Some(sender) = self.settings.as_ref().and_then(|settings| settings.sender(subject)) {
+            self.handle_announcement(context, from, sender, payload);
+            return Effect::Any;
+        }
+        let StateMachine::Stream(stream) = &mut self.machine else {
+            self.raft.handle_message(context, from, subject, reply, payload);
+            return Effect::Any;
+        };
+        match Kind::borrowed(subject) {
+            Some(Kind::Sync(_)) => {
+                let log = self.raft.status().last.index;
+                stream.handle_sync_request(context, from, reply, payload, log);
+            }
+            Some(Kind::Comparison(_)) => stream.handle_comparison(context, from, reply, payload),
+            Some(Kind::SyncReply(_)) => {
+                let (before, commands) = (stream.receiving_until(), context.out.len());
+                stream.handle_catchup_message(context, from, subject, reply, payload);
+                // The timer may stay at the earlier deadline, where it finds nothing due.
+                let goes_on = before.is_some() && stream.receiving_until() >= before;
+                if goes_on && context.out.len() == commands {
+                    return Effect::Buffered;
+                }
+            }
+            Some(Kind::SyncAck { token, bytes: Some(bytes) }) => {
+                stream.handle_catchup_ack(context, token, bytes, payload);
+            }
+            _ => self.raft.handle_message(context, from, subject, reply, payload),
+        }
+        Effect::Any
+    }
+
+    /// Handles an entry that another member forwarded to the leader.
+    fn take_forwarded(&mut self, context: &mut Context<'_>, from: Option<PeerId>, payload: &Bytes) {
+        let taken = match &mut self.machine {
+            StateMachine::Plain(plain) => {
+                self.raft.take_forwarded(context, from, payload).map(|()| plain.forwarded())
+            }
+            StateMachine::Meta(_) => self.take_forwarded_assignment(context, from, payload),
+            // A stream's entries depend on the leader's knowledge of the proposals in flight.
+            StateMachine::Stream(_) => Err("a stream does not accept forwarded entries".into()),
+            StateMachine::Consumer(_) => Err("a consumer does not accept forwarded entries".into()),
+        };
+        if let Err(why) = taken {
+            context.out.report(self.id, Report::Refused { from, why });
+        }
+    }
+
+    /// Handles a failed write to the group's log or store.
+    pub(super) fn handle_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.handle_failure(context, failure);
+        }
+        self.raft.handle_failure(context, failure);
+    }
+
+    pub(super) fn handle_store_failure(&mut self, context: &mut Context<'_>, failure: &Failure) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.distrust_reads(failure);
+        }
+        self.handle_failure(context, failure);
+    }
+
+    pub(super) fn handle_load_failed(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        failure: &Failure,
+    ) {
+        match &mut self.machine {
+            StateMachine::Stream(stream) if !self.raft.owns_load(load) => {
+                stream.handle_read_failed(context, load, &format!("{failure}"));
+            }
+            _ => self.raft.handle_load_failed(context, load, failure),
+        }
+    }
+
+    pub(super) fn request(
+        &mut self,
+        context: &mut Context<'_>,
+        names: Names<'_>,
+        id: RequestId,
+        request: Request,
+    ) {
+        if let Request::RemovePeer { peer } = request
+            && self.raft.is_self_managed()
+            && let Err(error) = check_server_removal(self, peer, context.now, context.timers)
+        {
+            return context.out.answer(id, error_answer(error));
+        }
+        match (&mut self.machine, request) {
+            (_, Request::StepDown { to }) => {
+                let kind = ResponseType::StreamLeaderStepDown;
+                let answer = match self.raft.step_down(context, to) {
+                    Ok(()) => ApiResponse::success(kind),
+                    Err(error) => ApiResponse::error(kind, refusal(error)),
+                };
+                context.out.answer(id, Answer::Json(answer.to_bytes()));
+            }
+            (machine, Request::AddPeer { peer }) => {
+                if let (StateMachine::Stream(stream), None) = (machine, self.raft.joining()) {
+                    stream.forget_of(context, peer);
+                }
+                self.changes.begin(context, &mut self.raft, id, Change::Add(peer));
+            }
+            (_, Request::RemovePeer { peer }) => {
+                self.changes.begin(context, &mut self.raft, id, Change::Remove(peer));
+            }
+            (_, Request::Campaign) => {
+                let answer = match self.raft.campaign_now(context) {
+                    true => done(),
+                    false => error_answer(ApiError::BAD_REQUEST),
+                };
+                context.out.answer(id, answer);
+            }
+            (_, Request::Observe { observer }) => {
+                self.raft.set_observer(context, observer);
+                context.out.answer(id, done());
+            }
+            (StateMachine::Plain(plain), Request::Forward { payload }) => {
+                let taken = if self.raft.leads() {
+                    let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
+                    let kind = EntryKind::Normal;
+                    let taken = self.raft.propose(context, kind, payload.len(), encode);
+                    taken.map(|()| plain.forwarded())
+                } else {
+                    self.raft.forward(context, payload)
+                };
+                let answer = taken.map_or_else(|error| error_answer(refusal(error)), |()| done());
+                context.out.answer(id, answer);
+            }
+            (
+                StateMachine::Plain(plain),
+                Request::Publish { payload, .. } | Request::Propose { entry: payload },
+            ) => {
+                let encode = |buffer: &mut Vec<u8>| buffer.extend_from_slice(&payload);
+                match self.raft.propose(context, EntryKind::Normal, payload.len(), encode) {
+                    Ok(()) => plain.proposed(id),
+                    Err(error) => context.out.answer(id, error_answer(refusal(error))),
+                }
+            }
+            (_, Request::Info) => {
+                let info = self.describe(context, names);
+                context.out.answer(id, Answer::Json(info));
+            }
+            (StateMachine::Meta(_), Request::Forward { payload }) => {
+                let taken = self.forward_assignment(context, &payload);
+                let answer = taken.map_or_else(error_answer, |()| done());
+                context.out.answer(id, answer);
+            }
+            (StateMachine::Meta(_), Request::Snapshot) => {
+                self.snapshot_meta(context);
+                self.snapshot_requests.push(id);
+            }
+            (StateMachine::Consumer(_), Request::Snapshot) => {
+                self.snapshot_consumer(context);
+                self.snapshot_requests.push(id);
+            }
+            (StateMachine::Consumer(_), Request::Consumer(action)) => {
+                self.handle_consumer_action(context, id, &action);
+            }
+            (StateMachine::Stream(_), request) => self.handle_stream_request(context, id, request),
+            (StateMachine::Plain(_) | StateMachine::Meta(_) | StateMachine::Consumer(_), _) => {
+                context.out.answer(id, error_answer(ApiError::BAD_REQUEST));
+            }
+        }
+    }
+
+    /// Exchanges the results of a step between Raft and the state machine, until neither has more.
+    pub(super) fn settle(&mut self, context: &mut Context<'_>) {
+        self.raft.settle(context);
+        loop {
+            self.install(context);
+            self.apply(context);
+            if !self.take_notices(context) {
+                break;
+            }
+        }
+        let applied = match &self.machine {
+            StateMachine::Stream(stream) => Some(stream.applied()),
+            StateMachine::Consumer(consumer) => Some(consumer.applied()),
+            StateMachine::Plain(_) | StateMachine::Meta(_) => None,
+        };
+        if let Some(applied) = applied {
+            self.raft.machine_processed(applied, applied);
+        }
+        self.sync_store_before_install(context);
+        self.settle_meta(context);
+        self.raft.note_leader(context.now);
+        self.follow_leadership(context);
+        if self.review_settings(context) {
+            self.take_notices(context);
+        }
+        self.settle_queries(context);
+        self.evacuate(context);
+        self.propose_consumer_remaps(context);
+        self.replace_snapshot(context);
+        self.compact_log(context);
+        self.answer_snapshots(context);
+        self.admit_joining(context);
+        self.changes.settle(context, &self.raft);
+        if self.repair_disk(context) {
+            self.settle(context);
+        }
+    }
+
+    fn install(&mut self, context: &mut Context<'_>) {
+        self.replace_assignments(context);
+        let Some(installed) = self.raft.take_installed(context) else { return };
+        match &mut self.machine {
+            StateMachine::Plain(plain) => plain.install(self.id, installed, context.out),
+            StateMachine::Stream(stream) => {
+                let position = installed.position;
+                let (index, term) = (position.index, position.term);
+                if let Err(error) = stream.install(context, index, term, &installed.data) {
+                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                }
+                self.raft.set_may_lead(stream.is_current());
+            }
+            StateMachine::Consumer(consumer) => {
+                let index = installed.position.index;
+                if let Err(error) = consumer.install(index, &installed.data) {
+                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                }
+            }
+            StateMachine::Meta(meta) => {
+                let index = installed.position.index;
+                if let Err(error) = meta.install(index, &installed.data, context.limits) {
+                    self.raft.stop(context, format!("the snapshot of {index}: {error}"));
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, context: &mut Context<'_>) {
+        loop {
+            if matches!(&self.machine, StateMachine::Stream(stream) if stream.paused(context)) {
+                return;
+            }
+            let Some(committed) = self.raft.next_committed(context) else { return };
+            match &mut self.machine {
+                StateMachine::Plain(plain) => {
+                    let own = self.leading == Some(committed.entry.term);
+                    if plain.apply(self.id, &committed, own, context.out) {
+                        self.raft.handed_out(committed.index);
+                    }
+                }
+                StateMachine::Stream(stream) => {
+                    self.raft.handed_out(committed.index);
+                    stream.apply(context, committed.index, &committed.entry, &committed.record);
+                }
+                StateMachine::Consumer(_) => {
+                    self.raft.handed_out(committed.index);
+                    self.apply_steps(context, &committed);
+                }
+                StateMachine::Meta(_) => {
+                    self.raft.handed_out(committed.index);
+                    self.apply_assignments(context, &committed);
+                }
+            }
+        }
+    }
+
+    fn follow_leadership(&mut self, context: &mut Context<'_>) {
+        self.info.had_leader |= self.raft.leader().is_some();
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.set_others(self.raft.others_ever());
+            stream.set_members(context, self.raft.others());
+            stream.set_leader(context, self.raft.leader());
+            stream.set_quorum_lacks_room(self.raft.quorum_lacks_room(context));
+        }
+        let leading = self.raft.leadership();
+        if leading == self.leading {
+            return;
+        }
+        match &mut self.machine {
+            StateMachine::Plain(plain) => plain.leadership_lost(context.out),
+            StateMachine::Stream(stream) if leading.is_some() => stream.leadership_gained(context),
+            StateMachine::Stream(stream) => stream.leadership_lost(context),
+            StateMachine::Consumer(_) => {
+                self.consumer_leadership_changed(context, leading.is_some())
+            }
+            StateMachine::Meta(_) => self.meta_leadership_changed(context, leading.is_some()),
+        }
+        self.leading = leading;
+    }
+
+    /// Starts a snapshot when the log has grown enough, and tries again when it has grown by the
+    /// same amount. Log catchups in progress delay it until the log is twice the threshold.
+    fn compact_log(&mut self, context: &mut Context<'_>) {
+        if self.compaction_requested
+            && let StateMachine::Stream(stream) = &mut self.machine
+            && stream.is_current()
+            && self.raft.may_snapshot(true).is_ok()
+        {
+            // If this attempt fails, the disk asks again when the log has changed.
+            self.compaction_requested = false;
+            stream.snapshot(context);
+        }
+        // A snapshot larger than the log that it frees would take disk bandwidth from the log.
+        let step = self.log_before_snapshot(context).max(self.raft.snapshot_bytes());
+        let bytes = match self.raft.log_bytes() < step {
+            true => 0,
+            false => self.raft.compactable().bytes,
+        };
+        if bytes < step {
+            self.snapshot_at = step;
+        }
+        if bytes < self.snapshot_at || self.raft.may_snapshot(bytes / 2 >= step).is_err() {
+            return;
+        }
+        // A rejected snapshot costs as much, and an immediate retry would be rejected too.
+        if self.begin_snapshot(context) {
+            self.snapshot_at = bytes.saturating_add(step);
+        }
+    }
+
+    /// Returns whether the state machine began a snapshot, or was asked for one.
+    pub(super) fn begin_snapshot(&mut self, context: &mut Context<'_>) -> bool {
+        match &mut self.machine {
+            StateMachine::Plain(_) => self.ask_for_snapshot(context),
+            StateMachine::Stream(stream) => stream.snapshot(context),
+            StateMachine::Consumer(_) => self.snapshot_consumer(context),
+            StateMachine::Meta(_) => self.snapshot_meta(context),
+        }
+    }
+
+    /// Closes the group. Pending requests fail with an unknown outcome, and the group issues no
+    /// more writes.
+    pub(super) fn close(&mut self, context: &mut Context<'_>) {
+        let not_available = || error_answer(ApiError::CLUSTER_NOT_AVAIL);
+        match &mut self.machine {
+            StateMachine::Plain(plain) => plain.leadership_lost(context.out),
+            StateMachine::Stream(stream) => stream.close(context),
+            StateMachine::Consumer(_) => self.consumer_leadership_changed(context, false),
+            StateMachine::Meta(_) => self.meta_leadership_changed(context, false),
+        }
+        self.close_queries(context);
+        for id in self.snapshot_requests.drain(..) {
+            context.out.answer(id, not_available());
+        }
+        for id in self.changes.take_waiting() {
+            context.out.answer(id, not_available());
+        }
+    }
+
+    fn answer_snapshots(&mut self, context: &mut Context<'_>) {
+        let writes = match &self.machine {
+            StateMachine::Plain(_) => return,
+            StateMachine::Stream(stream) => stream.snapshotting() || self.raft.snapshotting(),
+            StateMachine::Consumer(_) | StateMachine::Meta(_) => self.raft.snapshotting(),
+        };
+        // A halted member never finishes its snapshot.
+        if self.snapshot_requests.is_empty() || writes && !self.raft.stands_aside() {
+            return;
+        }
+        for id in self.snapshot_requests.drain(..) {
+            let answer = format!("{{\"compacted\":{}}}", self.raft.status().first.previous());
+            context.out.answer(id, Answer::Json(Bytes::from(answer.into_bytes())));
+        }
+    }
+}
+
+/// The success response for a request that has no response format of its own.
+pub(super) fn done() -> Answer {
+    Answer::Json(Bytes::from_static(b"{\"success\":true}"))
+}

@@ -1,0 +1,152 @@
+//! Clients' requests to add or remove a member, and their responses.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::group::Group;
+use crate::command::Answer;
+use crate::context::Context;
+use crate::ids::{PeerId, RequestId};
+use crate::limits::Timers;
+use crate::raft::{Change, ChangeError, ChangeState, Raft};
+use crate::time::Time;
+use crate::wire::{ApiError, ApiResponse, ResponseType};
+
+/// The pending membership requests of one group.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    waiting: Vec<Waiting>,
+}
+
+/// A pending request.
+#[derive(Debug)]
+struct Waiting {
+    request: RequestId,
+    change: Change,
+    /// The time at which a forwarded request fails with an unknown outcome. `None` on the leader,
+    /// which always learns the outcome.
+    until: Option<Time>,
+}
+
+impl Changes {
+    /// Begins a change and records the request. A follower forwards a removal to the leader.
+    pub(super) fn begin(
+        &mut self,
+        context: &mut Context<'_>,
+        raft: &mut Raft,
+        request: RequestId,
+        change: Change,
+    ) {
+        if self.waiting.len() >= context.limits.changes_waiting {
+            return answer(context, request, change, Err(ApiError::INSUFFICIENT_RESOURCES));
+        }
+        let begun = match (raft.change_members(context, change), change) {
+            // If forwarded, the removal would appear to be committed immediately.
+            (Err(ChangeError::NotLeader), Change::Remove(peer))
+                if !raft.members().contains(&peer) =>
+            {
+                Err(ChangeError::NotAMember(peer))
+            }
+            (Err(ChangeError::NotLeader), Change::Remove(peer)) => raft
+                .forward_removal(context, peer)
+                .map(|()| Some(context.now + context.timers.lost_quorum))
+                .map_err(|_| ChangeError::NotLeader),
+            (begun, _) => begun.map(|()| None),
+        };
+        match begun {
+            Ok(until) => self.waiting.push(Waiting { request, change, until }),
+            Err(error) => answer(context, request, change, Err(refusal(error))),
+        }
+    }
+
+    /// Responds to the requests whose change is committed, has failed or has timed out.
+    pub(super) fn settle(&mut self, context: &mut Context<'_>, raft: &Raft) {
+        self.waiting.retain(|waiting| {
+            let outcome = match (raft.state_of(waiting.change), waiting.until) {
+                (ChangeState::Committed, _) => Ok(()),
+                (ChangeState::Failed, None) if raft.leads() => {
+                    Err(ApiError::CLUSTER_NO_PEERS.with(&[("err", &"the peer does not answer")]))
+                }
+                (ChangeState::Failed, None) => {
+                    // The next leader may have the record of the change.
+                    context.out.submitted.may_take_effect(waiting.request);
+                    Err(ApiError::CLUSTER_NOT_LEADER)
+                }
+                (_, Some(until)) if context.now >= until => Err(ApiError::CLUSTER_NOT_AVAIL),
+                _ => return true,
+            };
+            answer(context, waiting.request, waiting.change, outcome);
+            false
+        });
+    }
+
+    /// Takes all pending requests, when the group closes.
+    pub(super) fn take_waiting(&mut self) -> impl Iterator<Item = RequestId> {
+        self.waiting.drain(..).map(|waiting| waiting.request)
+    }
+
+    /// The time at which the next forwarded request times out.
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.waiting.iter().filter_map(|waiting| waiting.until).min()
+    }
+}
+
+/// Refuses to remove a running server from the meta group while it has a stream's only replica. A
+/// server outside the meta group receives no assignments, so nothing could move off it.
+pub(crate) fn check_server_removal(
+    group: &Group,
+    peer: PeerId,
+    now: Time,
+    timers: &Timers,
+) -> Result<(), ApiError> {
+    let mut streams = group.meta().into_iter().flat_map(|meta| meta.assignments().streams());
+    match streams.find(|(_, stream)| stream.assignment.group.peers == [peer]) {
+        None => Ok(()),
+        // Only the leader knows which servers run.
+        Some(_) if !group.raft.leads() => Err(ApiError::CLUSTER_NOT_LEADER),
+        Some(_) if group.servers(now, timers).is_lost(&peer) => Ok(()),
+        Some((key, _)) => {
+            let description = format!(
+                "the server has the only replica of stream {:?}: remove it from that stream first",
+                key.name
+            );
+            Err(ApiError { description: description.into(), ..ApiError::BAD_REQUEST })
+        }
+    }
+}
+
+fn answer(
+    context: &mut Context<'_>,
+    request: RequestId,
+    change: Change,
+    outcome: Result<(), ApiError>,
+) {
+    let json = match (change, outcome) {
+        (Change::Remove(_), Ok(())) => {
+            ApiResponse::success(ResponseType::StreamRemovePeer).to_bytes()
+        }
+        (Change::Remove(_), Err(error)) => {
+            ApiResponse::error(ResponseType::StreamRemovePeer, error).to_bytes()
+        }
+        // nats-server has no such request: its leaders add any peer that they have caught up.
+        (Change::Add(_), Ok(())) => Bytes::from_static(b"{\"success\":true}"),
+        (Change::Add(_), Err(error)) => {
+            return context.out.answer(request, super::error_answer(error));
+        }
+    };
+    context.out.answer(request, Answer::Json(json));
+}
+
+fn refusal(error: ChangeError) -> ApiError {
+    match error {
+        ChangeError::NotLeader => ApiError::CLUSTER_NOT_LEADER,
+        ChangeError::UnderWay => ApiError::CLUSTER_SERVER_MEMBER_CHANGE_INFLIGHT,
+        ChangeError::NotAMember(_) => ApiError::CLUSTER_PEER_NOT_MEMBER,
+        ChangeError::Member(_)
+        | ChangeError::Last
+        | ChangeError::NoQuorum
+        | ChangeError::TooMany(_) => ApiError::CLUSTER_NO_PEERS.with(&[("err", &error)]),
+    }
+}

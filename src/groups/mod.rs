@@ -1,0 +1,313 @@
+//! A node's Raft groups, each connected to its state machine, and the state that they share.
+//!
+//! Nothing here calls JetStream. It acts on a group through [`Groups::with`], and learns of changes
+//! from the [`Journal`].
+
+// `group` connects one Raft instance to its state machine: `plain` (with `state_machine_events`),
+// `stream`, `consumer` or `meta`. `events` finds the groups that an event concerns, and `step` runs
+// them. `assigned` opens and closes the groups that the meta group assigns here, and `replica_gc`
+// erases removed replicas. `resizing`, `scale_up` and `membership` change members. `api` responds
+// to clients and `info_requests` to other servers.
+pub(crate) mod api;
+mod assigned;
+pub(crate) mod consumer;
+pub(crate) mod control;
+mod disk_repair;
+mod evacuation;
+mod events;
+mod flushes;
+pub(crate) mod group;
+mod info;
+mod info_requests;
+mod invariants;
+pub(crate) mod journal;
+mod ledger;
+mod linearizable;
+mod member_settings;
+pub(crate) mod membership;
+mod meta;
+mod outcomes;
+mod plain;
+mod replica_gc;
+mod resizing;
+mod scale_up;
+mod server_report;
+pub(crate) mod slots;
+mod state_machine_events;
+mod step;
+mod stream;
+pub(crate) mod timers;
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use self::assigned::Assigned;
+use self::flushes::Flushes;
+use self::group::{Group, NewGroup, StateMachine};
+use self::journal::Journal;
+use self::ledger::Ledger;
+use self::slots::Slots;
+use self::step::Steps;
+use self::timers::Timers;
+use crate::budget::Budget;
+use crate::canary::inject_bug;
+use crate::command::Answer;
+use crate::config::{Config, GroupKind};
+use crate::consumer::Consumer;
+use crate::context::Context;
+use crate::ids::{GroupId, GroupName, PeerId};
+use crate::internal::open_batches::OpenBatches;
+use crate::limits::Limits;
+use crate::outbox::Outbox;
+use crate::pace::Pace;
+use crate::raft::ProposeError;
+use crate::random::Random;
+use crate::stream::Stream;
+use crate::time::Time;
+use crate::usage::{AccountNumber, Usage};
+use crate::wake::Wake;
+use crate::wire::{ApiError, ClientInfo, PublishAckResponse};
+
+/// Borrows the fields of [`Groups`] that make up a [`Context`] for an account. Unlike a method, it
+/// leaves the other fields free.
+macro_rules! borrow_context {
+    ($groups:ident, $account:expr) => {
+        $crate::context::Context {
+            now: $groups.now,
+            limits: &$groups.config.limits,
+            timers: &$groups.config.timers,
+            random: &mut $groups.random,
+            out: &mut $groups.out,
+            budget: &mut $groups.budget,
+            pace: &mut $groups.pace,
+            batches: &$groups.batches,
+            stored: $groups.usage.stored($account),
+        }
+    };
+}
+use borrow_context;
+
+/// One server's replicas of all its Raft groups.
+#[derive(Debug)]
+pub(crate) struct Groups {
+    pub(crate) config: Config,
+    pub(crate) me: PeerId,
+    pub(crate) now: Time,
+    /// The time of the first event.
+    pub(crate) started: Option<Time>,
+    pub(crate) random: Random,
+    pub(crate) out: Outbox,
+    pub(crate) ledger: Ledger,
+    budget: Budget,
+    pub(crate) pace: Pace,
+    batches: OpenBatches,
+    pub(crate) usage: Usage,
+    pub(crate) slots: Slots,
+    /// The number of groups ever opened, which is the id of the next one.
+    pub(crate) groups_opened: u64,
+    pub(crate) names: BTreeMap<GroupName, GroupId>,
+    /// The names of all servers that are members of a group.
+    pub(crate) peers: BTreeMap<PeerId, String>,
+    timers: Timers,
+    /// The meta group, if the node is a member of one.
+    pub(crate) meta: Option<GroupId>,
+    /// The name of the meta group's cluster; empty without one.
+    pub(crate) cluster: String,
+    pub(crate) assigned: Assigned,
+    /// This server's last report to the meta group.
+    reported: Option<server_report::Reported>,
+    /// Groups that have reached their target membership, which must be reported to the meta group.
+    resized: Vec<GroupId>,
+    /// Groups with something to flush once the commands are drained.
+    flushes: Flushes,
+    steps: Steps,
+    pub(crate) journal: Journal,
+}
+
+/// Creates the catchup budget. One peer may use at most three quarters, so that a dead peer does
+/// not block the others.
+fn budget(limits: &Limits) -> Budget {
+    let max = limits.stream_catchups_in_flight.get();
+    let max_per_peer = max - max / 4;
+    inject_bug!(limits, CatchupTakesWholeBudget, max_per_peer = max);
+    Budget::new(max, max_per_peer)
+}
+
+impl Groups {
+    /// Creates the groups of a valid configuration.
+    pub(crate) fn new(config: Config) -> Self {
+        let me = PeerId::from_name(&config.name);
+        let mut groups = Self {
+            me,
+            now: Time::ZERO,
+            started: None,
+            random: Random::new(Random::salt(config.seed, &config.name)),
+            out: Outbox::new(),
+            ledger: Ledger::new(config.groups.len()),
+            budget: budget(&config.limits),
+            pace: Pace::default(),
+            batches: OpenBatches::default(),
+            usage: Usage::default(),
+            slots: Slots::default(),
+            groups_opened: 0,
+            names: BTreeMap::new(),
+            peers: names_of_peers(&config),
+            timers: Timers::default(),
+            flushes: Flushes::default(),
+            steps: Steps::None,
+            meta: None,
+            cluster: String::new(),
+            assigned: Assigned::default(),
+            reported: None,
+            resized: Vec::new(),
+            journal: Journal::default(),
+            config,
+        };
+        #[cfg(feature = "canaries")]
+        {
+            groups.out.canary = groups.config.limits.canary;
+        }
+        for (index, config) in (0_u32..).zip(groups.config.groups.clone()) {
+            if let GroupKind::Meta(meta) = &config.kind {
+                groups.meta = Some(GroupId(index));
+                groups.cluster.clone_from(&meta.cluster);
+            }
+            groups.add_group(GroupId(index), NewGroup::from(&config));
+        }
+        groups
+    }
+
+    fn add_group(&mut self, id: GroupId, new: NewGroup) {
+        self.names.insert(new.name.clone(), id);
+        let me = self.me;
+        let named = new.topic.as_ref().filter(|topic| !topic.account.is_empty());
+        let account = named.map_or(ClientInfo::GLOBAL_ACCOUNT, |topic| &topic.account);
+        let account = self.usage.account(account);
+        let mut group = Group::new(id, new, me, &mut self.context());
+        group.account = account;
+        match &mut group.machine {
+            StateMachine::Stream(stream) => stream.set_domain(&self.config.domain),
+            StateMachine::Meta(meta) => meta.name_servers(self.peers.clone()),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) => {}
+        }
+        self.slots.insert(group);
+        self.groups_opened += 1;
+    }
+
+    fn context(&mut self) -> Context<'_> {
+        borrow_context!(self, AccountNumber::default())
+    }
+
+    pub(crate) fn group_at(&self, id: GroupId) -> Option<&Group> {
+        self.slots.get(id)
+    }
+
+    /// The open groups in ascending order.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = GroupId> {
+        self.slots.iter().map(|group| group.id)
+    }
+
+    pub(crate) fn meta_group(&self) -> Option<&Group> {
+        self.group_at(self.meta?)
+    }
+
+    pub(crate) fn stream(&self, id: GroupId) -> Option<&Stream> {
+        self.group_at(id)?.stream()
+    }
+
+    /// A stream, for a change after which its group need not settle.
+    pub(crate) fn stream_mut(&mut self, id: GroupId) -> Option<&mut Stream> {
+        self.slots.get_mut(id)?.stream_mut()
+    }
+
+    pub(crate) fn consumer(&self, id: GroupId) -> Option<&Consumer> {
+        self.slots.consumer(id)
+    }
+
+    /// The wall-clock time of the current event.
+    pub(crate) fn wall_time(&self) -> Time {
+        self.pace.wall.at(self.now)
+    }
+
+    /// Bytes in flight for all stream catchups that the node serves.
+    pub(crate) const fn catchup_bytes(&self) -> u64 {
+        self.budget.total()
+    }
+
+    /// The earliest deadline of a group, or the time at which the next one may flush.
+    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+        let flush = self.next_flush().map(|time| (time, Wake::Commands));
+        flush.into_iter().chain(self.timers.deadline()).min()
+    }
+
+    /// When the next group may flush, unless a write completes earlier; `None` if none waits.
+    pub(crate) fn next_flush(&self) -> Option<Time> {
+        self.flushes.due(self.now, self.pace.options.flushes_in_flight)
+    }
+
+    /// Whether the steps since the last call may have left work for the meta group's followers:
+    /// [`take_changes`](Self::take_changes) and [`follow_meta`](Self::follow_meta).
+    pub(crate) fn must_follow_meta(&mut self) -> bool {
+        self.meta.is_some() && core::mem::replace(&mut self.steps, Steps::None) != Steps::Small
+    }
+
+    /// Does the work between the meta group and the others, after the assignment changes.
+    pub(crate) fn follow_meta(&mut self) {
+        self.report_conflicts();
+        self.follow_meta_membership();
+        self.report_resized();
+        self.replace_meta_log();
+        self.open_blank();
+        self.erase_removed_replicas();
+        self.report_server();
+    }
+
+    /// Continues the catchups for which the budget has room again.
+    pub(crate) fn wake_catchups(&mut self) {
+        while let Some((group, token)) = self.budget.woken() {
+            self.with(group, |group, cx| group.budget_available(cx, token));
+        }
+    }
+}
+
+/// An error response without a stream name: `{"error":{…}}`.
+fn error_answer(error: ApiError) -> Answer {
+    Answer::Json(PublishAckResponse { error: Some(error), ..Default::default() }.to_bytes())
+}
+
+/// The API error for a rejected proposal.
+fn refusal(error: ProposeError) -> ApiError {
+    match error {
+        ProposeError::Busy => ApiError::INSUFFICIENT_RESOURCES,
+        ProposeError::TooLarge => ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM,
+        ProposeError::NotLeader => ApiError::CLUSTER_NOT_LEADER,
+    }
+}
+
+fn names_of_peers(config: &Config) -> BTreeMap<PeerId, String> {
+    let members = config.groups.iter().flat_map(|group| &group.members);
+    members.map(|name| (PeerId::from_name(name), name.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::budget::Charge;
+
+    /// Upstream defect 46.
+    #[test]
+    fn a_dead_peer_leaves_room_for_the_catchups_of_others() {
+        let mut budget = budget(&Limits::default());
+        let mut take = |peer: &str, streams: u32| {
+            let mut taken = 0;
+            for group in 0..streams {
+                let mut charge = Charge::of(Some(PeerId::from_name(peer)));
+                let waiter = (GroupId(group), [peer.as_bytes()[0]; 8]);
+                taken += u64::from(budget.try_add(waiter, &mut charge, 1 << 20));
+            }
+            taken
+        };
+        assert_eq!((take("dead", 1_000), take("living", 10)), (48, 10), "of 64 MiB");
+    }
+}

@@ -1,0 +1,73 @@
+//! Garbage collection of replicas whose group has removed this server.
+//!
+//! The assignment lists the removed servers, and the log position up to which their replicas are
+//! not needed. A server may learn of its removal late, or again after a restart, when it has been
+//! added back or is being added, and others rely on its acknowledgements. Such a replica is
+//! therefore opened, or stays open, until its log has been read, and is erased only if the log does
+//! not extend past that position. Otherwise the server asks the group's leader, and the meta group
+//! records a new position if the replica is not needed. Because removals are part of the
+//! assignment, every restart checks again, and no replica is leaked.
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::Groups;
+use crate::command::Command;
+use crate::ids::{GroupId, GroupName, PeerId};
+use crate::raft::Position;
+use crate::wire::RaftGroup;
+
+/// The local replicas of groups that removed this server.
+#[derive(Debug, Default)]
+pub(super) struct RemovedReplicas {
+    /// The open ones, each with the log position up to which it is not needed.
+    open: BTreeMap<GroupId, Position>,
+    /// The names of those already erased.
+    erased: BTreeSet<String>,
+}
+
+impl RemovedReplicas {
+    /// Whether a group should be open on this server.
+    pub(super) fn wants(&self, group: &RaftGroup, me: PeerId) -> bool {
+        group.peers.contains(&me) || group.may_be_on(me) && !self.erased.contains(&group.name)
+    }
+
+    /// Records the current assignment of an open group.
+    pub(super) fn note(&mut self, id: GroupId, group: &RaftGroup, me: PeerId) {
+        if group.peers.contains(&me) {
+            self.open.remove(&id);
+            self.erased.remove(&group.name);
+        } else {
+            self.open.insert(id, Position::from(&group.let_go));
+        }
+    }
+
+    pub(super) fn closed(&mut self, id: GroupId) {
+        self.open.remove(&id);
+    }
+
+    /// Forgets a deleted group. Returns whether its replica was already erased.
+    pub(super) fn forget(&mut self, name: &GroupName) -> bool {
+        self.erased.remove(name.as_str())
+    }
+}
+
+impl Groups {
+    /// Erases the removed replicas that are not needed.
+    pub(super) fn erase_removed_replicas(&mut self) {
+        let removed = self.assigned.removed.open.iter();
+        let needed = |id: GroupId, at: Position| {
+            self.group_at(id).is_some_and(|group| group.raft.may_be_needed(at))
+        };
+        let idle: Vec<_> =
+            removed.filter(|(id, at)| !needed(**id, **at)).map(|(id, _)| *id).collect();
+        for id in idle {
+            self.close_group(id);
+            if let Some(name) = self.assigned.take(id) {
+                self.assigned.removed.erased.insert(name.as_str().into());
+                self.out.push(Command::EraseGroup(name));
+            }
+        }
+    }
+}

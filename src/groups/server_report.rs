@@ -1,0 +1,86 @@
+//! Sends this server's name, tags and free capacity to the other members of the meta group, so that
+//! whichever of them leads can place streams.
+//!
+//! A report is an ordinary peer message in JSON. A server without a meta group does not subscribe to
+//! it. The reports need no timer, because the meta group's heartbeats cause events on all members.
+//!
+//! Upstream: the `STATSZ` events of `server/events.go`.
+
+use super::Groups;
+use super::group::StateMachine;
+use crate::command::Destination;
+use crate::event::{Resources, Server};
+use crate::ids::{ByteCount, GroupId, Index, PeerId};
+use crate::options::ServerOptions;
+use crate::time::{Duration, Time};
+use crate::wire::StorageType;
+use crate::wire::control::{Channel, Control};
+
+/// A report takes time for each open group, so changes are reported at most this often per group.
+const PAUSE_PER_GROUP: Duration = Duration::from_micros(100);
+
+/// The time of this server's last report, and the last meta record that it reflects.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reported {
+    at: Time,
+    applied: Index,
+}
+
+impl Groups {
+    /// Reports this server after the assignments have changed, and every two heartbeats.
+    pub(super) fn report_server(&mut self) {
+        let (Some(own), Some(meta)) = (&self.pace.options.server, self.meta) else { return };
+        let Some(group) = self.group_at(meta).filter(|group| !group.raft.is_opening()) else {
+            return;
+        };
+        let (applied, others) = (group.applied(), group.raft.others());
+        if let Some(last) = self.reported {
+            let groups = u32::try_from(self.slots.len()).unwrap_or(u32::MAX);
+            let elapsed = self.now.since(last.at);
+            let changed = applied != last.applied && elapsed >= PAUSE_PER_GROUP * (groups - 1);
+            if !changed && elapsed < self.config.timers.heartbeat * 2 {
+                return;
+            }
+        }
+        let server = Server {
+            name: self.config.name.clone(),
+            cluster: self.cluster.clone(),
+            offline: false,
+            tags: own.tags.clone(),
+            resources: Some(self.free_resources(own)),
+        };
+        let others = others.clone();
+        if self.reported.replace(Reported { at: self.now, applied }).is_none() {
+            self.listen(Channel::Server);
+        }
+        if !others.is_empty() {
+            self.broadcast_control(Destination::Peers(others), &Control::Server(server.clone()));
+        }
+        self.handle_server_report(self.me, server);
+    }
+
+    /// Passes a server's report to the meta group, if the server is a member of it.
+    pub(crate) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
+        let member = |meta: &GroupId| self.group_at(*meta).is_some_and(|group| group.has(peer));
+        if let Some(meta) = self.meta.filter(member) {
+            self.peers.insert(peer, server.name.clone());
+            self.with(meta, |group, _| group.handle_server_report(peer, server));
+        }
+    }
+
+    /// Subtracts what each local stream has stored or reserved with `max_bytes`, whichever is more.
+    fn free_resources(&self, total: &ServerOptions) -> Resources {
+        let mut free = Resources { memory: total.memory, disk: total.disk, replicated_assets: 0 };
+        for group in self.slots.iter().filter(|group| group.meta().is_none()) {
+            free.replicated_assets += u64::from(!group.raft.others().is_empty());
+            let StateMachine::Stream(stream) = &group.machine else { continue };
+            let reserved = u64::try_from(stream.config().max_bytes).unwrap_or_default();
+            let left = match stream.config().storage {
+                StorageType::File => &mut free.disk,
+                StorageType::Memory => &mut free.memory,
+            };
+            *left = ByteCount::new(left.get().saturating_sub(reserved.max(group.stored_bytes())));
+        }
+        free
+    }
+}

@@ -1,0 +1,170 @@
+//! Lends the node's shared state to one group for a step, and does the work that follows from it.
+
+use super::group::{Group, StateMachine};
+use super::info::Names;
+use super::journal::Entry;
+use super::{Groups, borrow_context};
+use crate::context::Context;
+use crate::ids::{GroupId, LoadId, Sequence};
+use crate::stream::Reader;
+
+/// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// The leader queued a proposal. The flush that sends it, or the response that makes room for
+    /// that flush, settles the group.
+    Queued,
+    /// A heartbeat or its response changed only the time of the last contact. A leader settles
+    /// whenever it sends a heartbeat, and a follower at the first one after any other step.
+    Contact,
+    /// A stream added a catchup message to the block that it writes later, and only its size changed.
+    Buffered,
+    Any,
+}
+
+/// The largest effect of the steps since the node last did the work between its groups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Steps {
+    None,
+    /// No step had an effect on which another group or the assignments depend.
+    Small,
+    Any,
+}
+
+impl Groups {
+    /// Starts to read messages of a stream; `None` if the group is not a stream's.
+    pub(crate) fn fetch(
+        &mut self,
+        id: GroupId,
+        reader: Reader,
+        sequences: &[Sequence],
+        max_bytes: u64,
+    ) -> Option<LoadId> {
+        let mut load = None;
+        self.with(id, |group, context| {
+            load = group
+                .stream_mut()
+                .map(|stream| stream.fetch(context, reader, sequences, max_bytes));
+        });
+        load
+    }
+
+    /// Computes a value from a group and the names of servers; `None` if the group is closed.
+    pub(crate) fn inspect<T>(
+        &mut self,
+        id: GroupId,
+        look: fn(&Group, &Context<'_>, Names<'_>) -> T,
+    ) -> Option<T> {
+        let mut found = None;
+        self.with_names(id, |group, context, names| found = Some(look(group, context, names)));
+        found
+    }
+
+    /// Lends a consumer's group, and that of its stream, for a step that only queues proposals. The
+    /// flush that sends them settles the group.
+    pub(crate) fn with_consumer<T>(
+        &mut self,
+        id: GroupId,
+        stream: Option<GroupId>,
+        step: impl FnOnce(&mut Group, Option<&Group>, Context<'_>) -> Option<T>,
+    ) -> Option<T> {
+        let (group, stream) = match stream {
+            Some(stream) => {
+                self.slots.with_stream(id, stream).map(|(group, it)| (group, Some(it)))?
+            }
+            None => (self.slots.get_mut(id)?, None),
+        };
+        let context = borrow_context!(self, group.account);
+        let result = step(group, stream, context)?;
+        if group.raft.has_to_flush(&self.config.limits) {
+            self.flushes.insert(id);
+        }
+        Some(result)
+    }
+
+    /// Runs a step on the group that issued this load.
+    pub(super) fn with_load(
+        &mut self,
+        load: LoadId,
+        step: impl FnOnce(&mut Group, &mut Context<'_>),
+    ) {
+        if let Some(group) = self.out.take_load(load) {
+            self.with(group, step);
+        }
+    }
+
+    /// Runs a step on one group, then settles the group and updates the node's indexes of it.
+    pub(crate) fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
+        self.with_names(id, |group, cx, _| step(group, cx));
+    }
+
+    /// Like `with`, for a step that needs the names of servers.
+    pub(crate) fn with_names(
+        &mut self,
+        id: GroupId,
+        step: impl FnOnce(&mut Group, &mut Context<'_>, Names<'_>),
+    ) {
+        let mut step = Some(step);
+        self.run_step(id, &mut |group, cx, names| {
+            if let Some(step) = step.take() {
+                step(group, cx, names);
+            }
+            Effect::Any
+        });
+    }
+
+    /// Runs a step once, and then the work that its effect requires.
+    pub(super) fn run_step(
+        &mut self,
+        id: GroupId,
+        step: &mut dyn FnMut(&mut Group, &mut Context<'_>, Names<'_>) -> Effect,
+    ) {
+        let Some(group) = self.slots.get_mut(id) else { return };
+        let mut context = borrow_context!(self, group.account);
+        let names = Names { of_peers: &self.peers, cluster: &self.cluster };
+        let effect = step(group, &mut context, names);
+        self.steps = self.steps.max(Steps::Small);
+        match effect {
+            Effect::Queued => {
+                if group.raft.has_to_flush(&self.config.limits) {
+                    self.flushes.insert(id);
+                }
+                return;
+            }
+            Effect::Contact if group.leading.is_some() => return,
+            Effect::Contact if group.at_rest => {
+                group.raft.note_leader(self.now);
+                let deadline = group.raft.deadline().into_iter().chain(group.other_deadline);
+                return self.timers.set(id, deadline.min());
+            }
+            effect => group.at_rest = effect == Effect::Contact && group.is_settled(),
+        }
+        if effect != Effect::Buffered {
+            group.settle(&mut context);
+        }
+        let after = group.stored_by_type();
+        let before = core::mem::replace(&mut group.charged, after);
+        self.usage.changed(group.account, (before.iter().sum(), after.iter().sum()));
+        context.pace.count_stored(before, after);
+        if effect == Effect::Buffered {
+            return;
+        }
+        self.steps = Steps::Any;
+        if group.resize(&mut context) {
+            self.resized.push(id);
+        }
+        match &group.machine {
+            StateMachine::Stream(stream) if stream.is_uncounted() => self.pace.uncounted.insert(id),
+            _ => self.pace.uncounted.remove(&id),
+        };
+        if self.pace.options.leadership_changes {
+            group.announce_leadership(&mut self.out);
+        }
+        group.other_deadline = group.deadline_besides_raft();
+        self.timers.set(id, group.raft.deadline().into_iter().chain(group.other_deadline).min());
+        if group.raft.has_to_flush(&self.config.limits) {
+            self.flushes.insert(id);
+        }
+        self.journal.push(Entry::Stepped(id));
+    }
+}

@@ -1,0 +1,254 @@
+//! Connects a stream to its Raft group.
+
+use alloc::format;
+use alloc::vec::Vec;
+
+use super::group::{Group, StateMachine};
+use super::{error_answer, refusal};
+use crate::command::Report;
+use crate::context::Context;
+use crate::event::{Damaged, LostMessages, Request, StoredMessage};
+use crate::ids::{LoadId, PeerId, RequestId, Sequence, StoreId};
+use crate::raft::Raft;
+use crate::stream::{Notice, Proposal, Stream};
+use crate::subject::{Subject, Token};
+use crate::wire::{ApiError, EntryKind, StreamAssignment};
+
+impl Group {
+    /// The state machine, if this is a stream's group.
+    pub(crate) fn stream(&self) -> Option<&Stream> {
+        match &self.machine {
+            StateMachine::Stream(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn stream_mut(&mut self) -> Option<&mut Stream> {
+        match &mut self.machine {
+            StateMachine::Stream(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
+    /// Handles the requests that only a stream supports.
+    pub(super) fn handle_stream_request(
+        &mut self,
+        context: &mut Context<'_>,
+        id: RequestId,
+        request: Request,
+    ) {
+        if matches!(request, Request::Read { .. } | Request::ReadLast { .. }) && self.is_outside() {
+            let why =
+                "this server is not a member of the stream: it was removed, or is not added yet";
+            let error = ApiError::STREAM_GENERAL.with(&[("err", &why)]);
+            return context.out.answer(id, error_answer(error));
+        }
+        let StateMachine::Stream(stream) = &mut self.machine else { return };
+        match request {
+            Request::Publish { subject, header, payload } => {
+                let proposal = stream.publish(context, id, (subject, header, payload));
+                propose(stream, &mut self.raft, context, proposal);
+            }
+            Request::Source { subject, header, payload } => {
+                let proposal = stream.publish_sourced(context, id, (subject, header, payload));
+                propose(stream, &mut self.raft, context, proposal);
+            }
+            Request::Delete { sequence, no_erase } => {
+                let proposal = stream.delete(context, id, (sequence, no_erase));
+                propose(stream, &mut self.raft, context, proposal);
+            }
+            Request::Purge { filter, before, keep } => {
+                let proposal = stream.purge(context, id, &filter, before, keep);
+                propose(stream, &mut self.raft, context, proposal);
+            }
+            Request::Read { first, most, bytes } => {
+                stream.read(context, id, first, (most, bytes));
+            }
+            Request::ReadLast { filter } => {
+                stream.read_last(context, id, &filter);
+            }
+            Request::Snapshot => {
+                stream.snapshot(context);
+                self.snapshot_requests.push(id);
+            }
+            _ => context.out.answer(id, error_answer(ApiError::BAD_REQUEST)),
+        }
+    }
+
+    /// Bytes of messages in the group's store.
+    pub(super) fn stored_bytes(&self) -> u64 {
+        match &self.machine {
+            StateMachine::Stream(stream) => stream.stored_bytes(),
+            StateMachine::Plain(_) | StateMachine::Consumer(_) | StateMachine::Meta(_) => 0,
+        }
+    }
+
+    /// The same, as bytes in memory and bytes in files.
+    pub(crate) fn stored_by_type(&self) -> [u64; 2] {
+        let StateMachine::Stream(stream) = &self.machine else { return [0; 2] };
+        match stream.config().storage {
+            crate::wire::StorageType::Memory => [stream.stored_bytes(), 0],
+            crate::wire::StorageType::File => [0, stream.stored_bytes()],
+        }
+    }
+
+    /// Sets the catchup subject of a stream that was created elsewhere.
+    pub(super) fn assigned(&mut self, sync: Subject) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.set_sync(sync);
+        }
+    }
+
+    /// Makes the log the source of the stream's configuration, for a stream that its members
+    /// created.
+    pub(super) fn configure_from_log(&mut self) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.reconfigure(stream.config().clone(), 0);
+        }
+    }
+
+    /// Applies the configuration and the target members of the stream's assignment.
+    pub(super) fn follow_assignment(&mut self, assigned: &StreamAssignment) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.reconfigure(assigned.config.for_replicas(), assigned.group.updates);
+        }
+        let members = assigned.group.staying(assigned.config.num_replicas);
+        self.want_members(members, &assigned.group);
+    }
+
+    /// Records whether a server reads binary snapshots.
+    pub(super) fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.announced(context, peer, binary);
+        }
+    }
+
+    pub(super) fn wall_clock_changed(&mut self, context: &Context<'_>) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.wall_clock_changed(context);
+        }
+    }
+
+    pub(super) fn handle_stored(&mut self, through: StoreId) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.handle_stored(through);
+        }
+    }
+
+    pub(super) fn handle_synced(&mut self, context: &mut Context<'_>, through: StoreId) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.handle_synced(context, through);
+        }
+    }
+
+    pub(super) fn handle_read(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        messages: &[StoredMessage],
+        next: Option<Sequence>,
+    ) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.handle_read(context, load, messages, next);
+        }
+    }
+
+    /// Handles a read that found lost messages.
+    pub(super) fn handle_messages_lost(
+        &mut self,
+        context: &mut Context<'_>,
+        load: LoadId,
+        lost: LostMessages,
+    ) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.handle_messages_lost(context, load, lost);
+        }
+    }
+
+    pub(super) fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
+        if let StateMachine::Stream(stream) = &mut self.machine {
+            stream.budget_available(context, token);
+        }
+    }
+
+    /// Delays replacing the log with a snapshot until the stream's messages from that log are
+    /// durable.
+    pub(super) fn sync_store_before_install(&mut self, context: &mut Context<'_>) {
+        if let (StateMachine::Stream(stream), Some(through)) =
+            (&mut self.machine, self.raft.awaits_store())
+            && stream.keeps(context, through)
+        {
+            self.raft.store_keeps(context, through);
+        }
+    }
+
+    /// Passes the stream's proposals and notices to Raft. Returns whether there was a notice.
+    pub(super) fn take_notices(&mut self, context: &mut Context<'_>) -> bool {
+        let StateMachine::Stream(stream) = &mut self.machine else { return false };
+        while let Some(proposal) = stream.next_proposal(context) {
+            propose(stream, &mut self.raft, context, Some(proposal));
+        }
+        let mut any = false;
+        while let Some(notice) = stream.poll() {
+            any = true;
+            match notice {
+                Notice::Ready | Notice::CaughtUp | Notice::Renewing => {
+                    self.snapshot_stale |= notice == Notice::Renewing;
+                    self.raft.set_may_lead(stream.is_current());
+                }
+                Notice::Snapshot { index, data, .. } => {
+                    // Forced, because running catchups were considered when the snapshot was begun.
+                    if let Err(why) = self.raft.take_snapshot(context, index, data, true) {
+                        context.out.report(self.id, Report::SnapshotRefused(why));
+                    }
+                }
+                Notice::Committed(position) => self.raft.learn_committed(position),
+                #[cfg(feature = "canaries")]
+                Notice::LogGivenUp => self.raft.delete_log(context),
+                Notice::StepDown(why) => {
+                    if self.raft.step_down(context, None).is_ok() {
+                        let why = format!("gave up leadership: {why}");
+                        context.out.report(self.id, Report::Catchup(why));
+                    }
+                }
+                Notice::StoreDamaged(damage) => {
+                    self.raft.note_damage(context, Damaged::Store(damage));
+                }
+                Notice::Stopped(why) => self.raft.stop(context, why),
+            }
+        }
+        any
+    }
+
+    /// Starts a snapshot to replace one that describes messages which were since repaired.
+    pub(super) fn replace_snapshot(&mut self, context: &mut Context<'_>) {
+        if let StateMachine::Stream(stream) = &mut self.machine
+            && self.snapshot_stale
+            && self.raft.may_snapshot(true).is_ok()
+        {
+            self.snapshot_stale = !stream.snapshot(context);
+        }
+    }
+}
+
+/// Passes a stream's proposal to Raft.
+fn propose(
+    stream: &mut Stream,
+    raft: &mut Raft,
+    context: &mut Context<'_>,
+    proposal: Option<Proposal>,
+) {
+    let Some(proposal) = proposal else { return };
+    // A batch is proposed completely or not at all.
+    let mut taken = raft.check_room(context, proposal.bytes());
+    for entry in 0..proposal.entries() {
+        let length = proposal.encoded_len(entry);
+        let encode = |buffer: &mut Vec<u8>| proposal.encode(entry, buffer);
+        let kind = (EntryKind::Normal, entry > 0);
+        taken = taken.and_then(|()| raft.propose_into_room(context, kind, length, encode));
+    }
+    match taken {
+        Ok(()) => stream.proposed(proposal),
+        Err(error) => stream.not_proposed(context, &proposal, refusal(error)),
+    }
+}

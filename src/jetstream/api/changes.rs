@@ -1,0 +1,268 @@
+//! Responds to the requests that the meta group has committed: create, update, pause and delete.
+//!
+//! The entry carries the client's reply subject, and every member of the stream or consumer keeps
+//! it until the group has a leader. That leader responds, after it has changed its subscriptions,
+//! and publishes the advisory. If it has not within a second, the meta leader responds in its place,
+//! except to a creation, which has no success without a leader.
+//!
+//! Upstream: `processStreamLeaderChange` and `processClusterDeleteStream` in
+//! `server/jetstream_cluster.go`.
+
+use alloc::collections::BTreeMap;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde_json::json;
+
+use super::Api;
+use super::responder::unapplied_commit;
+use super::streams::respond_with_consumer_info;
+use crate::cluster::committed::{Committed, Operation};
+use crate::groups::Groups;
+use crate::groups::group::StateMachine;
+use crate::ids::{GroupId, GroupName};
+use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
+use crate::jetstream::parts::Parts;
+use crate::time::{Duration, Time};
+use crate::wire::control::Notice;
+use crate::wire::{
+    ApiError, ApiResponse, ConsumerPauseResponse, GoTime, ResponseType, StreamInfoResponse,
+};
+
+/// The time that a group's leader has to respond before the meta leader does.
+const GROUP_RESPONSE_TIME: Duration = Duration::from_secs(1);
+/// The time after which a change is no longer reported, because its client has given up.
+const LIFETIME: Duration = Duration::from_secs(30);
+/// The interval at which both are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The committed changes that nobody has reported yet.
+#[derive(Debug, Default)]
+pub(super) struct Unreported {
+    /// The changes to local groups, by group name.
+    changes: BTreeMap<String, Vec<Change>>,
+    /// On the meta leader, the responses in case the group's leader gives none, by reply subject.
+    fallbacks: BTreeMap<Bytes, (Time, ResponseType, Bytes)>,
+    next_check: Option<Time>,
+}
+
+#[derive(Debug)]
+struct Change {
+    committed: Committed,
+    since: Time,
+    /// Whether this node has led the group since, so that no other member responds.
+    claimed: bool,
+}
+
+impl Unreported {
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.next_check
+    }
+
+    /// Whether a group has unreported changes.
+    pub(super) fn has(&self, group: &str) -> bool {
+        self.changes.contains_key(group)
+    }
+
+    /// Drops the meta leader's response to a request that another node responds to.
+    pub(super) fn cancel(&mut self, reply: &Bytes) {
+        self.fallbacks.remove(reply);
+    }
+}
+
+const fn response_type(change: &Committed) -> ResponseType {
+    match (change.consumer.is_some(), change.operation) {
+        (false, Operation::Create | Operation::Repeat) => ResponseType::StreamCreate,
+        (false, Operation::Update | Operation::Pause) => ResponseType::StreamUpdate,
+        (false, Operation::Delete) => ResponseType::StreamDelete,
+        (true, Operation::Pause) => ResponseType::ConsumerPause,
+        (true, Operation::Delete) => ResponseType::ConsumerDelete,
+        (true, _) => ResponseType::ConsumerCreate,
+    }
+}
+
+impl Api {
+    /// Keeps all other nodes from responding to a request that they may be holding.
+    pub(super) fn announce_response(&mut self, groups: &mut Groups, reply: &Bytes) {
+        if !reply.is_empty() {
+            self.unreported.cancel(reply);
+            send_notice(groups, Notice::Responding(reply.clone()));
+        }
+    }
+
+    /// Drops what this node holds for a request that another node responds to.
+    pub(crate) fn cancel_response(&mut self, groups: &Groups, link: &mut Link, reply: &Bytes) {
+        self.standby.cancel(reply);
+        self.unreported.cancel(reply);
+        if unapplied_commit(groups).is_some() {
+            link.silence(reply);
+        }
+    }
+
+    /// Keeps the meta leader's response to a committed change, in case the group gives none.
+    pub(super) fn await_group_response(&mut self, groups: &Groups, deferred: Deferred) {
+        let Deferred { reply, kind, json } = deferred;
+        let creates = matches!(kind, ResponseType::StreamCreate | ResponseType::ConsumerCreate);
+        if !creates && !reply.is_empty() {
+            let unreported = &mut self.unreported;
+            unreported.fallbacks.insert(reply, (groups.now + GROUP_RESPONSE_TIME, kind, json));
+            unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
+        }
+    }
+
+    /// Takes the meta group's newly applied changes to the groups of this server.
+    pub(super) fn collect_changes(&mut self, groups: &mut Groups) {
+        let has_changes = |id: &GroupId| {
+            groups.group_at(*id).and_then(|group| group.meta()).is_some_and(|m| m.has_committed())
+        };
+        let Some(meta) = groups.meta.filter(has_changes) else { return };
+        let mut all = Vec::new();
+        groups.with(meta, |group, _| {
+            if let StateMachine::Meta(meta) = &mut group.machine {
+                all = meta.take_committed();
+            }
+        });
+        for committed in all {
+            let name = GroupName::new(committed.group.as_str()).ok();
+            self.changed.extend(name.and_then(|name| groups.names.get(&name)));
+            let unreported = &mut self.unreported;
+            let changes = unreported.changes.entry(committed.group.clone()).or_default();
+            if changes.len() < groups.config.limits.meta_requests {
+                changes.push(Change { committed, since: groups.now, claimed: false });
+            }
+            unreported.next_check.get_or_insert(groups.now + CHECK_INTERVAL);
+        }
+    }
+
+    /// Reports the changes to an open group, if that is up to this node.
+    pub(super) fn report_changes(
+        &mut self,
+        groups: &mut Groups,
+        parts: &mut Parts,
+        id: GroupId,
+        name: &str,
+    ) {
+        let Some(mut changes) = self.unreported.changes.remove(name) else { return };
+        let Some(group) = groups.group_at(id) else { return };
+        let serving = parts.link.is_serving(group);
+        let follows = group.raft.leader().is_some_and(|leader| leader != groups.me);
+        // An update is complete once its limits have taken effect.
+        let updating = matches!(&group.machine, StateMachine::Stream(stream)
+            if serving && stream.logged_config() != Some(stream.config()));
+        changes.retain_mut(|change| {
+            if serving && !core::mem::replace(&mut change.claimed, true) {
+                self.claim(groups, &change.committed);
+            }
+            let waits = updating && change.committed.operation == Operation::Update;
+            if change.claimed && !waits {
+                report_change(groups, parts, id, &change.committed);
+            }
+            if change.claimed { waits } else { !follows }
+        });
+        if !changes.is_empty() {
+            self.unreported.changes.insert(name.into(), changes);
+        }
+    }
+
+    /// Tells the meta leader that this node responds.
+    fn claim(&mut self, groups: &mut Groups, change: &Committed) {
+        let kind = response_type(change);
+        if !matches!(kind, ResponseType::StreamCreate | ResponseType::ConsumerCreate) {
+            self.announce_response(groups, &change.reply.clone().into());
+        }
+    }
+
+    /// Reports the changes to a group that was closed. `responsible` is whether this node led
+    /// it, or was its only member.
+    pub(super) fn report_removal(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        name: &str,
+        responsible: bool,
+    ) {
+        let changes = self.unreported.changes.remove(name).unwrap_or_default();
+        for Change { committed, .. } in changes.into_iter().filter(|one| responsible || one.claimed)
+        {
+            self.claim(groups, &committed);
+            let kind = response_type(&committed);
+            let Committed { stream, consumer, operation, reply, .. } = committed;
+            let (reply, asset) = (Bytes::from(reply), Asset { stream, consumer });
+            if operation == Operation::Delete {
+                link.advise_of_action(groups, &asset, "DELETED", "delete");
+            }
+            match (operation, asset.consumer) {
+                _ if reply.is_empty() => {}
+                (Operation::Delete, _) => {
+                    link.respond(groups, &reply, kind, ApiResponse::success(kind).to_bytes());
+                }
+                (_, None) => link.refuse(groups, &reply, kind, ApiError::STREAM_NOT_FOUND),
+                (_, Some(_)) => link.refuse(groups, &reply, kind, ApiError::CONSUMER_NOT_FOUND),
+            }
+        }
+    }
+
+    /// Sends the meta leader's responses that are due, and forgets the changes that are too old.
+    pub(super) fn expire_changes(&mut self, groups: &mut Groups, link: &mut Link) {
+        let (now, unreported) = (groups.now, &mut self.unreported);
+        if unreported.next_check.is_none_or(|next| next > now) {
+            return;
+        }
+        unreported.changes.retain(|_, changes| {
+            changes.retain(|change| now.since(change.since) < LIFETIME);
+            !changes.is_empty()
+        });
+        let due = unreported.fallbacks.extract_if(.., |_, (due, ..)| *due <= now);
+        let due: Vec<_> = due.collect();
+        let idle = unreported.changes.is_empty() && unreported.fallbacks.is_empty();
+        unreported.next_check = (!idle).then_some(now + CHECK_INTERVAL);
+        for (reply, (_, kind, json)) in due {
+            link.respond(groups, &reply, kind, json);
+        }
+    }
+}
+
+fn report_change(groups: &mut Groups, parts: &mut Parts, id: GroupId, change: &Committed) {
+    let (reply, kind) = (Bytes::from(change.reply.clone()), response_type(change));
+    if kind == ResponseType::StreamCreate
+        && parts.transfers.begin_restore(groups, &mut parts.link, id, &change.stream, &reply)
+    {
+        return;
+    }
+    let asset = Asset { stream: change.stream.clone(), consumer: change.consumer.clone() };
+    let now = GoTime::from_time(groups.wall_time());
+    let until = groups.consumer(id).and_then(|consumer| consumer.config().pause_until);
+    let pause = ConsumerPauseResponse::until(until.unwrap_or_default(), now);
+    match (change.operation, asset.consumer.is_some()) {
+        (Operation::Create, _) => parts.link.advise_of_action(groups, &asset, "CREATED", "create"),
+        (Operation::Update, false) => {
+            parts.link.advise_of_action(groups, &asset, "UPDATED", "modify")
+        }
+        _ => {}
+    }
+    if change.operation == Operation::Pause || change.operation == Operation::Create && pause.paused
+    {
+        let fields = json!({ "paused": pause.paused, "pause_until": pause.pause_until });
+        parts.link.advise_of(groups, &asset, ("PAUSE", "pause"), fields);
+    }
+    let sent = match kind {
+        _ if reply.is_empty() => Ok(()),
+        ResponseType::ConsumerPause => {
+            parts.link.respond(groups, &reply, kind, pause.to_bytes());
+            Ok(())
+        }
+        ResponseType::ConsumerCreate => respond_with_consumer_info(groups, parts, id, &reply, kind),
+        _ => parts.link.stream_info_for_clients(groups, id).map(|mut info| {
+            // A standalone nats-server omits it too.
+            let meta = groups.meta_group();
+            info.cluster.take_if(|_| meta.is_some_and(|meta| meta.raft.others().is_empty()));
+            let mut response = StreamInfoResponse::info(kind, info);
+            response.did_create = change.operation == Operation::Create;
+            parts.link.respond(groups, &reply, kind, response.to_bytes());
+        }),
+    };
+    if let Err(error) = sent {
+        parts.link.refuse(groups, &reply, kind, error);
+    }
+}

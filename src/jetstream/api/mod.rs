@@ -1,0 +1,111 @@
+//! The JetStream API for NATS clients: decides what this node subscribes to, routes the requests that
+//! arrive, and responds to them.
+//!
+//! Invariant: a client gets a response only from the node whose subscriptions it will need next.
+//! Commands reach the NATS server in order, so a client that uses a stream or consumer right after
+//! the response finds it.
+//!
+//! * `review` follows the local groups, and sets their subscriptions.
+//! * `route` routes requests, and `responder` selects the node that responds. `streams` and
+//!   `leaders` serve them. `changes` responds to committed changes of the meta group.
+
+mod changes;
+mod leaders;
+mod responder;
+mod review;
+mod route;
+mod streams;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+
+use self::changes::Unreported;
+use self::responder::Standby;
+use self::review::Reviewed;
+pub(super) use self::route::subscribe_to_api;
+use super::parts::Parts;
+use crate::groups::Groups;
+use crate::groups::journal::Bookmark;
+use crate::ids::{GroupId, PeerId};
+use crate::time::Time;
+use crate::wake::Wake;
+
+/// The state of the API.
+#[derive(Debug, Default)]
+pub(super) struct Api {
+    standby: Standby,
+    unreported: Unreported,
+    /// The state of each open group at its last review.
+    reviewed: BTreeMap<GroupId, Reviewed>,
+    /// The groups that had an event since their last review.
+    changed: BTreeSet<GroupId>,
+    bookmark: Bookmark,
+    /// While there is no connection, the time of the next attempt to transfer leaderships.
+    hand_over_at: Option<Time>,
+    /// The peers without a connection, each with the time at which that knowledge expires.
+    disconnected: BTreeMap<PeerId, Time>,
+}
+
+impl Api {
+    /// Notes the groups that had an event, or were closed.
+    pub(super) fn follow(&mut self, groups: &Groups) {
+        for entry in groups.journal.read(&mut self.bookmark) {
+            self.note(groups, entry.group());
+        }
+    }
+
+    /// Has a group reviewed in the next run.
+    pub(super) fn note(&mut self, groups: &Groups, group: GroupId) {
+        if groups.out.clients.enabled {
+            self.changed.insert(group);
+        }
+    }
+
+    /// Whether [`run`](Self::run) has work.
+    pub(super) fn is_due(&self, groups: &Groups, parts: &Parts) -> bool {
+        !self.changed.is_empty()
+            || !groups.out.clients.answers.is_empty()
+            || parts.transfers.is_due()
+    }
+
+    /// Sends the responses that are ready, and reviews the groups that had events. It runs when the
+    /// driver polls, so a batch of events costs one review.
+    pub(super) fn run(&mut self, groups: &mut Groups, parts: &mut Parts) {
+        while let Some((id, answer)) = groups.out.clients.answers.pop_front() {
+            if let Some(deferred) = parts.link.complete_request(groups, id, answer) {
+                self.await_group_response(groups, deferred);
+            }
+        }
+        self.collect_changes(groups);
+        self.follow(groups);
+        let mut leaders_changed = false;
+        for group in core::mem::take(&mut self.changed) {
+            leaders_changed |= self.review_group(groups, parts, group);
+        }
+        if leaders_changed {
+            self.retry_standby(groups, parts);
+        }
+        parts.transfers.run(groups, &mut parts.link);
+    }
+
+    /// The time of the next timer of the API, the link or the transfers.
+    pub(super) fn deadline(&self, parts: &Parts) -> Option<(Time, Wake)> {
+        let own = [self.standby.deadline(), self.unreported.deadline(), self.hand_over_at];
+        let timers = own.into_iter().chain([parts.link.deadline(), parts.transfers.deadline()]);
+        let timers = timers.flatten().chain(self.disconnected.values().copied());
+        timers.min().map(|time| (time, Wake::Info))
+    }
+
+    /// Handles those timers that have expired.
+    pub(super) fn deadline_reached(&mut self, groups: &mut Groups, parts: &mut Parts) {
+        if self.deadline(parts).is_some_and(|(time, _)| time <= groups.now) {
+            self.answer_due_standby(groups, parts);
+            self.expire_changes(groups, &mut parts.link);
+            parts.transfers.deadline_reached(groups.now);
+            parts.link.announce_usage_if_due(groups);
+            self.hand_over_if_due(groups);
+            if !self.disconnected.is_empty() {
+                self.update_disconnected(groups);
+            }
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Serves the API requests that one replica answers: info, purge and the deletion of a message.
+//!
+//! Upstream: `jsStreamInfoRequest`, `jsStreamPurgeRequest` and `jsMsgDeleteRequest` in
+//! `server/jetstream_api.go`.
+
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use crate::cluster::api::{Part, read_optional, read_required};
+use crate::event::{ClientMessage, Request};
+use crate::groups::Groups;
+use crate::groups::api::{MAX_LIST_ITEMS, MAX_LIST_NAMES, captures, page};
+use crate::groups::group::Group;
+use crate::ids::{GroupId, Sequence};
+use crate::jetstream::link::{Link, bad_request};
+use crate::jetstream::parts::Parts;
+use crate::wire::{
+    ApiError, ConsumerInfoResponse, Page, ResponseType, StreamInfoResponse, StreamList, Untold,
+    go_json, null_as_default,
+};
+
+/// Maximum subjects in one response. Upstream: `JSMaxSubjectDetails`.
+const MAX_SUBJECTS: usize = 100_000;
+
+/// Upstream: `JSApiStreamInfoRequest`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Details {
+    #[serde(deserialize_with = "null_as_default")]
+    offset: i64,
+    #[serde(deserialize_with = "null_as_default")]
+    deleted_details: bool,
+    #[serde(deserialize_with = "null_as_default")]
+    subjects_filter: String,
+}
+
+/// Upstream: `JSApiStreamPurgeRequest`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Purge {
+    #[serde(deserialize_with = "null_as_default")]
+    seq: Sequence,
+    #[serde(deserialize_with = "null_as_default")]
+    filter: String,
+    #[serde(deserialize_with = "null_as_default")]
+    keep: u64,
+}
+
+/// Upstream: `JSApiMsgDeleteRequest`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Delete {
+    #[serde(deserialize_with = "null_as_default")]
+    seq: Sequence,
+    #[serde(deserialize_with = "null_as_default")]
+    no_erase: bool,
+}
+
+pub(super) fn serve_stream_info(
+    groups: &mut Groups,
+    parts: &mut Parts,
+    id: GroupId,
+    message: &ClientMessage,
+) -> Result<(), ApiError> {
+    let details: Details = read_optional(&message.payload, &groups.config.limits)?;
+    let kind = ResponseType::StreamInfo;
+    let mut info = parts.link.stream_info_for_clients(groups, id)?;
+    info.alternates = parts.sourcing.alternates(groups, &parts.link, &info);
+    let index = groups.stream(id).ok_or(ApiError::STREAM_NOT_FOUND)?.index();
+    let max_payload = groups.out.clients.max_payload().unwrap_or_default();
+    let max_payload = usize::try_from(max_payload).unwrap_or(usize::MAX);
+    if details.deleted_details {
+        // Each takes at least two bytes, so a list that is cut off here is refused as too large.
+        let deleted = index.deleted_sequences().take(max_payload / 2 + 1);
+        info.state.deleted = deleted.map(Sequence::get).collect();
+    }
+    let mut page = Page::default();
+    if !details.subjects_filter.is_empty() {
+        let offset = details.offset.max(0);
+        let skip = usize::try_from(offset).unwrap_or(usize::MAX);
+        let filter = details.subjects_filter.as_bytes();
+        let (total, counts) = index.subject_counts(filter, skip, MAX_SUBJECTS);
+        if total > 0 {
+            page = Page { total: total as i64, offset, limit: MAX_SUBJECTS as i64 };
+        }
+        // A shorter page that fits lets the client read all subjects. The rest of the response
+        // adds less than 256 bytes to the info.
+        let mut bytes = info.encoded_len() + 256;
+        for (subject, messages) in counts {
+            let (subject, subjects) = (String::from_utf8_lossy(subject), &mut info.state.subjects);
+            bytes += go_json::encoded_len(go_json::Framing::Bare, &(&subject, messages));
+            if bytes > max_payload && !subjects.is_empty() {
+                page.limit = subjects.len() as i64;
+                break;
+            }
+            subjects.insert(subject.into(), messages);
+        }
+    }
+    let response = StreamInfoResponse { page: Some(page), ..StreamInfoResponse::info(kind, info) };
+    parts.link.respond(groups, &message.reply, kind, response.to_bytes());
+    Ok(())
+}
+
+pub(super) fn respond_with_consumer_info(
+    groups: &mut Groups,
+    parts: &mut Parts,
+    id: GroupId,
+    reply: &Bytes,
+    kind: ResponseType,
+) -> Result<(), ApiError> {
+    parts.delivery.refresh_consumer(groups, &mut parts.link, id);
+    let info = groups.inspect(id, Group::consumer_info_for_clients).flatten();
+    let info = info.ok_or(ApiError::CONSUMER_NOT_FOUND)?;
+    parts.link.respond(groups, reply, kind, ConsumerInfoResponse::info(kind, info).to_bytes());
+    Ok(())
+}
+
+pub(super) fn serve_purge(
+    groups: &mut Groups,
+    link: &mut Link,
+    id: GroupId,
+    message: &ClientMessage,
+) -> Result<(), ApiError> {
+    let Purge { seq, filter, keep } = read_optional(&message.payload, &groups.config.limits)?;
+    let request = Request::Purge { filter: filter.into(), before: seq, keep };
+    link.forward_to_group(groups, id, (message, ResponseType::StreamPurge), request);
+    Ok(())
+}
+
+pub(super) fn serve_message_delete(
+    groups: &mut Groups,
+    link: &mut Link,
+    id: GroupId,
+    message: &ClientMessage,
+) -> Result<(), ApiError> {
+    let Delete { seq, no_erase } = read_required(&message.payload, &groups.config.limits)?;
+    let request = Request::Delete { sequence: seq, no_erase };
+    link.forward_to_group(groups, id, (message, ResponseType::MessageDelete), request);
+    Ok(())
+}
+
+/// Serves a message get, or a direct get where the node takes the whole API.
+pub(super) fn serve_get(
+    groups: &mut Groups,
+    parts: &mut Parts,
+    id: GroupId,
+    direct: bool,
+    message: ClientMessage,
+) -> Result<(), ApiError> {
+    match direct {
+        false => parts.gets.handle_message_get(groups, &mut parts.link, id, message),
+        true if groups.stream(id).ok_or(ApiError::STREAM_NOT_FOUND)?.config().allow_direct => {
+            parts.gets.handle_direct_get(groups, &mut parts.link, id, message)
+        }
+        true => return Err(bad_request("the stream does not allow direct gets")),
+    }
+    Ok(())
+}
+
+/// Lists the streams of a cluster without a meta group. Their info comes from this node's
+/// replicas; the other streams are listed as missing.
+pub(super) fn list_configured_streams(
+    groups: &mut Groups,
+    link: &mut Link,
+    kind: ResponseType,
+    message: &ClientMessage,
+) -> Result<(), ApiError> {
+    let part = Part::parse(&message.payload, &groups.config.limits)?;
+    let all = link.configured_streams().iter();
+    let names = all.filter(|one| captures(&one.subjects, &part)).map(|one| one.name.clone());
+    let names: Vec<String> = names.collect();
+    let mut untold = Untold::default();
+    let json = if kind == ResponseType::StreamNames {
+        let (page, streams) = page(names, &part, MAX_LIST_NAMES);
+        StreamList { response_type: kind, page, streams, untold }.to_bytes()
+    } else {
+        let mut local = Vec::new();
+        for name in &names {
+            match link.configured.get(name) {
+                Some(id) => local.push(*id),
+                None => untold.add(name, None),
+            }
+        }
+        let (page, local) = page(local, &part, MAX_LIST_ITEMS);
+        let infos = local.into_iter().map(|id| link.stream_info_for_clients(groups, id));
+        let streams = infos.collect::<Result<Vec<_>, _>>()?;
+        StreamList { response_type: kind, page, streams, untold }.to_bytes()
+    };
+    link.respond(groups, &message.reply, kind, json);
+    Ok(())
+}

@@ -1,0 +1,522 @@
+//! Delivers the messages of one consumer during one leadership.
+//!
+//! Invariant: a delivery that must be acknowledged, and the confirmation of an acknowledgement,
+//! leave only once their step is committed, and in the order of their steps. The one exception is a
+//! delivery of a single replica in memory, which a restart forgets anyway.
+//!
+//! Upstream: `loopAndGatherMsgs`, `deliverMsg` and `deleteNotActive` in `server/consumer.go`.
+
+use alloc::collections::VecDeque;
+use alloc::format;
+use alloc::string::{String, ToString};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use super::acks::{Acks, deliveries};
+use super::held::Held;
+use super::inboxes::Inboxes;
+use super::outgoing::{Outgoing, with_field};
+use super::pacing::Pacing;
+use super::pulls::{Backlog, Pulls, REPLICA_WAIT};
+use super::push::Push;
+use super::reader::{MAX_READ, Reader};
+use super::turn::{Source, Task, Turn, positive};
+use super::watch::Await;
+use crate::canary::inject_bug;
+use crate::cluster::assignments::StreamKey;
+use crate::consumer::LiveInfo;
+use crate::event::ClientMessage;
+use crate::ids::{GroupId, Index, Sequence, Term};
+use crate::stream::index::StreamIndex;
+use crate::time::{Duration, Time};
+use crate::wire::{AckPolicy, AckSubject, ConsumerOp, ReplayPolicy, SequencePair};
+
+/// The `inactive_threshold` of an ephemeral consumer that has none.
+const DEFAULT_INACTIVE_THRESHOLD: Duration = Duration::from_secs(5);
+/// Added to a pull consumer's threshold, which clients often set to the interval of their requests.
+const INACTIVE_MARGIN: Duration = Duration::from_millis(100);
+/// The interval at which a deletion is requested again.
+const RETRY: Duration = Duration::from_secs(1);
+/// The time after which a leader without a current replica of the stream steps down.
+const PATIENCE: Duration = Duration::from_secs(3);
+
+/// The reason why a run of deliveries ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stop {
+    /// No client can take a message.
+    NoDemand,
+    /// There is no message to send.
+    Drained,
+    /// No waiting request is eligible for the next message.
+    Ineligible,
+    Paused(Time),
+    Paced(Time),
+    /// `max_ack_pending` is reached.
+    Unacknowledged,
+    /// The next message must be read first.
+    Reading,
+    /// A commit or the connection must make room first.
+    Busy,
+    /// The stream's replica is not current, or lacks a message to redeliver.
+    Behind,
+}
+
+/// The state of delivery at a consumer's leader.
+#[derive(Debug)]
+pub(super) struct Dispatcher {
+    pub(super) term: Term,
+    pub(super) key: StreamKey,
+    pub(super) name: String,
+    /// `<stream>.<consumer>`.
+    pub(super) names: String,
+    /// The group of the stream's local replica.
+    pub(super) stream: Option<GroupId>,
+    /// The revision of the configuration that the dispatcher follows.
+    pub(super) revision: u64,
+    pub(super) filters: Vec<Bytes>,
+    pub(super) awaits: Await,
+    pub(super) deadline: Option<Time>,
+    /// `None` until the stream's replica is current.
+    pub(super) reader: Option<Reader>,
+    pub(super) pulls: Pulls,
+    pub(super) push: Option<Push>,
+    pub(super) acks: Acks,
+    pub(super) held: Held,
+    pub(super) outgoing: Outgoing,
+    pub(super) inboxes: Option<Inboxes>,
+    /// Responses that precede any further delivery, each with the step that it waits for.
+    pub(super) responses: VecDeque<(u64, Task)>,
+    pub(super) pacing: Pacing,
+    /// The last delivery. Only another proposer makes the projected state differ from it.
+    pub(super) delivered: SequencePair,
+    /// Whether a client has asked or been served since the consumer last skipped ahead.
+    pub(super) may_skip: bool,
+    /// The time of the last activity of a client.
+    pub(super) active: Time,
+    /// The wall-clock times of the last delivery and the last acknowledgement.
+    pub(super) last_delivery: Option<Time>,
+    pub(super) last_ack: Option<Time>,
+    /// The start of the reply subjects of deliveries.
+    pub(super) ack_prefix: Bytes,
+    serving: bool,
+    /// The stream's record that a new consumer waits for, and the end of that wait.
+    start_after: Option<(Index, Time)>,
+    unable_since: Option<Time>,
+    delete_at: Time,
+}
+
+impl Dispatcher {
+    pub(super) fn new(now: Time, term: Term, key: StreamKey, name: String) -> Self {
+        let names = format!("{}.{name}", key.name);
+        Self {
+            ack_prefix: Bytes::new(),
+            term,
+            key,
+            name,
+            names,
+            stream: None,
+            revision: 0,
+            filters: Vec::new(),
+            awaits: Await::Nothing,
+            deadline: None,
+            reader: None,
+            pulls: Pulls::default(),
+            push: None,
+            acks: Acks::default(),
+            held: Held::default(),
+            outgoing: Outgoing::default(),
+            inboxes: None,
+            responses: VecDeque::new(),
+            pacing: Pacing::default(),
+            delivered: SequencePair::default(),
+            may_skip: false,
+            active: now,
+            last_delivery: None,
+            last_ack: None,
+            serving: false,
+            start_after: None,
+            unable_since: None,
+            delete_at: Time::ZERO,
+        }
+    }
+
+    /// Bytes of messages that the dispatcher holds.
+    pub(super) fn bytes(&self) -> u64 {
+        self.outgoing.bytes() + self.reader.as_ref().map_or(0, Reader::bytes)
+    }
+
+    /// Does all that is due, and sets `awaits` and `deadline`.
+    pub(super) fn run(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.context.now;
+        self.position(turn);
+        if [self.held.until, self.acks.deadline()].into_iter().flatten().any(|time| time <= now) {
+            self.apply_held(turn);
+        }
+        self.outgoing.release(turn);
+        let responded = self.respond(turn);
+        self.run_timers(turn);
+        let stop = match turn.source {
+            _ if responded || !self.responses.is_empty() => Stop::Busy,
+            Some(source) if self.reader.is_some() => self.deliver(turn, source.index),
+            _ => Stop::Behind,
+        };
+        let idle = matches!(stop, Stop::Drained | Stop::Ineligible | Stop::Paused(_));
+        let lagging = idle && self.pulls.end_no_wait(turn, &mut self.outgoing);
+        if let Some(push) = &mut self.push {
+            push.send_heartbeat(now, &mut self.outgoing, self.delivered);
+        }
+        self.outgoing.release(turn);
+        self.awaits = match stop {
+            Stop::Behind => Await::Progress,
+            _ if lagging => Await::Progress,
+            Stop::Drained => Await::Message,
+            // A growing backlog may reach the threshold of a request.
+            Stop::Ineligible if self.pulls.len() > 0 => Await::Progress,
+            _ => Await::Nothing,
+        };
+        let resume = match stop {
+            Stop::Paused(time) | Stop::Paced(time) if !lagging => Some(time),
+            _ if lagging || stop == Stop::Behind => Some(now + REPLICA_WAIT),
+            _ => None,
+        };
+        self.limit_held(turn);
+        let deadlines = [
+            resume,
+            self.held.until,
+            self.pulls.deadline().filter(|_| turn.is_connected()),
+            self.acks.deadline(),
+            self.push.as_ref().and_then(Push::deadline),
+            self.reader.as_ref().and_then(Reader::deadline),
+            self.inboxes.as_ref().filter(|_| turn.is_connected()).and_then(|it| it.sweep_at),
+            self.check_activity(turn),
+            self.check_ability(turn),
+        ];
+        // A deadline that has passed belongs to work that must wait for something else.
+        let later = |time: Time| if time > now { time } else { now + Duration::from_millis(10) };
+        self.deadline = deadlines.into_iter().flatten().min().map(later);
+    }
+
+    /// Sets up the reader, and proposes the starting position of a new consumer.
+    fn position(&mut self, turn: &mut Turn<'_>) {
+        let delivered = turn.consumer.projected().delivered;
+        if self.reader.is_some() && self.delivered == delivered {
+            return;
+        }
+        (self.reader, self.delivered, turn.drained) = (None, delivered, false);
+        let Some(Source { index, applied, required }) = turn.source else { return };
+        let now = turn.context.now;
+        if self.serving || turn.consumer.is_started() {
+            let next = delivered.stream.next();
+            inject_bug!(turn.context.limits, ResumeSkipsMessage, next = next.next());
+            self.reader = Some(Reader::resume(turn.consumer.config(), next));
+        } else {
+            // The client that created the consumer expects it to know the messages published before.
+            let (required, until) = *self.start_after.get_or_insert((required, now + REPLICA_WAIT));
+            if applied < required && now < until || !turn.has_room() {
+                return;
+            }
+            let (reader, stream) = Reader::start(turn.consumer.config(), index, None);
+            // In nats-server, only a single replica starts with an ack floor.
+            turn.propose(&match turn.is_alone() {
+                true => ConsumerOp::ResetSequence { stream, reply: Bytes::new() },
+                false => ConsumerOp::Skip { stream },
+            });
+            (self.reader, self.delivered) = (Some(reader), turn.consumer.projected().delivered);
+        }
+        (self.acks, self.held) = Default::default();
+        self.acks.review(now);
+        if !core::mem::replace(&mut self.serving, true) {
+            if turn.consumer.config().replay_policy == ReplayPolicy::Original {
+                self.pacing.replay_through = index.last();
+            }
+            let step = if is_volatile(turn) { 0 } else { turn.consumer.steps_proposed() };
+            self.responses.push_back((step, Task::Serving));
+        }
+    }
+
+    /// Passes on the responses whose steps are committed. Returns whether there was one: the node
+    /// then sends it, and runs the dispatcher again.
+    fn respond(&mut self, turn: &mut Turn<'_>) -> bool {
+        let (committed, before) = (turn.consumer.steps_committed(), self.responses.len());
+        while let Some((_, task)) = self.responses.pop_front_if(|(step, _)| *step <= committed) {
+            turn.shared.tasks.push(task);
+        }
+        self.responses.len() < before
+    }
+
+    fn run_timers(&mut self, turn: &mut Turn<'_>) {
+        let now = turn.context.now;
+        let bound = self.push.as_ref().is_some_and(|push| push.bound);
+        if bound || self.pulls.len() > 0 || self.push.is_none() && self.is_awaiting_acks(turn) {
+            self.active = now;
+        }
+        if let Some(push) = &mut self.push {
+            push.check_interest(turn);
+        }
+        if turn.is_connected() {
+            let inboxes = self.inboxes.get_or_insert_with(|| Inboxes::inherit(turn));
+            inboxes.sweep(turn, &self.pulls);
+            self.pulls.run_timers(turn, &mut self.outgoing, self.delivered);
+        }
+        self.acks.run_timers(turn);
+        if let Some(reader) = &mut self.reader {
+            reader.run_timers(now);
+        }
+    }
+
+    /// Whether a client may still be working on a message.
+    fn is_awaiting_acks(&self, turn: &Turn<'_>) -> bool {
+        turn.consumer.projected().pending.len() > self.acks.due.len()
+    }
+
+    /// The number of messages that clients can take, counted no further than one read.
+    fn demand(&self) -> usize {
+        match &self.push {
+            Some(push) => usize::from(push.is_open()) * MAX_READ,
+            None => self.pulls.demand(MAX_READ as u64) as usize,
+        }
+    }
+
+    /// Sends messages until something stops it, and reads ahead.
+    fn deliver(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Stop {
+        let demand = self.demand();
+        if demand == 0 || !turn.is_connected() {
+            return Stop::NoDemand;
+        }
+        if let Some(until) = turn.consumer.paused_until(turn.context.wall_time()) {
+            return Stop::Paused(turn.context.pace.wall.reaches(until.as_timestamp()));
+        }
+        let before = self.delivered;
+        let stop = loop {
+            if let Err(stop) = self.deliver_next(turn, index) {
+                break stop;
+            }
+        };
+        if self.delivered != before {
+            (self.last_delivery, self.may_skip) = (Some(turn.context.wall_time()), true);
+            if turn.consumer.config().ack_policy == AckPolicy::None {
+                // Without acknowledgements, the last delivery implies all earlier ones.
+                propose_delivery(turn, self.delivered, 1);
+            }
+        }
+        if stop == Stop::Drained {
+            self.skip_ahead(turn, index);
+        } else if let Some(reader) = &mut self.reader
+            && (stop == Stop::Reading || self.delivered != before)
+        {
+            reader.read(turn, &self.acks.due, demand);
+        }
+        stop
+    }
+
+    /// Records that the rest of the stream has nothing for this consumer.
+    fn skip_ahead(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) {
+        if core::mem::take(&mut self.may_skip)
+            && index.last() > self.delivered.stream
+            && self.reader.as_mut().is_some_and(|reader| reader.undelivered(index) == 0)
+            && turn.has_room()
+        {
+            turn.propose(&ConsumerOp::Skip { stream: index.last().next() });
+            self.delivered = turn.consumer.projected().delivered;
+        }
+    }
+
+    fn deliver_next(&mut self, turn: &mut Turn<'_>, index: &StreamIndex) -> Result<(), Stop> {
+        let (now, limits) = (turn.context.now, turn.context.limits);
+        if !self.push.as_ref().map_or(self.pulls.len() > 0, Push::is_open) {
+            return Err(Stop::NoDemand);
+        }
+        // Half of the steps are left for acknowledgements.
+        if turn.consumer.steps_in_flight() > limits.consumer_steps / 2
+            || !turn.has_room()
+            || self.outgoing.is_full()
+            || turn.link.congested
+        {
+            return Err(Stop::Busy);
+        }
+        let reader = self.reader.as_mut().ok_or(Stop::Behind)?;
+        let unacknowledged = turn.consumer.projected().pending.len();
+        inject_bug!(
+            limits,
+            PendingIgnoresUncommitted,
+            unacknowledged = turn.consumer.state().pending.len()
+        );
+        let first_due = self.acks.due.iter().next();
+        match first_due {
+            Some(due) if due > index.last() => return Err(Stop::Behind),
+            Some(due) if !index.contains(due) => {
+                self.acks.release(turn, due);
+                return Ok(());
+            }
+            Some(_) => {}
+            None if unacknowledged >= turn.consumer.max_ack_pending(limits) => {
+                return Err(Stop::Unacknowledged);
+            }
+            None if turn.drained || reader.undelivered(index) == 0 => return Err(Stop::Drained),
+            None => {}
+        }
+        let undelivered = reader.undelivered(index);
+        let (message, again) = reader.peek(index, &self.acks.due).ok_or(Stop::Reading)?;
+        let sequence = message.sequence;
+        if again && !turn.consumer.projected().pending.contains_key(&sequence) {
+            // An application's action has acknowledged it.
+            self.acks.due.remove(sequence);
+            return Ok(());
+        }
+        let count = if again { deliveries(turn.consumer, sequence).saturating_add(1) } else { 1 };
+        if turn.consumer.exceeds(count) {
+            // An update has lowered `max_deliver` since the message became due.
+            self.acks.time_out(turn, sequence);
+            return Ok(());
+        }
+        let not_before = self.pacing.not_before(message);
+        if not_before > now {
+            return Err(Stop::Paced(not_before));
+        }
+        if let Some(push) = &mut self.push {
+            push.capture.check_credit(turn).map_err(Stop::Paced)?;
+        }
+        let at = SequencePair { consumer: self.delivered.consumer.next(), stream: sequence };
+        let ack = AckSubject {
+            deliveries: count,
+            stream: sequence,
+            consumer: at.consumer,
+            timestamp: message.time.as_nanos(),
+            pending: undelivered.saturating_sub(u64::from(!again)),
+        };
+        let reply = ack_subject(turn, &self.ack_prefix, &ack);
+        let bare = turn.consumer.config().headers_only.then(|| {
+            with_field(&message.header, "Nats-Msg-Size", &message.payload.len().to_string())
+        });
+        let content =
+            bare.as_ref().map_or(message.header.len() + message.payload.len(), Bytes::len);
+        let size = message.subject.len() + reply.len() + content;
+        let mut pull = 0;
+        if self.push.is_none() {
+            let backlog =
+                Backlog { undelivered: ack.pending + 1, unacknowledged: unacknowledged as u64 };
+            let chosen = self.pulls.choose(turn, &mut self.outgoing, size, backlog);
+            pull = chosen.ok_or(Stop::Ineligible)?;
+        }
+
+        let message = reader.take(now, index, again).ok_or(Stop::Reading)?;
+        let config = turn.consumer.config();
+        self.pacing.sent(now, &message, size, config.rate_limit_bps);
+        self.delivered = SequencePair { stream: self.delivered.stream.max(sequence), ..at };
+        let step = if config.ack_policy != AckPolicy::None {
+            propose_delivery(turn, at, count);
+            self.acks.delivered(turn, sequence, count);
+            turn.consumer.steps_proposed()
+        } else if config.max_deliver > 0 {
+            // The next leader must not repeat the message. The step follows at the end of the run.
+            turn.consumer.steps_proposed() + 1
+        } else {
+            0
+        };
+        let step = if is_volatile(turn) { 0 } else { step };
+        let (header, payload) = match bare {
+            Some(header) => (header, Bytes::new()),
+            None => (message.header, message.payload),
+        };
+        let message = ClientMessage { subject: message.subject, reply, header, payload };
+        match &mut self.push {
+            Some(push) => push.serve(turn, &mut self.outgoing, step, message),
+            None => self.pulls.serve(turn, &mut self.outgoing, (pull, size, step), message),
+        }
+        Ok(())
+    }
+
+    /// Asks for the deletion of a consumer that clients have abandoned. Returns the time of the
+    /// next check.
+    fn check_activity(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
+        let (now, config) = (turn.context.now, turn.consumer.config());
+        let default = config.durable_name.is_empty().then_some(DEFAULT_INACTIVE_THRESHOLD);
+        let threshold = positive(config.inactive_threshold).or(default)?;
+        let threshold = match &self.push {
+            _ if !turn.is_connected() || !self.serving => return None,
+            Some(push) if push.bound => return None,
+            Some(_) => threshold,
+            None if self.is_awaiting_acks(turn) => return None,
+            None => threshold + INACTIVE_MARGIN,
+        };
+        if self.pulls.len() > 0 {
+            return Some(self.pulls.check_interest_by(now + threshold));
+        }
+        let due = (self.active + threshold).max(self.delete_at);
+        if due > now {
+            return Some(due);
+        }
+        turn.shared.tasks.push(Task::Delete);
+        self.delete_at = now + RETRY;
+        Some(self.delete_at)
+    }
+
+    /// Steps down if the stream's replica has not been current for long. Returns the time of the next
+    /// check.
+    fn check_ability(&mut self, turn: &mut Turn<'_>) -> Option<Time> {
+        if turn.is_alone() || turn.source.is_some() {
+            self.unable_since = None;
+            return None;
+        }
+        let now = turn.context.now;
+        let since = self.unable_since.get_or_insert(now);
+        if now.since(*since) >= PATIENCE {
+            *since = now;
+            turn.shared.tasks.push(Task::StepDown);
+        }
+        Some(*since + PATIENCE)
+    }
+
+    /// Updates the consumer's live info, once the starting position is committed.
+    pub(super) fn report(&mut self, turn: &mut Turn<'_>) {
+        if !self.serving || matches!(self.responses.front(), Some((_, Task::Serving))) {
+            return;
+        }
+        self.apply_held(turn);
+        self.pulls.drop_unheard(turn);
+        self.acks.drop_removed(turn);
+        if let Some(push) = &mut self.push {
+            push.check_interest(turn);
+        }
+        let reader = self.reader.as_mut().zip(turn.source);
+        let before = turn.consumer.live.take().unwrap_or_default();
+        turn.consumer.live = Some(LiveInfo {
+            undelivered: reader
+                .map_or(before.undelivered, |(reader, source)| reader.undelivered(source.index)),
+            removed: turn.source.map_or(before.removed, |source| source.index.first().previous()),
+            waiting: self.pulls.len(),
+            bound: self.push.as_ref().is_some_and(|push| push.bound),
+            last_delivery: self.last_delivery,
+            last_ack: self.last_ack,
+            pin: self.pulls.pin.as_ref().map(|pin| (pin.id.clone(), pin.since)),
+        });
+    }
+
+    /// Restarts delivery at a sequence, as the proposed reset does.
+    pub(super) fn restart(&mut self, turn: &mut Turn<'_>, index: &StreamIndex, from: Sequence) {
+        self.reader = Some(Reader::start(turn.consumer.config(), index, Some(from)).0);
+        (self.delivered, self.acks) = (turn.consumer.projected().delivered, Acks::default());
+        (self.last_delivery, self.last_ack) = (None, None);
+    }
+}
+
+/// Whether a restart of this node erases the consumer's state, so that waiting for a commit would
+/// protect nothing.
+fn is_volatile(turn: &Turn<'_>) -> bool {
+    turn.consumer.config().mem_storage && turn.is_alone()
+}
+
+fn propose_delivery(turn: &mut Turn<'_>, at: SequencePair, count: u64) {
+    let (SequencePair { consumer, stream }, timestamp) = (at, turn.timestamp());
+    turn.propose(&ConsumerOp::Delivered { consumer, stream, count, timestamp });
+}
+
+fn ack_subject(turn: &mut Turn<'_>, prefix: &[u8], ack: &AckSubject) -> Bytes {
+    let buffer = &mut turn.shared.subjects;
+    if buffer.capacity() < prefix.len() + AckSubject::MAX_LEN {
+        buffer.reserve(8192 + prefix.len());
+    }
+    ack.encode(prefix, buffer);
+    buffer.split().freeze()
+}

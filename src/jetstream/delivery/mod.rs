@@ -1,0 +1,410 @@
+//! Delivery to NATS clients: runs a [`Dispatcher`] for each consumer that this node leads.
+//!
+//! A client's message changes its dispatcher at once. Everything else only marks a dispatcher as
+//! due, and the due ones run when the driver polls, before the groups flush their proposals. So all
+//! acks and deliveries of one batch of events share a log record.
+
+// `dispatcher` decides what to send next. `requests` takes the messages of clients, `pulls` and
+// `push` hold the recipients, `reader` the messages, `acks` the unacknowledged ones, and `outgoing`
+// those that wait for a commit. `capture` paces deliveries into another stream.
+mod acks;
+mod capture;
+mod dispatcher;
+mod held;
+mod inboxes;
+mod outgoing;
+mod pacing;
+mod pulls;
+mod push;
+mod reader;
+mod requests;
+mod tasks;
+mod turn;
+mod watch;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+use core::ops::RangeInclusive;
+
+use bytes::Bytes;
+
+use self::dispatcher::Dispatcher;
+use self::inboxes::LEADERSHIP_CHANGE;
+use self::outgoing::send_status;
+use self::push::Push;
+use self::tasks::assignment_of;
+use self::turn::{Shared, Source, Task, Turn};
+use self::watch::Watch;
+use super::backup::Transfers;
+use super::link::Link;
+use crate::cluster::assignments::Assignments;
+use crate::cluster::consumer_check::filters;
+use crate::event::ClientMessage;
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::groups::journal::Bookmark;
+use crate::groups::timers::Timers;
+use crate::ids::GroupId;
+use crate::internal::client_link::Route;
+use crate::stream::Reader;
+use crate::time::Time;
+use crate::wake::Wake;
+
+/// The dispatchers of a node, and the indexes that find those which an event concerns.
+#[derive(Debug, Default)]
+pub(super) struct Delivery {
+    dispatchers: BTreeMap<GroupId, Box<Dispatcher>>,
+    shared: Shared,
+    /// The groups that had an event since the last poll.
+    changed: BTreeSet<GroupId>,
+    bookmark: Bookmark,
+    /// The consumers to run.
+    due: BTreeSet<GroupId>,
+    timers: Timers,
+    /// By the stream's group.
+    watches: BTreeMap<GroupId, Watch>,
+    /// The push consumers, by deliver subject.
+    pushing: BTreeSet<(Bytes, GroupId)>,
+    /// The digest of the streams' subjects, when the deliver subjects were last looked up in them.
+    subjects_digest: u64,
+    /// The consumers that ran while the connection was congested.
+    stalled: BTreeSet<GroupId>,
+}
+
+impl Delivery {
+    /// Whether [`take_due`](Self::take_due) has work.
+    pub(super) fn is_due(&self) -> bool {
+        !self.changed.is_empty() || !self.due.is_empty()
+    }
+
+    /// The earliest deadline of a dispatcher.
+    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+        self.timers.deadline()
+    }
+
+    /// Marks the dispatchers whose deadline has passed as due.
+    pub(super) fn deadline_reached(&mut self, now: Time) {
+        self.due.extend(self.timers.expire(now));
+    }
+
+    /// Removes a dispatcher from the indexes of its filters and its deliver subject.
+    fn unregister(&mut self, id: GroupId, dispatcher: &Dispatcher) {
+        if let Some(push) = &dispatcher.push {
+            self.pushing.remove(&(push.subject.clone(), id));
+        }
+        if let Some(stream) = dispatcher.stream
+            && let Some(watch) = self.watches.get_mut(&stream)
+        {
+            watch.remove(id);
+            if watch.is_empty() {
+                self.watches.remove(&stream);
+            }
+        }
+    }
+}
+
+/// The entries of a deliver subject in [`Delivery::pushing`].
+fn consumers_of(subject: &Bytes) -> RangeInclusive<(Bytes, GroupId)> {
+    (subject.clone(), GroupId(0))..=(subject.clone(), GroupId(u32::MAX))
+}
+
+impl Group {
+    /// This replica as a source of messages; `None` unless it is a current replica of a stream.
+    fn source(&self) -> Option<Source<'_>> {
+        let StateMachine::Stream(stream) = &self.machine else { return None };
+        // A follower learns of a commit after the publisher may have.
+        let required = if self.leading.is_some() { self.applied() } else { self.raft.last_index() };
+        let source = Source { index: stream.index(), applied: self.applied(), required };
+        (stream.is_current() && !self.is_outside()).then_some(source)
+    }
+}
+
+impl Delivery {
+    /// Notes the groups that had an event, or were closed.
+    pub(super) fn follow(&mut self, groups: &Groups) {
+        for entry in groups.journal.read(&mut self.bookmark) {
+            if groups.out.clients.leaf {
+                self.changed.insert(entry.group());
+            }
+        }
+    }
+
+    /// Handles a client's message to a subject that a consumer subscribes to.
+    pub(super) fn handle_message(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        transfers: &Transfers,
+        id: GroupId,
+        message: &ClientMessage,
+    ) {
+        if let Some(dispatcher) = self.dispatchers.get_mut(&id) {
+            let is_first = dispatcher.held.until.is_none();
+            if dispatcher.hold(groups.now, message) {
+                return self.due.extend(is_first.then_some(id));
+            }
+        }
+        self.review_consumer(groups, link, transfers, id);
+        self.dispatch(groups, link, id, &mut |dispatcher, turn| dispatcher.handle(turn, message));
+        self.due.insert(id);
+    }
+
+    /// Notes that a subject has gained its first subscriber, or lost its last.
+    pub(super) fn interest_changed(&mut self, subject: &Bytes) {
+        self.due.extend(self.pushing.range(consumers_of(subject)).map(|(_, id)| *id));
+    }
+
+    /// Lets the push consumers of a deliver subject send more to the stream that captures it.
+    pub(super) fn grant_credit(&mut self, groups: &Groups, subject: &Bytes) {
+        let Delivery { dispatchers, pushing, due, .. } = self;
+        for (_, id) in pushing.range(consumers_of(subject)) {
+            if let Some(push) = dispatchers.get_mut(id).and_then(|it| it.push.as_mut()) {
+                push.capture.grant(groups.now);
+                due.insert(*id);
+            }
+        }
+    }
+
+    /// Looks up whether a stream captures a push consumer's deliver subject.
+    fn review_capture(&mut self, groups: &Groups, link: &Link, id: GroupId) {
+        let Some(dispatcher) = self.dispatchers.get(&id) else { return };
+        let Some(push) = &dispatcher.push else { return };
+        let kind = link.captured(groups, &dispatcher.key, &push.subject);
+        if let Some(push) = self.dispatchers.get_mut(&id).and_then(|it| it.push.as_mut())
+            && core::mem::replace(&mut push.capture.kind, kind) != kind
+        {
+            self.due.insert(id);
+        }
+    }
+
+    /// Handles the loss or the establishment of the connection.
+    pub(super) fn connection_changed(&mut self, groups: &mut Groups) {
+        self.stalled.clear();
+        for (id, dispatcher) in &mut self.dispatchers {
+            // The clients of waiting requests may have missed messages, and must ask again.
+            if groups.out.clients.is_connected() {
+                for inbox in dispatcher.pulls.take_inboxes() {
+                    send_status(&mut groups.out, inbox, LEADERSHIP_CHANGE);
+                }
+            }
+            dispatcher.active = groups.now;
+            dispatcher.acks.review(groups.now);
+            self.due.insert(*id);
+        }
+    }
+
+    /// Resumes the deliveries that paused while the connection was congested.
+    pub(super) fn resume(&mut self) {
+        self.due.extend(core::mem::take(&mut self.stalled));
+    }
+
+    /// Ends the pull requests of the consumers that no other node can take over.
+    pub(super) fn stop(&mut self, groups: &mut Groups, link: &mut Link) {
+        for id in self.dispatchers.keys().copied().collect::<Vec<_>>() {
+            self.dispatch(groups, link, id, &mut |dispatcher, turn| {
+                dispatcher.apply_held(turn);
+                if turn.is_alone() {
+                    dispatcher.pulls.end_all(&mut dispatcher.outgoing, "409 Server Shutdown");
+                    dispatcher.outgoing.release(turn);
+                }
+            });
+        }
+    }
+
+    /// Brings a consumer's live info up to date, if this node delivers its messages.
+    pub(super) fn refresh_consumer(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        if self.dispatch(groups, link, id, &mut Dispatcher::report) {
+            self.due.insert(id);
+        }
+    }
+
+    /// Takes the consumers that are due. For each, [`run`](Self::run) its dispatcher,
+    /// [`perform`](Self::perform) the tasks, and [`schedule`](Self::schedule) it.
+    pub(super) fn take_due(&mut self, groups: &mut Groups, link: &mut Link) -> BTreeSet<GroupId> {
+        let digest = groups.assignments().map_or(0, Assignments::subjects_digest);
+        if core::mem::replace(&mut self.subjects_digest, digest) != digest {
+            for id in self.pushing.iter().map(|(_, id)| *id).collect::<Vec<_>>() {
+                self.review_capture(groups, link, id);
+            }
+        }
+        while let Some(id) = self.changed.pop_first() {
+            if let Some(watch) = self.watches.get_mut(&id) {
+                let group = groups.group_at(id);
+                let index = group.and_then(Group::source).map(|source| source.index);
+                watch.wake(index, &mut self.due);
+            }
+            self.collect_reads(groups, link, id);
+            self.follow(groups);
+            let leads = |group: &Group| {
+                group.leading.is_some() && matches!(group.machine, StateMachine::Consumer(_))
+            };
+            if groups.group_at(id).is_some_and(leads) || self.dispatchers.contains_key(&id) {
+                self.due.insert(id);
+            }
+        }
+        core::mem::take(&mut self.due)
+    }
+
+    /// Runs a consumer's dispatcher, and returns the tasks that it leaves.
+    pub(super) fn run(
+        &mut self,
+        groups: &mut Groups,
+        link: &Link,
+        transfers: &Transfers,
+        id: GroupId,
+    ) -> Vec<Task> {
+        self.review_consumer(groups, link, transfers, id);
+        self.take_turn(groups, link, id, &mut Dispatcher::run).unwrap_or_default()
+    }
+
+    /// Records what a dispatcher waits for after its run.
+    pub(super) fn schedule(&mut self, link: &Link, id: GroupId) {
+        let Delivery { dispatchers, watches, timers, stalled, .. } = self;
+        let Some(dispatcher) = dispatchers.get(&id) else { return };
+        timers.set(id, dispatcher.deadline.map(|time| (time, Wake::Delivery)));
+        if let Some(watch) = dispatcher.stream.and_then(|stream| watches.get_mut(&stream)) {
+            watch.set(id, dispatcher.awaits);
+        }
+        if link.congested {
+            stalled.insert(id);
+        }
+    }
+
+    /// Passes a stream's finished reads to their dispatchers.
+    fn collect_reads(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        while let Some(stream) = groups.stream_mut(id)
+            && let Some(fetched) = stream.take_fetched(|by| matches!(by, Reader::Consumer(_)))
+            && let Reader::Consumer(consumer) = fetched.reader
+        {
+            let mut result = Some((fetched.id, fetched.messages));
+            self.dispatch(groups, link, consumer, &mut |dispatcher, turn| {
+                if let (Some(reader), Some(result)) = (&mut dispatcher.reader, result.take()) {
+                    reader.fetched(turn.context.now, &dispatcher.acks.due, result);
+                }
+            });
+            self.due.insert(consumer);
+        }
+    }
+
+    /// Starts, updates or stops a consumer's dispatcher, to match the state of its group.
+    fn review_consumer(
+        &mut self,
+        groups: &mut Groups,
+        link: &Link,
+        transfers: &Transfers,
+        id: GroupId,
+    ) {
+        let term = groups.group_at(id).and_then(|group| group.leading);
+        let term = term.filter(|_| !transfers.awaits_restore(groups, id));
+        if self.dispatchers.get(&id).is_some_and(|old| Some(old.term) != term) {
+            self.stop_dispatcher(groups, id);
+        }
+        let (Some(term), Some(consumer)) = (term, groups.consumer(id)) else { return };
+        let is_current = |dispatcher: &Dispatcher| {
+            dispatcher.revision == consumer.revision()
+                && dispatcher.stream.is_some_and(|stream| groups.group_at(stream).is_some())
+        };
+        if self.dispatchers.get(&id).is_some_and(|dispatcher| is_current(dispatcher)) {
+            return;
+        }
+        let Some((key, name)) = groups.assigned.consumer_of(id) else { return };
+        let (stream, revision) = (groups.assigned_stream(key), consumer.revision());
+        let config = consumer.config().clone();
+        let new = || Box::new(Dispatcher::new(groups.now, term, key.clone(), name.into()));
+        let mut dispatcher = self.dispatchers.remove(&id).unwrap_or_else(new);
+        self.unregister(id, &dispatcher);
+        let mut filters: Vec<Bytes> =
+            filters(&config).map(|one| String::from(one).into()).collect();
+        if filters.is_empty() {
+            filters.push(Bytes::from_static(b">"));
+        }
+        if (stream, &filters) != (dispatcher.stream, &dispatcher.filters) {
+            self.shared.buffered -= dispatcher.reader.take().map_or(0, |old| old.bytes());
+        }
+        if let Some(stream) = stream {
+            self.watches.entry(stream).or_default().insert(id, filters.clone());
+        }
+        dispatcher.push = Push::new(&config, &dispatcher.names)
+            .map(|new| dispatcher.push.take().filter(|old| old.is_like(&new)).unwrap_or(new));
+        if let Some(push) = &dispatcher.push {
+            self.pushing.insert((push.subject.clone(), id));
+        }
+        let subscriptions = dispatcher.subscribe(&config, &groups.config.domain);
+        groups.out.set_client_subscriptions(Route::Consumer(id), subscriptions);
+        (dispatcher.stream, dispatcher.revision, dispatcher.filters) = (stream, revision, filters);
+        dispatcher.active = groups.now;
+        dispatcher.acks.review(groups.now);
+        self.dispatchers.insert(id, dispatcher);
+        self.review_capture(groups, link, id);
+    }
+
+    /// Drops a dispatcher, and tells the clients that wait for it.
+    fn stop_dispatcher(&mut self, groups: &mut Groups, id: GroupId) {
+        let Some(dispatcher) = self.dispatchers.remove(&id) else { return };
+        self.unregister(id, &dispatcher);
+        self.timers.set(id, None);
+        self.stalled.remove(&id);
+        self.shared.buffered -= dispatcher.bytes();
+        groups.out.set_client_subscriptions(Route::Consumer(id), Vec::new());
+        if dispatcher.push.is_some() {
+            return;
+        }
+        let mut inboxes: BTreeSet<&Bytes> =
+            dispatcher.pulls.inboxes().chain(dispatcher.outgoing.inboxes()).collect();
+        // The next leader tells the recorded inboxes, once it is ready for their next request.
+        if let Some(consumer) = groups.consumer(id) {
+            inboxes.retain(|inbox| !consumer.inboxes().contains(*inbox));
+        }
+        let deleted = assignment_of(groups, &dispatcher).is_none();
+        let status = if deleted { "409 Consumer Deleted" } else { LEADERSHIP_CHANGE };
+        for inbox in inboxes {
+            send_status(&mut groups.out, inbox.clone(), status);
+        }
+    }
+
+    /// Runs a step on a consumer's dispatcher, and then the tasks that it leaves. Returns false if
+    /// there is no dispatcher for the group's current leadership.
+    fn dispatch(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        id: GroupId,
+        step: &mut dyn FnMut(&mut Dispatcher, &mut Turn<'_>),
+    ) -> bool {
+        let Some(tasks) = self.take_turn(groups, link, id, step) else { return false };
+        for task in tasks {
+            self.perform(groups, link, id, task);
+        }
+        true
+    }
+
+    /// Runs a step on a consumer's dispatcher, which borrows only that consumer and its stream.
+    /// Returns the tasks that it leaves.
+    fn take_turn(
+        &mut self,
+        groups: &mut Groups,
+        link: &Link,
+        id: GroupId,
+        step: &mut dyn FnMut(&mut Dispatcher, &mut Turn<'_>),
+    ) -> Option<Vec<Task>> {
+        self.follow(groups);
+        let Delivery { dispatchers, shared, watches, changed, .. } = self;
+        let dispatcher = dispatchers.get_mut(&id)?;
+        let watch = dispatcher.stream.filter(|stream| !changed.contains(stream));
+        let watch = watch.and_then(|stream| watches.get(&stream));
+        let drained = watch.is_some_and(|watch| watch.is_drained(id));
+        groups.with_consumer(id, dispatcher.stream, |group, stream, context| {
+            let Group { machine: StateMachine::Consumer(consumer), raft, leading, .. } = group
+            else {
+                return None;
+            };
+            leading.filter(|term| *term == dispatcher.term)?;
+            let (source, before) = (stream.and_then(Group::source), dispatcher.bytes());
+            step(dispatcher, &mut Turn { context, consumer, raft, source, drained, link, shared });
+            shared.buffered = shared.buffered - before + dispatcher.bytes();
+            Some(core::mem::take(&mut shared.tasks))
+        })
+    }
+}

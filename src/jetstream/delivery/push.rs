@@ -1,0 +1,160 @@
+//! A push consumer's subscriber: interest, flow control and heartbeats.
+//!
+//! Upstream: `updateDeliveryInterest`, `needFlowControl`, `processFlowControl` and
+//! `sendIdleHeartbeat` in `server/consumer.go`.
+
+use alloc::format;
+use alloc::string::String;
+
+use bytes::Bytes;
+
+use super::capture::Capture;
+use super::outgoing::{Outgoing, heartbeat, status};
+use super::turn::{Turn, positive};
+use crate::event::ClientMessage;
+use crate::jetstream::link::Captured;
+use crate::time::{Duration, Time};
+use crate::wire::{ConsumerConfig, SequencePair};
+
+/// The flow control window starts at this many bytes, and doubles with each response.
+const FIRST_WINDOW: u64 = 2 << 20;
+const MAX_WINDOW: u64 = 32 << 20;
+
+/// The state of delivery to a deliver subject.
+#[derive(Debug)]
+pub(super) struct Push {
+    pub(super) subject: Bytes,
+    queue: Bytes,
+    /// Whether a client or a stream is subscribed.
+    pub(super) bound: bool,
+    /// Whether a client is. Only a client gets heartbeats and flow control requests.
+    has_client: bool,
+    pub(super) capture: Capture,
+    heartbeat: Option<Duration>,
+    /// When the subscriber was last sent anything, or appeared.
+    last_sent: Time,
+    flow: Option<Flow>,
+}
+
+#[derive(Debug)]
+struct Flow {
+    /// `$JS.FC.<stream>.<consumer>`.
+    prefix: String,
+    window: u64,
+    /// Bytes sent that the client has not confirmed.
+    unconfirmed: u64,
+    /// The reply subject of the open request, and the bytes that its response confirms.
+    request: Option<(String, u64)>,
+}
+
+impl Push {
+    /// Returns `None` for a pull consumer. `names` is `<stream>.<consumer>`.
+    pub(super) fn new(config: &ConsumerConfig, names: &str) -> Option<Self> {
+        let flow = || Flow {
+            prefix: format!("$JS.FC.{names}"),
+            window: FIRST_WINDOW,
+            unconfirmed: 0,
+            request: None,
+        };
+        (!config.deliver_subject.is_empty()).then(|| Self {
+            subject: config.deliver_subject.clone().into(),
+            queue: config.deliver_group.clone().into(),
+            bound: false,
+            has_client: false,
+            capture: Capture::default(),
+            heartbeat: positive(config.idle_heartbeat),
+            last_sent: Time::ZERO,
+            flow: config.flow_control.then(flow),
+        })
+    }
+
+    /// Whether both deliver to the same subscribers in the same way.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        (&self.subject, &self.queue, self.heartbeat, self.flow.is_some())
+            == (&other.subject, &other.queue, other.heartbeat, other.flow.is_some())
+    }
+
+    /// Whether a message may be sent.
+    pub(super) fn is_open(&self) -> bool {
+        self.bound && self.flow.as_ref().is_none_or(|flow| flow.unconfirmed <= flow.window)
+    }
+
+    pub(super) fn deadline(&self) -> Option<Time> {
+        self.heartbeat.filter(|_| self.has_client).map(|interval| self.last_sent + interval)
+    }
+
+    pub(super) fn check_interest(&mut self, turn: &Turn<'_>) {
+        let has_client = turn.link.interest.has(&self.subject, &self.queue);
+        if has_client != self.has_client {
+            self.last_sent = turn.context.now;
+            // A new subscriber never saw the open request.
+            if let Some(flow) = &mut self.flow {
+                (flow.unconfirmed, flow.request) = (0, None);
+            }
+        }
+        self.has_client = has_client;
+        self.bound =
+            has_client || self.capture.kind == Captured::Literally && self.queue.is_empty();
+    }
+
+    /// Sends a message once `step` is committed.
+    pub(super) fn serve(
+        &mut self,
+        turn: &mut Turn<'_>,
+        outgoing: &mut Outgoing,
+        step: u64,
+        message: ClientMessage,
+    ) {
+        self.last_sent = turn.context.now;
+        let size = message.size() + (self.subject.len() + message.reply.len()) as u64;
+        outgoing.deliver(step, (self.subject.clone(), self.queue.clone()), message);
+        if self.capture.kind != Captured::No {
+            self.capture.spend(size);
+            outgoing.capture_last();
+        }
+        if let Some(flow) = self.flow.as_mut().filter(|_| self.has_client) {
+            flow.unconfirmed += size;
+        }
+        self.request_flow(turn, outgoing);
+    }
+
+    /// Asks the client to respond when it gets this far, if half of the window is used.
+    fn request_flow(&mut self, turn: &mut Turn<'_>, outgoing: &mut Outgoing) {
+        let Some(flow) = &mut self.flow else { return };
+        if flow.request.is_none() && flow.unconfirmed > flow.window / 2 {
+            let reply = format!("{}.{:08x}", flow.prefix, turn.context.random.bits() >> 32);
+            let request = status(self.subject.clone(), "100 FlowControl Request");
+            outgoing.publish(0, ClientMessage { reply: reply.clone().into(), ..request });
+            flow.request = Some((reply, flow.unconfirmed));
+        }
+    }
+
+    /// Handles a client's response to a flow control request.
+    pub(super) fn confirm(&mut self, turn: &mut Turn<'_>, outgoing: &mut Outgoing, subject: &[u8]) {
+        if let Some(flow) = &mut self.flow
+            && let Some((_, bytes)) = flow.request.take_if(|(reply, _)| reply.as_bytes() == subject)
+        {
+            flow.unconfirmed = flow.unconfirmed.saturating_sub(bytes);
+            flow.window = (flow.window * 2).min(MAX_WINDOW);
+            // One large message may have filled the new window too.
+            self.request_flow(turn, outgoing);
+        }
+    }
+
+    pub(super) fn send_heartbeat(
+        &mut self,
+        now: Time,
+        outgoing: &mut Outgoing,
+        last: SequencePair,
+    ) {
+        if self.deadline().is_none_or(|due| due > now) {
+            return;
+        }
+        self.last_sent = now;
+        let mut text = heartbeat(last);
+        if let Some((reply, _)) = self.flow.as_ref().and_then(|flow| flow.request.as_ref()) {
+            text = format!("{text}\r\nNats-Consumer-Stalled: {reply}");
+        }
+        outgoing.status(self.subject.clone(), &text);
+    }
+}

@@ -1,0 +1,260 @@
+//! The messages that clients send to a consumer's leader: pulls, acks, flow control responses,
+//! resets and unpins.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::Deserialize;
+use serde_json::json;
+
+use super::acks::Acks;
+use super::dispatcher::Dispatcher;
+use super::outgoing::send_status;
+use super::pulls::NO_MESSAGES;
+use super::reader::first_at_start_time;
+use super::turn::{Advisory, Task, Turn};
+use crate::canary::inject_bug;
+use crate::event::{ClientMessage, ConsumerAction};
+use crate::ids::{PeerId, Sequence};
+use crate::jetstream::link::check_api_level;
+use crate::outbox::Outbox;
+use crate::wire::{
+    Ack, AckPolicy, AckSubject, ApiError, ApiResponse, ConsumerConfig, ConsumerOp, DeliverPolicy,
+    PullRequest, ResponseType, read_json,
+};
+
+const NEXT: &str = "$JS.API.CONSUMER.MSG.NEXT.";
+const RESET: &str = "$JS.API.CONSUMER.RESET.";
+const UNPIN: &str = "$JS.API.CONSUMER.UNPIN.";
+
+/// Maximum resets that wait for their commit.
+const MAX_RESETS: usize = 64;
+
+/// Whether the stream's message is the one that an ack means, as far as their timestamps show. The
+/// ack may be for a stream of the same name in another system, or for a deleted one.
+pub(super) fn is_own_message(turn: &Turn<'_>, ack: &AckSubject) -> bool {
+    let stored = turn.source.and_then(|source| source.index.get(ack.stream));
+    ack.timestamp == 0
+        || stored.is_none_or(|stored| stored.timestamp.cast_unsigned() == ack.timestamp)
+}
+
+impl Dispatcher {
+    /// Chooses the form of the ack subjects, and returns the subscriptions of the consumer's leader.
+    ///
+    /// Acks cross domains, so in a domain they name it. The exception is a direct consumer: it
+    /// serves a mirror, and those of nats-server 2.10 parse only the short form.
+    pub(super) fn subscribe(
+        &mut self,
+        config: &ConsumerConfig,
+        domain: &str,
+    ) -> Vec<(Bytes, Bytes)> {
+        let names = &self.names;
+        let mut subjects = Vec::from([NEXT, RESET, UNPIN].map(|prefix| format!("{prefix}{names}")));
+        let prefix = if domain.is_empty() || config.direct {
+            subjects.push(format!("$JS.ACK.{names}.*.*.*.*.*"));
+            if domain.is_empty() && config.ack_policy != AckPolicy::None {
+                subjects.push(format!("$JS.ACK._.*.{names}.*.*.*.*.>"));
+            }
+            format!("$JS.ACK.{names}")
+        } else {
+            subjects.push(format!("$JS.ACK.{domain}.*.{names}.*.*.*.*.>"));
+            // An account's hash is computed like a server's id.
+            format!("$JS.ACK.{domain}.{}.{names}", PeerId::from_name(&self.key.account))
+        };
+        self.ack_prefix = prefix.into();
+        if config.flow_control {
+            subjects.push(format!("$JS.FC.{names}.*"));
+        }
+        subjects.into_iter().map(|subject| (subject.into(), Bytes::new())).collect()
+    }
+
+    /// Handles a message to one of the subscriptions.
+    pub(super) fn handle(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) {
+        let ClientMessage { subject, reply, header, payload } = message;
+        self.apply_held(turn);
+        let is = |prefix: &str| subject.starts_with(prefix.as_bytes());
+        if is("$JS.ACK.") {
+            if self.acknowledge(turn, message).is_none() {
+                turn.context.out.clients.counters.ignored_acks += 1;
+            }
+        } else if is("$JS.FC.") {
+            if let Some(push) = &mut self.push {
+                push.confirm(turn, &mut self.outgoing, subject);
+            }
+        } else if !reply.is_empty() {
+            let level = check_api_level(header);
+            if is(NEXT) && level.is_err() {
+                send_status(turn.context.out, reply.clone(), "412 Required Api Level");
+            } else if is(NEXT) {
+                self.pull(turn, reply, payload);
+            } else if is(UNPIN) {
+                let error = level.and_then(|()| self.unpin(turn, payload)).err();
+                let done = ApiResponse::success(ResponseType::ConsumerUnpin);
+                let response = ApiResponse { error, success: false, ..done };
+                respond(turn.context.out, reply.clone(), response.to_bytes());
+            } else if let Err(error) = level.and_then(|()| self.reset(turn, reply, payload)) {
+                // nats-server does not omit the sequence from an error.
+                let refusal = ApiResponse::error(ResponseType::ConsumerReset, error).to_bytes();
+                respond(turn.context.out, reply.clone(), with_reset_seq(&refusal, Sequence::ZERO));
+            }
+        }
+    }
+
+    fn pull(&mut self, turn: &mut Turn<'_>, reply: &[u8], body: &Bytes) {
+        if reply.is_empty() {
+            return;
+        }
+        // A slice would keep the connection's whole read buffer for as long as the request waits.
+        let inbox = Bytes::copy_from_slice(reply);
+        if let Err(status) = self.admit(turn, &inbox, body) {
+            send_status(turn.context.out, inbox, &status);
+        }
+    }
+
+    fn admit(&mut self, turn: &mut Turn<'_>, inbox: &Bytes, body: &Bytes) -> Result<(), String> {
+        if self.push.is_some() {
+            return Err("409 Consumer is push based".into());
+        }
+        let request = PullRequest::decode(body, turn.context.limits).map_err(|error| {
+            // The error may quote the client's text, which must not end the status line.
+            let why = format!("{error}");
+            let why = why.chars().map(|char| if char.is_control() { ' ' } else { char });
+            format!("400 Bad Request - {}", why.take(256).collect::<String>())
+        })?;
+        self.pulls.check(turn, &request)?;
+        (self.active, self.may_skip) = (turn.context.now, true);
+        if request.no_wait
+            && let (Some(reader), Some(source)) = (&mut self.reader, turn.source)
+        {
+            let available = reader.undelivered(source.index) + self.acks.due.len() as u64;
+            if available == 0 && request.expires == 0 && source.applied >= source.required {
+                return Err(NO_MESSAGES.into());
+            }
+            if available > 0 && self.pulls.demand(available + 1) > available {
+                self.pulls.drop_unheard(turn);
+                if self.pulls.demand(available + 1) > available {
+                    return Err("408 Requests Pending".into());
+                }
+            }
+        }
+        let expects_heartbeats = request.idle_heartbeat > 0;
+        if !self.pulls.add(turn, inbox.clone(), request) {
+            // A client that expects heartbeats notices their absence, and retries more slowly.
+            return if expects_heartbeats { Ok(()) } else { Err("409 Exceeded MaxWaiting".into()) };
+        }
+        if let Some(inboxes) = &mut self.inboxes {
+            inboxes.record(turn, inbox);
+        }
+        Ok(())
+    }
+
+    /// Handles a message to an ack subject. Returns `None` if it is ignored.
+    fn acknowledge(&mut self, turn: &mut Turn<'_>, message: &ClientMessage) -> Option<()> {
+        let ClientMessage { subject, reply, payload, .. } = message;
+        let (ack, kind) = (AckSubject::parse(subject)?, Ack::parse(payload)?);
+        if !is_own_message(turn, &ack) {
+            return None;
+        }
+        let last = turn.consumer.projected().delivered.stream;
+        let accepted = ack.stream > Sequence::ZERO && ack.stream <= last && turn.has_room();
+        self.active = turn.context.now;
+        match kind {
+            _ if !accepted => {}
+            Ack::Done | Ack::Next(_) => {
+                Acks::sample(turn, &ack);
+                self.acks.acknowledge(turn, ack.stream);
+                inject_bug!(turn.context.limits, RemovedBeforeAckCommits, {
+                    turn.consumer.released.acked.insert(ack.stream);
+                });
+            }
+            Ack::Nak(delay) => self.acks.reject(turn, &ack, &payload.slice_ref(delay)),
+            Ack::InProgress => self.acks.postpone(turn, ack.stream, None),
+            Ack::Terminate(reason) => self.acks.terminate(turn, &ack, reason),
+        }
+        if accepted && !matches!(kind, Ack::Nak(_) | Ack::InProgress) {
+            self.last_ack = Some(turn.context.wall_time());
+        }
+        if let Ack::Next(request) = kind {
+            self.pull(turn, reply, &payload.slice_ref(request));
+        } else if accepted && !reply.is_empty() {
+            // If the ack changed nothing, an earlier step that may be uncommitted has its effect.
+            let confirmation = ClientMessage { subject: reply.clone(), ..ClientMessage::default() };
+            let step = turn.consumer.steps_proposed();
+            inject_bug!(turn.context.limits, AckConfirmedEarly, step = 0);
+            self.outgoing.publish(step, confirmation);
+        }
+        accepted.then_some(())
+    }
+
+    fn reset(&mut self, turn: &mut Turn<'_>, reply: &Bytes, body: &Bytes) -> Result<(), ApiError> {
+        #[derive(Default, Deserialize)]
+        struct Request {
+            seq: Option<Sequence>,
+        }
+        let request: Request = match body.is_empty() {
+            true => Request::default(),
+            false => read_json("consumer_reset", body, turn.context.limits).map_err(invalid)?,
+        };
+        let source = turn.source.filter(|_| self.reader.is_some());
+        let index = source.ok_or(ApiError::CLUSTER_NOT_AVAIL)?.index;
+        if self.responses.len() >= MAX_RESETS || !turn.has_room() {
+            return Err(ApiError::INSUFFICIENT_RESOURCES);
+        }
+        let (sequence, config) = (request.seq.unwrap_or_default(), turn.consumer.config());
+        let by_time = config.deliver_policy == DeliverPolicy::ByStartTime;
+        let step = if by_time && (1..=i64::MAX as u64).contains(&sequence.get()) {
+            if sequence < first_at_start_time(config, index) {
+                return Err(ApiError::CONSUMER_INVALID_RESET.with(&[("err", &"below start time")]));
+            }
+            Some(ConsumerOp::ResetSequence { stream: sequence, reply: Bytes::new() })
+        } else {
+            let action = ConsumerAction::Reset { sequence };
+            turn.consumer.decide(turn.context.wall_time(), &action, turn.context.limits)?
+        };
+        if let Some(step @ ConsumerOp::ResetSequence { stream, .. }) = &step {
+            turn.propose(step);
+            self.restart(turn, index, *stream);
+            let response = Task::Reset(reply.clone(), *stream);
+            self.responses.push_back((turn.consumer.steps_proposed(), response));
+        }
+        Ok(())
+    }
+
+    fn unpin(&mut self, turn: &mut Turn<'_>, body: &Bytes) -> Result<(), ApiError> {
+        #[derive(Deserialize)]
+        struct Request {
+            group: Option<String>,
+        }
+        let request: Request =
+            read_json("consumer_unpin", body, turn.context.limits).map_err(invalid)?;
+        let group = request.group.filter(|group| !group.is_empty());
+        let group = group.ok_or_else(|| invalid("consumer group not specified"))?;
+        let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"/_=-".contains(&byte);
+        if group.len() > 16 || !group.bytes().all(allowed) {
+            return Err(ApiError::CONSUMER_INVALID_GROUP_NAME);
+        }
+        if !turn.consumer.config().priority_groups.contains(&group) {
+            return Err(ApiError::CONSUMER_INVALID_PRIORITY_GROUP);
+        }
+        self.pulls.pin = None;
+        turn.advise(Advisory::Unpinned, json!({ "group": group, "reason": "admin" }));
+        Ok(())
+    }
+}
+
+fn invalid(why: impl core::fmt::Display) -> ApiError {
+    ApiError::INVALID_JSON.with(&[("err", &why)])
+}
+
+/// Completes the JSON of a response to a reset.
+pub(super) fn with_reset_seq(json: &[u8], sequence: Sequence) -> Bytes {
+    let end = format!(",\"reset_seq\":{sequence}}}");
+    [json.strip_suffix(b"}").unwrap_or(json), end.as_bytes()].concat().into()
+}
+
+pub(super) fn respond(out: &mut Outbox, subject: Bytes, payload: Bytes) {
+    // The outbox counts a failure.
+    let _ = out.publish_to_clients(ClientMessage { subject, payload, ..Default::default() });
+}

@@ -1,0 +1,122 @@
+//! What a dispatcher may use while it runs, and what it leaves for later.
+
+use alloc::vec::Vec;
+
+use bytes::{Bytes, BytesMut};
+use serde_json::Value;
+
+use crate::consumer::Consumer;
+use crate::context::Context;
+use crate::event::ClientMessage;
+use crate::ids::{Index, Sequence};
+use crate::jetstream::link::Link;
+use crate::raft::Raft;
+use crate::stream::index::StreamIndex;
+use crate::time::Duration;
+use crate::wire::{ConsumerOp, EntryKind};
+
+/// The state that all dispatchers of a node share.
+#[derive(Debug, Default)]
+pub(super) struct Shared {
+    /// The buffer from which ack subjects are cut, so that they need no allocation each.
+    pub(super) subjects: BytesMut,
+    /// Bytes of messages that all dispatchers hold.
+    pub(super) buffered: u64,
+    pub(super) tasks: Vec<Task>,
+}
+
+/// Work that needs more than a dispatcher may borrow.
+#[derive(Debug)]
+pub(crate) enum Task {
+    /// Read these messages, up to this many bytes.
+    Read(Vec<Sequence>, u64),
+    /// The consumer is ready to deliver, and has not done so in this leadership.
+    Serving,
+    /// Publish an advisory.
+    Advise(Advisory, Value),
+    /// Respond to a request that reset the consumer to this sequence.
+    Reset(Bytes, Sequence),
+    /// Pass a delivery to the stream that captures this deliver subject.
+    Capture(Bytes, ClientMessage),
+    /// Ask that stream's leader for credit.
+    AskForCredit,
+    /// Ask the meta group to delete the consumer.
+    Delete,
+    /// Let another replica lead.
+    StepDown,
+}
+
+/// The kinds of events that delivery publishes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Advisory {
+    MaxDeliveries,
+    Terminated,
+    Nak,
+    Pinned,
+    Unpinned,
+    AckSample,
+}
+
+/// The local replica of a consumer's stream, while it is current.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Source<'a> {
+    pub(super) index: &'a StreamIndex,
+    /// The last record that it has applied.
+    pub(super) applied: Index,
+    /// The record that it must apply to have every message that a publisher may know to be stored.
+    pub(super) required: Index,
+}
+
+/// One run of a dispatcher.
+#[derive(Debug)]
+pub(super) struct Turn<'a> {
+    pub(super) context: Context<'a>,
+    pub(super) consumer: &'a mut Consumer,
+    pub(super) raft: &'a mut Raft,
+    pub(super) source: Option<Source<'a>>,
+    /// Whether the stream is known to have no message left for the consumer.
+    pub(super) drained: bool,
+    pub(super) link: &'a Link,
+    pub(super) shared: &'a mut Shared,
+}
+
+impl Turn<'_> {
+    /// Whether a step can be proposed.
+    pub(super) fn has_room(&self) -> bool {
+        self.consumer.steps_in_flight() < self.context.limits.consumer_steps
+            && self.raft.check_room(&self.context, 64).is_ok()
+    }
+
+    /// Proposes a step after a check of [`has_room`](Self::has_room), which leaves space for the
+    /// few steps that one decision may take.
+    pub(super) fn propose(&mut self, step: &ConsumerOp) {
+        let encode = |buffer: &mut Vec<u8>| step.encode(buffer);
+        let kind = (EntryKind::Normal, false);
+        if self.raft.propose_into_room(&self.context, kind, step.encoded_len(), encode).is_ok() {
+            self.consumer.project(step);
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.context.out.clients.is_connected()
+    }
+
+    /// Whether the consumer has only this replica.
+    pub(super) fn is_alone(&self) -> bool {
+        self.raft.others().is_empty()
+    }
+
+    /// The wall-clock time in nanoseconds since the Unix epoch.
+    pub(super) fn timestamp(&self) -> i64 {
+        self.context.wall_time().as_timestamp()
+    }
+
+    pub(super) fn advise(&mut self, kind: Advisory, fields: Value) {
+        self.shared.tasks.push(Task::Advise(kind, fields));
+    }
+}
+
+/// A duration from nanoseconds; `None` unless they are positive.
+pub(super) fn positive(nanos: i64) -> Option<Duration> {
+    u64::try_from(nanos).ok().filter(|nanos| *nanos > 0).map(Duration::from_nanos)
+}

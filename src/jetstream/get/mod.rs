@@ -1,0 +1,321 @@
+//! Serves direct gets and `STREAM.MSG.GET` from a local replica of the stream.
+//!
+//! A request selects its messages only when it may read them: while the connection is not
+//! congested, and the node's reads are within their budget. A batch reads in parts, and queues
+//! again after each. So a waiting request holds no messages.
+
+mod batch;
+mod request;
+mod response;
+
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, VecDeque};
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use self::batch::{Batch, NOT_FOUND};
+use self::request::GetRequest;
+use super::link::{Link, check_api_level, weight};
+use crate::command::Message;
+use crate::event::ClientMessage;
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::ids::{GroupId, Index, LoadId, Sequence};
+use crate::internal::client_link::NotSent;
+use crate::internal::outbox::Outbox;
+use crate::stream::index::{Filters, StreamIndex};
+use crate::stream::{Fetched, Reader, Stream};
+use crate::wire::{ApiError, ResponseType};
+
+/// No further read starts while the node's gets are reading this many bytes.
+const MAX_READING: u64 = 8 << 20;
+/// Maximum bytes of one read, unless a single message is larger.
+const READ_BYTES: u64 = 1 << 20;
+/// The bytes that a read counts in addition to its messages.
+const READ_OVERHEAD: u64 = 2048;
+/// The bytes that a batch counts for its list of sequences.
+const BATCH_OVERHEAD: u64 = 8192;
+
+/// The gets of a node that are not answered yet.
+#[derive(Debug, Default)]
+pub(super) struct Gets {
+    /// Requests that wait until their follower has applied a record.
+    behind: BTreeMap<GroupId, VecDeque<(Index, Get)>>,
+    /// Requests that wait for their turn to read.
+    ready: VecDeque<Get>,
+    /// Requests that wait for the store, each with the bytes that it reads.
+    reading: BTreeMap<(GroupId, LoadId), (u64, Get)>,
+    reading_bytes: u64,
+}
+
+#[derive(Debug)]
+struct Get {
+    group: GroupId,
+    reply: Bytes,
+    request: GetRequest,
+    /// Whether the response is the raw message, and not JSON.
+    direct: bool,
+    batch: Option<Box<Batch>>,
+    weight: u64,
+}
+
+/// The end of a request.
+enum End {
+    /// The last response was sent, or there is no connection.
+    Done,
+    /// The status for a direct get.
+    Status(Bytes),
+    /// The response to `STREAM.MSG.GET`.
+    Json(Result<Bytes, ApiError>),
+}
+
+impl Get {
+    fn failure(&self, status: &str, error: ApiError) -> End {
+        if self.direct { End::Status(response::status(status)) } else { End::Json(Err(error)) }
+    }
+
+    fn unavailable(&self) -> End {
+        self.failure("503 Stream Replica Not Available", ApiError::CLUSTER_NOT_AVAIL)
+    }
+
+    /// The messages to read next.
+    fn select(&mut self, index: &StreamIndex) -> Result<Vec<Sequence>, End> {
+        let request = &self.request;
+        if request.last_by_subj.is_empty() && (request.batch != 0 || !request.multi_last.is_empty())
+        {
+            let batch = match self.batch.take().filter(|batch| batch.has_begun()) {
+                Some(batch) => batch,
+                None => match Batch::new(request, index) {
+                    Ok(batch) => Box::new(batch),
+                    Err(status) => return Err(End::Status(response::status(status))),
+                },
+            };
+            let batch = self.batch.insert(batch);
+            let next = batch.next(index);
+            return match next.is_empty() {
+                true => Err(End::Status(response::status(&batch.end(index)))),
+                false => Ok(next),
+            };
+        }
+        let found = if !request.last_by_subj.is_empty() {
+            index.last_of(&request.last_by_subj)
+        } else if request.next_by_subj.is_empty() {
+            Some(request.start(index)).filter(|sequence| index.contains(*sequence))
+        } else {
+            index.next_matching(&Filters::new([&request.next_by_subj]), request.start(index))
+        };
+        let found = found.ok_or_else(|| self.failure(NOT_FOUND, ApiError::NO_MESSAGE_FOUND))?;
+        Ok(alloc::vec![found])
+    }
+
+    /// Sends the result of a read. Returns `None` if the request must read again: a batch goes on,
+    /// or the selected message was removed before the store read it.
+    fn send(&mut self, stream: &Stream, fetched: Fetched, out: &mut Outbox) -> Option<End> {
+        let messages = match fetched.messages {
+            Ok(messages) => messages,
+            Err(_) if !stream.is_current() => return Some(self.unavailable()),
+            Err(error) => return Some(self.failure("500 Message Could Not Be Read", error)),
+        };
+        if !self.direct {
+            return Some(End::Json(Ok(response::json(messages.first()?, !self.request.no_hdr))));
+        }
+        let (index, name) = (stream.index(), &stream.config().name);
+        let bare = self.request.no_hdr && self.request.multi_last.is_empty();
+        let mut publish = |message: Message, position: &str| {
+            let header = (!bare).then(|| response::direct_header(name, &message, position));
+            let (subject, reply) = (self.reply.clone(), Bytes::new());
+            let (header, payload) = (header.unwrap_or_default(), message.payload);
+            match out.publish_to_clients(ClientMessage { subject, reply, header, payload }) {
+                Ok(()) => None,
+                Err(NotSent::Disconnected) => Some(End::Done),
+                Err(NotSent::TooLarge) => {
+                    Some(End::Status(response::status("413 Message Exceeds Server max_payload")))
+                }
+            }
+        };
+        let Some(batch) = &mut self.batch else {
+            return publish(messages.into_iter().next()?, "").or(Some(End::Done));
+        };
+        if !batch.is_complete(&messages, fetched.through) {
+            return batch.has_begun().then(|| End::Status(response::status(NOT_FOUND)));
+        }
+        for message in messages {
+            if batch.is_full() {
+                break;
+            }
+            let position = batch.take(index, &message);
+            if let Some(end) = publish(message, &position) {
+                return Some(end);
+            }
+        }
+        None
+    }
+}
+
+impl Group {
+    /// The record that a follower applies before it serves a get that arrives now: the last in its
+    /// log, whose publisher the leader may already have acknowledged.
+    fn readable_after(&self) -> Index {
+        match self.leading.is_none() && self.raft.leader().is_some() {
+            true => self.raft.status().last.index,
+            false => Index::ZERO,
+        }
+    }
+}
+
+impl Gets {
+    /// Handles a message to `$JS.API.DIRECT.GET.<stream>`, with or without a subject appended.
+    pub(super) fn handle_direct_get(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        group: GroupId,
+        message: ClientMessage,
+    ) {
+        if message.reply.is_empty() {
+            return;
+        }
+        let request = check_api_level(&message.header)
+            .map_err(|_| "412 Required Api Level")
+            .and_then(|()| GetRequest::direct(&message, &groups.config.limits));
+        match request {
+            Ok(request) => self.begin(groups, link, group, message, request, true),
+            Err(status) => {
+                end_get(groups, link, message.reply, End::Status(response::status(status)))
+            }
+        }
+    }
+
+    /// Handles `STREAM.MSG.GET` on the stream's leader.
+    pub(super) fn handle_message_get(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        group: GroupId,
+        message: ClientMessage,
+    ) {
+        match GetRequest::single(&message.payload, &groups.config.limits) {
+            Ok(_) if message.reply.is_empty() => {}
+            Ok(request) => self.begin(groups, link, group, message, request, false),
+            Err(error) => end_get(groups, link, message.reply, End::Json(Err(error))),
+        }
+    }
+
+    fn begin(
+        &mut self,
+        groups: &mut Groups,
+        link: &mut Link,
+        id: GroupId,
+        message: ClientMessage,
+        request: GetRequest,
+        direct: bool,
+    ) {
+        let admitted = link.admit_to_backlog(groups, &message);
+        let batched = request.batch != 0 || !request.multi_last.is_empty();
+        let lists = if batched { BATCH_OVERHEAD + 32 * request.multi_last.len() as u64 } else { 0 };
+        let (weight, reply) = (weight(&message) + lists, message.reply);
+        let get = Get { group: id, reply, request, direct, batch: None, weight };
+        if !admitted {
+            let end = get.failure("429 Too Many Requests", ApiError::INSUFFICIENT_RESOURCES);
+            return end_get(groups, link, get.reply, end);
+        }
+        link.get_bytes += weight;
+        let required = groups.group_at(id).map(|group| (group.readable_after(), group.applied()));
+        match required.filter(|(required, applied)| required > applied) {
+            Some((required, _)) => self.behind.entry(id).or_default().push_back((required, get)),
+            None => self.ready.push_back(get),
+        }
+        self.start_reads(groups, link);
+    }
+
+    /// Continues the gets of a group that had an event, or was closed.
+    pub(super) fn advance(&mut self, groups: &mut Groups, link: &mut Link, id: GroupId) {
+        if link.get_bytes == 0 {
+            return;
+        }
+        if let Some(mut behind) = self.behind.remove(&id) {
+            // The log may have been truncated, or the leader lost.
+            let waits = |group: &&Group| group.readable_after() > group.applied();
+            let applied = groups.group_at(id).filter(waits).map_or(Index::MAX, Group::applied);
+            while let Some((_, get)) = behind.pop_front_if(|(required, _)| *required <= applied) {
+                self.ready.push_back(get);
+            }
+            self.behind.extend((!behind.is_empty()).then_some((id, behind)));
+        }
+        while let Some(stream) = groups.slots.get_mut(id).and_then(Group::stream_mut)
+            && let Some(fetched) = stream.take_fetched(|reader| reader == Reader::Get)
+            && let Some((bytes, mut get)) = self.reading.remove(&(id, fetched.id))
+        {
+            self.reading_bytes -= bytes;
+            match get.send(stream, fetched, &mut groups.out) {
+                Some(end) => finish(groups, link, get, end),
+                None => self.ready.push_back(get),
+            }
+        }
+        if groups.group_at(id).is_none() {
+            let closed = (id, LoadId::ZERO)..=(id, LoadId::MAX);
+            for (_, (bytes, get)) in self.reading.extract_if(closed, |_, _| true) {
+                self.reading_bytes -= bytes;
+                self.ready.push_back(get);
+            }
+        }
+        self.start_reads(groups, link);
+    }
+
+    /// Starts the reads that the budget and the connection allow.
+    pub(super) fn start_reads(&mut self, groups: &mut Groups, link: &mut Link) {
+        while !link.congested
+            && self.reading_bytes < MAX_READING
+            && let Some(mut get) = self.ready.pop_front()
+        {
+            let group = groups.group_at(get.group).filter(|group| !group.is_outside());
+            let selected = match group.map(|group| &group.machine) {
+                Some(StateMachine::Stream(stream)) if stream.is_current() => {
+                    let index = stream.index();
+                    let size = |at: &Sequence| index.get(*at).map_or(0, |it| u64::from(it.size));
+                    get.select(index).map(|sequences| {
+                        let first = sequences.first().map_or(0, size);
+                        let bytes = sequences.iter().map(size).sum::<u64>().min(READ_BYTES);
+                        (sequences, bytes.max(first) + READ_OVERHEAD)
+                    })
+                }
+                _ => Err(get.unavailable()),
+            };
+            let (sequences, bytes) = match selected {
+                Ok(selected) => selected,
+                Err(end) => {
+                    finish(groups, link, get, end);
+                    continue;
+                }
+            };
+            let load = groups
+                .fetch(get.group, Reader::Get, &sequences, READ_BYTES)
+                .unwrap_or(LoadId::ZERO);
+            self.reading_bytes += bytes;
+            self.reading.insert((get.group, load), (bytes, get));
+        }
+    }
+}
+
+fn finish(groups: &mut Groups, link: &mut Link, get: Get, end: End) {
+    link.get_bytes -= get.weight;
+    end_get(groups, link, get.reply, end);
+}
+
+fn end_get(groups: &mut Groups, link: &mut Link, reply: Bytes, end: End) {
+    let max = groups.out.clients.max_payload().unwrap_or(u64::MAX);
+    let (header, payload) = match end {
+        End::Done => return,
+        End::Status(header) => (header, Bytes::new()),
+        // As in nats-server, a returned message does not count as an API request.
+        End::Json(Ok(json)) if json.len() as u64 <= max => (Bytes::new(), json),
+        End::Json(Ok(json)) => return link.respond(groups, &reply, ResponseType::MessageGet, json),
+        End::Json(Err(error)) => {
+            return link.refuse(groups, &reply, ResponseType::MessageGet, error);
+        }
+    };
+    let message = ClientMessage { subject: reply, reply: Bytes::new(), header, payload };
+    // A failure is counted, and there is nobody else to tell.
+    let _ = groups.out.publish_to_clients(message);
+}

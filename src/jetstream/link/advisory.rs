@@ -1,0 +1,165 @@
+//! Publishes advisories, which tell applications about events in their streams and consumers, and
+//! passes the node's own messages to the streams that capture them.
+//!
+//! Upstream: `server/jetstream_events.go`.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde_json::{Value, json};
+
+use super::{Link, send_notice};
+use crate::event::ClientMessage;
+use crate::groups::Groups;
+use crate::ids::GroupId;
+use crate::internal::client_link::Route;
+use crate::subject::matches;
+use crate::wire::GoTime;
+use crate::wire::control::Notice;
+use crate::wire::go_json::{self, Framing};
+
+/// Characters in the id of an advisory, as in a NUID.
+const ID_LENGTH: usize = 22;
+
+/// A stream, or one of its consumers.
+#[derive(Debug)]
+pub(crate) struct Asset {
+    pub(crate) stream: String,
+    pub(crate) consumer: Option<String>,
+}
+
+impl Link {
+    /// Publishes an advisory on a subject below `$JS.EVENT.ADVISORY.`. `kind` is the last part of
+    /// its type, and `fields` an object.
+    pub(crate) fn advise(&mut self, groups: &mut Groups, subject: &str, kind: &str, fields: Value) {
+        let kind = format!("io.nats.jetstream.advisory.v1.{kind}");
+        self.publish_event(groups, format!("$JS.EVENT.ADVISORY.{subject}"), kind, fields);
+    }
+
+    /// Publishes an object with the fields that every event has.
+    pub(crate) fn publish_event(
+        &mut self,
+        groups: &mut Groups,
+        subject: String,
+        kind: String,
+        mut fields: Value,
+    ) {
+        // A user that was set up for the first release may have no permission to publish events.
+        let publishes = self.options.api && !self.takes_whole_api(groups);
+        let Some(object) = fields.as_object_mut().filter(|_| publishes) else {
+            return;
+        };
+        let digits = [(); 3].map(|()| groups.random.inbox_token());
+        let id: String = digits.iter().flatten().take(ID_LENGTH).copied().map(char::from).collect();
+        let now = GoTime::from_time(groups.wall_time());
+        let common = [("type", json!(kind)), ("id", json!(id)), ("timestamp", json!(now))];
+        object.extend(common.map(|(key, value)| (key.into(), value)));
+        if !groups.config.domain.is_empty() {
+            object.insert("domain".into(), json!(groups.config.domain));
+        }
+        let (subject, payload) = (subject.into(), go_json::to_bytes(Framing::Bare, &fields));
+        self.publish_everywhere(
+            groups,
+            ClientMessage { subject, payload, ..ClientMessage::default() },
+        );
+    }
+
+    /// Publishes an advisory about a stream or consumer, given the last token before their names in
+    /// its subject, and the end of its type.
+    pub(crate) fn advise_of(
+        &mut self,
+        groups: &mut Groups,
+        asset: &Asset,
+        (event, kind): (&str, &str),
+        mut fields: Value,
+    ) {
+        let stream = &asset.stream;
+        fields["stream"] = json!(stream);
+        let (subject, kind) = match &asset.consumer {
+            None => (format!("STREAM.{event}.{stream}"), format!("stream_{kind}")),
+            Some(consumer) => {
+                fields["consumer"] = json!(consumer);
+                (format!("CONSUMER.{event}.{stream}.{consumer}"), format!("consumer_{kind}"))
+            }
+        };
+        self.advise(groups, &subject, &kind, fields);
+    }
+
+    pub(crate) fn advise_of_action(
+        &mut self,
+        groups: &mut Groups,
+        asset: &Asset,
+        event: &str,
+        action: &str,
+    ) {
+        self.advise_of(groups, asset, (event, "action"), json!({ "action": action }));
+    }
+
+    /// Publishes a message without a reply subject to NATS clients, and to the stream that captures
+    /// its subject. A NATS server does not pass a leaf's messages to the leaves of the same cluster.
+    pub(crate) fn publish_everywhere(&mut self, groups: &mut Groups, message: ClientMessage) {
+        let _ = groups.out.publish_to_clients(message.clone());
+        if !self.options.leaf || self.store_locally(groups, &message.subject, &message) {
+            return;
+        }
+        let (account, subject) = (&self.account, &message.subject[..]);
+        let mut configured = self.configured_streams().iter().flat_map(|s| &s.subjects);
+        if configured.any(|filter| matches(filter.as_bytes(), subject))
+            || groups
+                .assignments()
+                .is_some_and(|all| all.any_overlapping(account, subject, &|_| true))
+        {
+            send_notice(groups, Notice::Publish(message));
+        }
+    }
+
+    /// Passes a message, without its reply subject, to the streams that capture the subject `to` and
+    /// that this node leads. Returns whether there is one.
+    pub(crate) fn store_locally(
+        &mut self,
+        groups: &mut Groups,
+        to: &[u8],
+        message: &ClientMessage,
+    ) -> bool {
+        let mut stored = false;
+        for group in capturing(groups, to) {
+            self.handle_client_publish(
+                groups,
+                group,
+                ClientMessage { reply: Bytes::new(), ..message.clone() },
+            );
+            stored = true;
+        }
+        stored
+    }
+
+    /// Passes a consumer's delivery to the leader of the stream that captures the subject `to`.
+    pub(crate) fn deliver_to_stream(
+        &mut self,
+        groups: &mut Groups,
+        to: Bytes,
+        message: ClientMessage,
+    ) {
+        if !self.store_locally(groups, &to, &message) {
+            send_notice(groups, Notice::Deliver(to, message));
+        }
+    }
+
+    /// Whether this node leads a stream that captures a subject, and has room for deliveries to it.
+    pub(crate) fn has_room_for_deliveries(&self, groups: &Groups, subject: &[u8]) -> bool {
+        self.backlog() <= self.options.backlog.get() / 4
+            && capturing(groups, subject).next().is_some()
+    }
+}
+
+/// The streams that capture a subject and that this node leads.
+fn capturing(groups: &Groups, subject: &[u8]) -> impl Iterator<Item = GroupId> + use<> {
+    let mut routes = Vec::new();
+    groups.out.clients.routes(subject, &mut routes);
+    routes.into_iter().filter_map(|route| match route {
+        Route::Publish(group) => Some(group),
+        _ => None,
+    })
+}

@@ -1,0 +1,123 @@
+//! The subscriptions of NATS clients, as the server reports them on a leaf connection, and the
+//! streams that count as subscribers.
+
+use alloc::collections::BTreeSet;
+use alloc::string::String;
+
+use bytes::Bytes;
+
+use crate::cluster::assignments::{Assignments, StreamKey};
+use crate::internal::filter_tree::FilterTree;
+use crate::options::ConfiguredStream;
+use crate::subject::matches;
+
+/// Maximum subscriptions remembered. Past it, every inbox counts as having a subscriber until the
+/// next connection.
+const MAX_SUBSCRIPTIONS: usize = 2_000_000;
+
+/// The way in which another stream captures a deliver subject.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Captured {
+    #[default]
+    No,
+    /// The stream receives deliveries, but does not start the consumer.
+    ByWildcard,
+    /// The stream counts as a subscriber.
+    Literally,
+}
+
+impl Captured {
+    /// Looks up a deliver subject of a consumer of the stream `own`.
+    pub(crate) fn find(
+        (assignments, configured): (Option<&Assignments>, &[ConfiguredStream]),
+        own: &StreamKey,
+        subject: &[u8],
+    ) -> Self {
+        let any = |takes: &dyn Fn(&String) -> bool| {
+            let assigned = |all: &Assignments| {
+                all.any_overlapping(&own.account, subject, &|name| {
+                    let key = StreamKey { account: own.account.clone(), name: name.into() };
+                    let other = all.stream(&key).filter(|_| key != *own);
+                    other.is_some_and(|other| other.assignment.config.subjects.iter().any(takes))
+                })
+            };
+            configured.iter().flat_map(|stream| &stream.subjects).any(takes)
+                || assignments.is_some_and(assigned)
+        };
+        if any(&|filter| filter.as_bytes() == subject) {
+            Self::Literally
+        } else if any(&|filter| matches(filter.as_bytes(), subject)) {
+            Self::ByWildcard
+        } else {
+            Self::No
+        }
+    }
+}
+
+/// The queue groups of each subject. An empty name stands for plain subscriptions.
+#[derive(Debug, Default)]
+pub(crate) struct Interest {
+    subjects: FilterTree<BTreeSet<Bytes>>,
+    count: usize,
+    incomplete: bool,
+    version: u64,
+}
+
+impl Interest {
+    pub(crate) fn set(&mut self, subject: &[u8], queue: Bytes, present: bool) {
+        let mut queues = self.subjects.remove(subject).unwrap_or_default();
+        if !present {
+            self.count -= usize::from(queues.remove(&queue));
+        } else if self.count < MAX_SUBSCRIPTIONS {
+            self.count += usize::from(queues.insert(queue));
+        } else {
+            self.incomplete = true;
+        }
+        if !queues.is_empty() {
+            self.subjects.insert(subject, queues);
+        }
+        self.version += 1;
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self { version: self.version + 1, ..Self::default() };
+    }
+
+    /// A number that changes whenever the subscriptions do.
+    pub(crate) const fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// Whether any subscription receives messages to this subject.
+    pub(crate) fn hears(&self, subject: &[u8]) -> bool {
+        // A server with gateways reports `_GR_.>` even without clients, and also their own
+        // subscriptions. It prefixes their reply subjects with `_GR_.<cluster>.<server>.`.
+        let routed = subject.strip_prefix(b"_GR_.");
+        let inbox = routed.and_then(|rest| rest.splitn(3, |byte| *byte == b'.').nth(2));
+        let subject = inbox.unwrap_or(subject);
+        let mut found = self.incomplete;
+        self.subjects.matching(subject, &mut |_| found = true);
+        found
+    }
+
+    /// Whether there is a subscription to exactly this subject in this queue group. As in
+    /// nats-server, a wildcard subscription does not start a push consumer.
+    pub(crate) fn has(&self, subject: &[u8], queue: &[u8]) -> bool {
+        self.incomplete || self.subjects.get(subject).is_some_and(|queues| queues.contains(queue))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_inbox_behind_a_gateway_needs_its_own_subscriber() {
+        let mut interest = Interest::default();
+        interest.set(b"_GR_.>", Bytes::new(), true);
+        for present in [true, false] {
+            interest.set(b"_INBOX.a.*", Bytes::new(), present);
+            assert_eq!(interest.hears(b"_GR_.abcdef.ghijkl._INBOX.a.1"), present);
+        }
+    }
+}

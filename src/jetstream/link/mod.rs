@@ -1,0 +1,184 @@
+//! The link to the NATS clients of one account: their requests to groups, the responses and
+//! advisories that they get, and their subscriptions. All other parts reach clients through it.
+//!
+//! * `pending` passes publishes and other requests to a group, and sends the responses.
+//! * `interest` knows who receives a subject, and `advisory` publishes events.
+//! * `account` adds up the account's usage.
+
+mod account;
+mod advisory;
+mod interest;
+mod pending;
+
+use alloc::collections::BTreeMap;
+use alloc::string::{String, ToString};
+
+use self::account::Accounting;
+pub(super) use self::advisory::Asset;
+pub(super) use self::interest::{Captured, Interest};
+use self::pending::PendingRequests;
+pub(super) use self::pending::refuse_discarded;
+pub(super) use self::pending::{Deferred, weight};
+use crate::cluster::assignments::StreamKey;
+use crate::cluster::info::add_joining;
+use crate::command::Destination;
+use crate::config::GroupKind;
+use crate::groups::Groups;
+use crate::groups::group::{Group, StateMachine};
+use crate::ids::{GroupId, Term};
+use crate::options::{ClientOptions, ConfiguredStream};
+use crate::stream::header_field;
+use crate::time::Time;
+use crate::wire::control::{Control, Notice};
+use crate::wire::{API_LEVEL, ApiError, GoTime, StreamInfo};
+
+/// The error description for a consumer request on a plain client connection.
+pub(super) const NEEDS_LEAF: &str =
+    "consumers need a leaf connection: start jetwake with --nats-leaf instead of --nats-clients";
+
+/// Rejects a request with a reason that nats-server has no error code for.
+pub(super) fn bad_request(why: impl ToString) -> ApiError {
+    ApiError { description: why.to_string().into(), ..ApiError::BAD_REQUEST }
+}
+
+/// Upstream: `errorOnRequiredApiLevel`.
+pub(super) fn check_api_level(header: &[u8]) -> Result<(), ApiError> {
+    let Some(level) = header_field(header, "Nats-Required-Api-Level") else { return Ok(()) };
+    match core::str::from_utf8(level).ok().and_then(|level| level.parse::<i64>().ok()) {
+        Some(level) if level <= i64::from(API_LEVEL) => Ok(()),
+        _ => Err(ApiError::REQUIRED_API_LEVEL),
+    }
+}
+
+/// The state of the service to one account's clients.
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(super) account: String,
+    pub(super) options: ClientOptions,
+    /// The local replicas of configured streams, by stream name.
+    pub(super) configured: BTreeMap<String, GroupId>,
+    pub(super) interest: Interest,
+    /// Whether the connection has too much unsent output. Deliveries, gets and backups then pause.
+    pub(super) congested: bool,
+    /// For each consumer, the term in which this node began to take its pulls and acks.
+    pub(super) serving: BTreeMap<GroupId, Term>,
+    /// The bytes that unanswered gets add to the backlog.
+    pub(super) get_bytes: u64,
+    pending: PendingRequests,
+    accounting: Accounting,
+}
+
+impl Link {
+    pub(super) fn new(account: &str) -> Self {
+        Self {
+            account: account.into(),
+            options: ClientOptions::default(),
+            configured: BTreeMap::new(),
+            interest: Interest::default(),
+            congested: false,
+            serving: BTreeMap::new(),
+            get_bytes: 0,
+            pending: PendingRequests::default(),
+            accounting: Accounting::default(),
+        }
+    }
+
+    /// The time at which the account's usage is announced.
+    pub(super) const fn deadline(&self) -> Option<Time> {
+        self.accounting.deadline()
+    }
+
+    /// Starts to serve clients if the options ask for it. Returns whether this call did so.
+    pub(super) fn start(&mut self, groups: &mut Groups) -> bool {
+        let options = groups.pace.options.clients.clone();
+        let Some(mut options) = options.filter(|_| !groups.out.clients.enabled) else {
+            return false;
+        };
+        groups.out.clients.enable(options.leaf, &groups.config.domain);
+        groups.out.clients.recent.capacity = options.cache.get();
+        let started = groups.wall_time();
+        for (id, group) in (0..).map(GroupId).zip(groups.config.groups.clone()) {
+            let GroupKind::Stream(config) = group.kind else { continue };
+            let streams = &mut options.configured_streams;
+            let listed = streams.iter().find(|stream| stream.name == config.name);
+            let created = listed.and_then(|stream| stream.created).unwrap_or(started);
+            if listed.is_none() {
+                streams.push(ConfiguredStream::new(config.name.clone(), config.subjects));
+            }
+            self.configured.insert(config.name, id);
+            groups.with(id, |group, _| group.info.topic.created = GoTime::from_time(created));
+        }
+        // A stream without subjects captures its name.
+        for stream in options.configured_streams.iter_mut().filter(|one| one.subjects.is_empty()) {
+            stream.subjects.push(stream.name.clone());
+        }
+        match groups.meta {
+            None => groups.cluster.clone_from(&options.cluster),
+            Some(meta) => groups.with(meta, |group, _| {
+                if let StateMachine::Meta(meta) = &mut group.machine {
+                    meta.serve_clients(options.configured_streams.clone());
+                }
+            }),
+        }
+        self.options = options;
+        true
+    }
+
+    /// The key of one of the account's streams.
+    pub(super) fn stream_key(&self, name: &str) -> StreamKey {
+        StreamKey { account: self.account.clone(), name: name.into() }
+    }
+
+    /// The streams in the cluster's settings; none unless the node serves clients.
+    pub(super) fn configured_streams(&self) -> &[ConfiguredStream] {
+        &self.options.configured_streams
+    }
+
+    /// Bytes of the clients' messages that are taken and not yet answered.
+    pub(crate) const fn backlog(&self) -> u64 {
+        self.pending.bytes() + self.get_bytes
+    }
+
+    /// Whether the node serves only configured streams, on a plain client connection. It may then
+    /// run beside nodes of the first release, and takes the whole API prefix as they do.
+    pub(super) const fn takes_whole_api(&self, groups: &Groups) -> bool {
+        groups.meta.is_none() && !self.options.leaf
+    }
+
+    /// Whether this node leads a group, and has the subscriptions that its clients need.
+    pub(crate) fn is_serving(&self, group: &Group) -> bool {
+        group.leading.is_some_and(|term| match group.machine {
+            StateMachine::Consumer(_) => self.serving.get(&group.id) == Some(&term),
+            _ => true,
+        })
+    }
+
+    /// The way in which another stream receives what a consumer of `stream` sends to a subject.
+    pub(super) fn captured(&self, groups: &Groups, stream: &StreamKey, subject: &[u8]) -> Captured {
+        Captured::find((groups.assignments(), self.configured_streams()), stream, subject)
+    }
+
+    /// A stream's info, with what only the meta group knows of it.
+    pub(super) fn stream_info_for_clients(
+        &self,
+        groups: &mut Groups,
+        id: GroupId,
+    ) -> Result<StreamInfo, ApiError> {
+        let info = groups.inspect(id, Group::stream_info_for_clients).flatten();
+        let mut info = info.ok_or(ApiError::STREAM_NOT_FOUND)?;
+        let assigned = groups.assignment(&self.stream_key(&info.config.name));
+        if let Some(assigned) = assigned.filter(|_| groups.assigned.stream_of(id).is_some()) {
+            info.state.consumer_count = assigned.consumers().len() as i64;
+            let peers = assigned.assignment.group.staying(info.config.num_replicas);
+            info.cluster.iter_mut().for_each(|cluster| add_joining(cluster, peers, &groups.peers));
+        }
+        Ok(info)
+    }
+}
+
+/// Sends a notice to the links of all other nodes.
+pub(super) fn send_notice(groups: &mut Groups, notice: Notice) {
+    if groups.peers.keys().any(|peer| *peer != groups.me) {
+        groups.broadcast_control(Destination::Subscribers, &Control::Service(groups.me, notice));
+    }
+}

@@ -1,0 +1,316 @@
+//! Requests that the node makes to its groups for NATS clients, and the responses to those clients.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+use serde::Deserialize;
+
+use super::{Captured, Link};
+use crate::cluster::api::refusal;
+use crate::command::Answer;
+use crate::event::{ClientMessage, Request};
+use crate::groups::Groups;
+use crate::ids::{GroupId, RequestId};
+use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, Route};
+use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
+
+/// Bytes that a pending request costs in addition to its message.
+const OVERHEAD: u64 = 512;
+
+/// The header of the response to a publish that exceeds the backlog. Upstream: `queueInbound`.
+const TOO_MANY_REQUESTS: &[u8] = b"NATS/1.0 429 Too Many Requests\r\n\r\n";
+
+/// The requests that wait for a group's response. A request's id is the number of its slot.
+#[derive(Debug, Default)]
+pub(super) struct PendingRequests {
+    slots: Vec<Option<Pending>>,
+    free: Vec<usize>,
+    bytes: u64,
+}
+
+#[derive(Debug)]
+struct Pending {
+    reply: Bytes,
+    /// The response type of an API request; `None` for a publish.
+    kind: Option<ResponseType>,
+    weight: u64,
+}
+
+/// The meta leader's response to a committed change, which the assigned group should give instead.
+#[derive(Debug)]
+pub(crate) struct Deferred {
+    pub(crate) reply: Bytes,
+    pub(crate) kind: ResponseType,
+    pub(crate) json: Bytes,
+}
+
+impl PendingRequests {
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    fn insert(&mut self, pending: Pending) -> RequestId {
+        self.bytes += pending.weight;
+        let slot = self.free.pop().unwrap_or(self.slots.len());
+        match self.slots.get_mut(slot) {
+            Some(free) => *free = Some(pending),
+            None => self.slots.push(Some(pending)),
+        }
+        RequestId::new(FIRST_CLIENT_REQUEST + slot as u64)
+    }
+
+    fn slot(id: RequestId) -> Option<usize> {
+        usize::try_from(id.get().checked_sub(FIRST_CLIENT_REQUEST)?).ok()
+    }
+
+    fn remove(&mut self, id: RequestId) -> Option<Pending> {
+        let slot = Self::slot(id)?;
+        let pending = self.slots.get_mut(slot)?.take()?;
+        self.free.push(slot);
+        self.bytes -= pending.weight;
+        Some(pending)
+    }
+}
+
+/// The bytes that a message counts for while it waits.
+pub(crate) const fn weight(message: &ClientMessage) -> u64 {
+    message.size() + (message.subject.len() + message.reply.len()) as u64 + OVERHEAD
+}
+
+/// The error in a JSON response, which follows nothing but the response's type.
+fn error_in(json: &[u8]) -> Option<ApiError> {
+    #[derive(Deserialize)]
+    struct Failure {
+        error: ApiError,
+    }
+    let fields = match json.strip_prefix(br#"{"type":"#) {
+        Some(rest) => rest.splitn(2, |byte| *byte == b',').nth(1)?,
+        None => json.strip_prefix(b"{")?,
+    };
+    fields.strip_prefix(br#""error":"#)?;
+    serde_json::from_slice::<Failure>(json).ok().map(|failure| failure.error)
+}
+
+/// Whether the group that a change of the meta group concerns responds to it. See `api::changes`.
+const fn is_change(kind: ResponseType) -> bool {
+    use ResponseType as T;
+    matches!(
+        kind,
+        T::StreamCreate
+            | T::StreamUpdate
+            | T::StreamDelete
+            | T::ConsumerCreate
+            | T::ConsumerPause
+            | T::ConsumerDelete
+    )
+}
+
+impl Link {
+    /// Sends no response to the request with this reply subject. The cost is linear.
+    pub(crate) fn silence(&mut self, reply: &Bytes) {
+        for pending in self.pending.slots.iter_mut().flatten().filter(|one| one.reply == reply) {
+            pending.reply.clear();
+        }
+    }
+
+    /// Passes a request of the driver or of a NATS client to a group.
+    pub(crate) fn request(
+        &self,
+        groups: &mut Groups,
+        id: RequestId,
+        group: GroupId,
+        request: Request,
+    ) {
+        let Some(mut change) = groups.request(id, group, request) else { return };
+        change.reply = self.reply_in_assignment(id);
+        change.bound = groups.deliver_subject(&change).is_some_and(|(stream, subject)| {
+            self.interest.hears(subject) || self.captured(groups, &stream, subject) != Captured::No
+        });
+        groups.propose_change(*change);
+    }
+
+    /// The reply subject to put into the assignment that a request proposes. It is empty unless a
+    /// NATS client waits for the response of the assigned group.
+    fn reply_in_assignment(&self, id: RequestId) -> String {
+        let slot = PendingRequests::slot(id).and_then(|slot| self.pending.slots.get(slot));
+        let pending = slot.and_then(Option::as_ref).filter(|one| one.kind.is_some_and(is_change));
+        pending.and_then(|one| core::str::from_utf8(&one.reply).ok()).unwrap_or_default().into()
+    }
+
+    /// Whether the backlog has room for a message. If not, the message is counted as refused.
+    pub(crate) fn admit_to_backlog(&self, groups: &mut Groups, message: &ClientMessage) -> bool {
+        let backlog = self.backlog();
+        let fits = backlog == 0 || backlog + weight(message) <= self.options.backlog.get();
+        groups.out.clients.counters.over_backlog += u64::from(!fits);
+        fits
+    }
+
+    pub(crate) fn handle_client_publish(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupId,
+        message: ClientMessage,
+    ) {
+        if !groups.out.clients.admit_publish(&message) {
+            let error = ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM;
+            return refuse_publish(groups, group, &message.reply, b"", error);
+        }
+        if !self.admit_to_backlog(groups, &message) {
+            return refuse_as_too_many(groups, group, &message.reply);
+        }
+        let weight = weight(&message);
+        let ClientMessage { subject, reply, header, payload } = message;
+        let id = self.pending.insert(Pending { reply, kind: None, weight });
+        self.request(groups, id, group, Request::Publish { subject, header, payload });
+    }
+
+    /// Passes an API request to a group, whose response goes to the client.
+    pub(crate) fn forward_to_group(
+        &mut self,
+        groups: &mut Groups,
+        group: GroupId,
+        (message, kind): (&ClientMessage, ResponseType),
+        request: Request,
+    ) {
+        if !self.admit_to_backlog(groups, message) {
+            return self.refuse(groups, &message.reply, kind, ApiError::STREAM_TOO_MANY_REQUESTS);
+        }
+        let (reply, weight) = (message.reply.clone(), weight(message));
+        let id = self.pending.insert(Pending { reply, kind: Some(kind), weight });
+        self.request(groups, id, group, request);
+    }
+
+    /// Sends a group's response to the client that waits for it, unless that is deferred.
+    pub(crate) fn complete_request(
+        &mut self,
+        groups: &mut Groups,
+        id: RequestId,
+        answer: Answer,
+    ) -> Option<Deferred> {
+        let Pending { reply, kind, .. } = self.pending.remove(id)?;
+        let (json, silent) = match answer {
+            Answer::Json(json) => (json, false),
+            Answer::Silent(json) => (json, true),
+            Answer::Messages { .. } => return None,
+        };
+        match (kind, error_in(&json)) {
+            (None, error) => {
+                // The stream's new leader may have the message too, and then it responds.
+                let deposed = error.as_ref().is_some_and(|e| e.is(&ApiError::CLUSTER_NOT_LEADER));
+                error.iter().for_each(|error| count_refusal(groups, error));
+                if !silent && !deposed {
+                    let _ = send_reply(groups, &reply, Bytes::new(), json);
+                }
+            }
+            (Some(kind), Some(error)) if error.is(&ApiError::CLUSTER_NOT_LEADER) => {
+                self.refuse(groups, &reply, kind, ApiError::CLUSTER_NOT_AVAIL);
+            }
+            (Some(kind), Some(error)) => self.refuse(groups, &reply, kind, error),
+            (Some(kind), None) if is_change(kind) && core::str::from_utf8(&reply).is_ok() => {
+                return Some(Deferred { reply, kind, json });
+            }
+            (
+                Some(kind @ (ResponseType::MetaServerRemove | ResponseType::StreamEvacuatePeer)),
+                None,
+            ) => {
+                self.respond(groups, &reply, kind, ApiResponse::success(kind).to_bytes());
+            }
+            (Some(kind), None) => self.respond(groups, &reply, kind, json),
+        }
+        None
+    }
+
+    /// Sends the successful response to an API request, or an error if the response is too large.
+    pub(crate) fn respond(
+        &mut self,
+        groups: &mut Groups,
+        reply: &Bytes,
+        kind: ResponseType,
+        json: Bytes,
+    ) {
+        let bytes = json.len();
+        if send_reply(groups, reply, Bytes::new(), json) == Err(NotSent::TooLarge) {
+            let max = groups.out.clients.max_payload().unwrap_or_default();
+            let why = format!(
+                "the response of {bytes} bytes exceeds the NATS server's max_payload of {max}"
+            );
+            return self.refuse(
+                groups,
+                reply,
+                kind,
+                ApiError::STREAM_GENERAL.with(&[("err", &why)]),
+            );
+        }
+        self.count_api_request(groups);
+    }
+
+    /// Sends the error response to an API request.
+    pub(crate) fn refuse(
+        &mut self,
+        groups: &mut Groups,
+        reply: &Bytes,
+        kind: ResponseType,
+        error: ApiError,
+    ) {
+        self.count_api_request(groups);
+        groups.out.clients.counters.api_errors += 1;
+        count_refusal(groups, &error);
+        let json = refusal(kind, error.clone());
+        if send_reply(groups, reply, Bytes::new(), json) == Err(NotSent::TooLarge) {
+            let description =
+                "the error's description exceeds the NATS server's max_payload".into();
+            let json = refusal(kind, ApiError { description, ..error });
+            let _ = send_reply(groups, reply, Bytes::new(), json);
+        }
+    }
+}
+
+/// Refuses a publish whose contents the driver has discarded.
+pub(crate) fn refuse_discarded(groups: &mut Groups, subject: &[u8], reply: &Bytes) {
+    let mut routes = Vec::new();
+    groups.out.clients.routes(subject, &mut routes);
+    groups.out.clients.counters.received += 1;
+    groups.out.clients.counters.over_backlog += 1;
+    for route in routes {
+        if let Route::Publish(group) = route {
+            refuse_as_too_many(groups, group, reply);
+        }
+    }
+}
+
+fn refuse_as_too_many(groups: &mut Groups, group: GroupId, reply: &Bytes) {
+    refuse_publish(groups, group, reply, TOO_MANY_REQUESTS, ApiError::STREAM_TOO_MANY_REQUESTS);
+}
+
+fn refuse_publish(
+    groups: &mut Groups,
+    group: GroupId,
+    reply: &Bytes,
+    header: &'static [u8],
+    error: ApiError,
+) {
+    let stream = groups.group_at(group).map_or("", |group| &group.info.topic.stream);
+    let json = PublishAckResponse::error(stream, error.clone()).to_bytes();
+    count_refusal(groups, &error);
+    let _ = send_reply(groups, reply, Bytes::from_static(header), json);
+}
+
+fn count_refusal(groups: &mut Groups, error: &ApiError) {
+    *groups.out.clients.counters.refusals.entry(error.err_code).or_default() += 1;
+}
+
+/// Publishes to a reply subject, unless it is empty.
+fn send_reply(
+    groups: &mut Groups,
+    reply: &Bytes,
+    header: Bytes,
+    payload: Bytes,
+) -> Result<(), NotSent> {
+    if reply.is_empty() {
+        return Ok(());
+    }
+    let (subject, reply) = (reply.clone(), Bytes::new());
+    groups.out.publish_to_clients(ClientMessage { subject, reply, header, payload })
+}

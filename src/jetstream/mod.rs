@@ -1,0 +1,298 @@
+//! JetStream on top of a node's groups: the API, gets, backups, delivery, retention, mirrors and
+//! sources.
+//!
+//! Invariant: each part owns its state and calls only lower parts. From the lowest, these are
+//! `link`, `get`, `backup`, `delivery`, `sourcing`, `retention` and `api`. A part returns work for a
+//! higher one as a value, which this module passes on.
+//!
+//! An event only marks work as due. The parts [run](JetStream::run) when the driver polls, before the
+//! groups flush their proposals, so a batch of events shares log records.
+
+mod api;
+mod backup;
+mod delivery;
+mod get;
+mod link;
+mod parts;
+mod retention;
+mod sourcing;
+
+use alloc::vec::Vec;
+
+use self::api::{Api, subscribe_to_api};
+use self::link::{Link, refuse_discarded, send_notice};
+use self::parts::Parts;
+use self::retention::Retention;
+use crate::cluster::assignments::Change;
+use crate::event::{ClientEvent, ClientMessage, Request};
+use crate::groups::Groups;
+use crate::ids::{GroupId, PeerId, RequestId};
+use crate::internal::client_link::Route;
+use crate::time::Time;
+use crate::wake::Wake;
+use crate::wire::ClientInfo;
+use crate::wire::control::{Channel, Control, Notice};
+
+/// The state of JetStream on one node.
+#[derive(Debug)]
+pub(crate) struct JetStream {
+    api: Api,
+    retention: Retention,
+    parts: Parts,
+    /// A buffer for the routes of one message.
+    routes: Vec<Route>,
+}
+
+impl JetStream {
+    /// Creates the JetStream of the global account, to which all NATS clients belong.
+    pub(crate) fn new() -> Self {
+        let parts = Parts::new(Link::new(ClientInfo::GLOBAL_ACCOUNT));
+        Self { api: Api::default(), retention: Retention::default(), parts, routes: Vec::new() }
+    }
+
+    pub(crate) const fn link(&self) -> &Link {
+        &self.parts.link
+    }
+
+    /// Starts to serve NATS clients if the options ask for it, unless it has started already.
+    pub(crate) fn start(&mut self, groups: &mut Groups) {
+        if self.parts.link.start(groups) {
+            subscribe_to_api(groups, &self.parts.link);
+            groups.listen(Channel::Service);
+            if groups.meta.is_some() {
+                groups.listen(Channel::Backup);
+            }
+            self.api.schedule_hand_over(groups);
+        }
+    }
+
+    /// Passes a request of the driver to a group.
+    pub(crate) fn request(
+        &mut self,
+        groups: &mut Groups,
+        id: RequestId,
+        group: GroupId,
+        request: Request,
+    ) {
+        if matches!(request, Request::Info) {
+            self.parts.delivery.refresh_consumer(groups, &mut self.parts.link, group);
+        }
+        self.parts.link.request(groups, id, group, request);
+    }
+
+    /// Brings a consumer's live info up to date, if this node delivers its messages.
+    pub(crate) fn refresh_consumer(&mut self, groups: &mut Groups, id: GroupId) {
+        self.parts.delivery.refresh_consumer(groups, &mut self.parts.link, id);
+    }
+
+    /// Handles an event of the connection for clients.
+    pub(crate) fn handle(&mut self, groups: &mut Groups, event: ClientEvent) {
+        if !groups.out.clients.enabled {
+            return;
+        }
+        match event {
+            ClientEvent::Connected { max_payload } => {
+                self.set_connection(groups, Some(max_payload))
+            }
+            ClientEvent::Disconnected => self.set_connection(groups, None),
+            ClientEvent::Message(message) => {
+                groups.out.clients.counters.received += 1;
+                self.route_client_message(groups, message);
+            }
+            ClientEvent::Interest { subject, queue, present } => {
+                self.parts.link.interest.set(&subject, queue, present);
+                self.parts.delivery.interest_changed(&subject);
+                self.parts.transfers.wake();
+            }
+            ClientEvent::Discarded { subject, reply } => refuse_discarded(groups, &subject, &reply),
+            ClientEvent::Stopping => self.parts.delivery.stop(groups, &mut self.parts.link),
+            ClientEvent::Congested(congested) => {
+                self.parts.link.congested = congested;
+                if !congested {
+                    self.parts.delivery.resume();
+                }
+                self.parts.gets.start_reads(groups, &mut self.parts.link);
+                self.parts.transfers.wake();
+            }
+        }
+    }
+
+    fn set_connection(&mut self, groups: &mut Groups, max_payload: Option<u64>) {
+        groups.out.set_client_connection(max_payload);
+        self.parts.link.interest.clear();
+        self.parts.link.congested = false;
+        self.parts.delivery.connection_changed(groups);
+        self.parts.gets.start_reads(groups, &mut self.parts.link);
+        self.parts.transfers.interrupt_backups();
+        self.api.schedule_hand_over(groups);
+    }
+
+    /// Passes a message to every route of this node that subscribes to its subject.
+    fn route_client_message(&mut self, groups: &mut Groups, mut message: ClientMessage) {
+        groups.out.clients.routes(&message.subject, &mut self.routes);
+        groups.out.clients.counters.unrouted += u64::from(self.routes.is_empty());
+        message.subject = groups.out.clients.without_domain(message.subject);
+        while let Some(route) = self.routes.pop() {
+            let message = if self.routes.is_empty() {
+                core::mem::take(&mut message)
+            } else {
+                message.clone()
+            };
+            match route {
+                Route::Api => self.api.handle_message(groups, &mut self.parts, message, None),
+                Route::Publish(group) => {
+                    self.parts.link.handle_client_publish(groups, group, message)
+                }
+                Route::DirectGet(group) => {
+                    self.parts.gets.handle_direct_get(groups, &mut self.parts.link, group, message)
+                }
+                Route::Consumer(group) => self.parts.delivery.handle_message(
+                    groups,
+                    &mut self.parts.link,
+                    &self.parts.transfers,
+                    group,
+                    &message,
+                ),
+                Route::Source(group) => self.parts.sourcing.handle_message(groups, group, message),
+                Route::Transfer => self.parts.transfers.handle_message(groups, message),
+            }
+        }
+    }
+
+    /// Passes a control message from this cluster to the part that it concerns.
+    pub(crate) fn receive(&mut self, groups: &mut Groups, control: Control) {
+        let sender = control.sender();
+        match control {
+            Control::Service(_, notice) => self.handle_notice(groups, sender, notice),
+            Control::Backup(_, id, stream, exchange) => {
+                self.parts.transfers.handle_exchange(
+                    groups,
+                    &self.parts.link,
+                    sender,
+                    (&id, &stream),
+                    exchange,
+                );
+            }
+            Control::Source(_, exchange, messages) => {
+                self.parts.sourcing.handle_exchange(groups, sender, exchange, messages);
+            }
+            Control::MetaRead(_, _, exchange) => {
+                self.retention.handle_exchange(groups, sender, exchange)
+            }
+            Control::Server(server) => groups.handle_server_report(sender, server),
+        }
+    }
+
+    fn handle_notice(&mut self, groups: &mut Groups, sender: PeerId, notice: Notice) {
+        let connected = groups.out.clients.is_connected();
+        match notice {
+            Notice::Responding(reply) => {
+                self.api.cancel_response(groups, &mut self.parts.link, &reply)
+            }
+            Notice::Usage(usage) => self.parts.link.record_usage(groups, sender, usage),
+            Notice::Disconnected => {
+                self.api.note_disconnected(groups, sender);
+                if connected {
+                    send_notice(groups, Notice::Connected);
+                }
+            }
+            Notice::Connected if !connected => self.api.hand_over(groups, sender),
+            Notice::Connected => {}
+            Notice::Publish(message) => {
+                self.parts.link.store_locally(groups, &message.subject, &message);
+            }
+            Notice::Deliver(to, message) => {
+                _ = self.parts.link.store_locally(groups, &to, &message)
+            }
+            Notice::AskForCredit(subject) => {
+                if self.parts.link.has_room_for_deliveries(groups, &subject) {
+                    send_notice(groups, Notice::Credit(subject));
+                }
+            }
+            Notice::Credit(subject) => self.parts.delivery.grant_credit(groups, &subject),
+        }
+    }
+
+    /// Lets every part note the changes to groups, and those that lower parts have made.
+    pub(crate) fn follow(&mut self, groups: &mut Groups) {
+        if !groups.journal.is_empty() {
+            self.api.follow(groups);
+            self.parts.delivery.follow(groups);
+            self.retention.follow(groups);
+            self.parts.sourcing.follow(groups);
+            groups.journal.clear();
+        }
+        while let Some(origin) = self.parts.sourcing.released.pop() {
+            self.retention.note(groups, origin);
+        }
+        while let Some(mirror) = self.parts.sourcing.changed.pop() {
+            self.api.note(groups, mirror);
+        }
+    }
+
+    /// Follows a change of assignments, for which the local groups were just opened and closed.
+    pub(crate) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
+        self.follow(groups);
+        self.retention.follow_change(groups, change);
+        self.parts.sourcing.follow_change(groups, change);
+        self.parts.transfers.follow_change(groups, change);
+        self.follow(groups);
+    }
+
+    /// Whether [`run`](Self::run) has work.
+    pub(crate) fn is_due(&self, groups: &Groups) -> bool {
+        self.api.is_due(groups, &self.parts)
+            || self.parts.delivery.is_due()
+            || self.retention.is_due()
+            || self.parts.sourcing.is_due()
+    }
+
+    /// Runs the first part that is due. Returns whether there was one.
+    pub(crate) fn run(&mut self, groups: &mut Groups) -> bool {
+        if self.retention.is_due() {
+            self.retention.run(groups, &self.parts.sourcing);
+        } else if self.parts.sourcing.is_due() {
+            self.parts.sourcing.run(groups, &mut self.parts.link);
+        } else if self.api.is_due(groups, &self.parts) {
+            self.api.run(groups, &mut self.parts);
+        } else if self.parts.delivery.is_due() {
+            self.deliver(groups);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Runs the dispatchers that are due. The clients that wait for a consumer get their responses
+    /// before its first delivery.
+    fn deliver(&mut self, groups: &mut Groups) {
+        for id in self.parts.delivery.take_due(groups, &mut self.parts.link) {
+            for task in self.parts.delivery.run(groups, &self.parts.link, &self.parts.transfers, id)
+            {
+                if self.parts.delivery.perform(groups, &mut self.parts.link, id, task) {
+                    self.api.consumer_serving(groups, &mut self.parts, id);
+                }
+            }
+            self.parts.delivery.schedule(&self.parts.link, id);
+        }
+    }
+
+    /// The earliest timer of any part.
+    pub(crate) fn deadline(&self) -> Option<(Time, Wake)> {
+        let deadlines = [
+            self.api.deadline(&self.parts),
+            self.parts.delivery.deadline(),
+            self.retention.deadline(),
+            self.parts.sourcing.deadline(),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Handles the expired timers of all parts.
+    pub(crate) fn deadline_reached(&mut self, groups: &mut Groups) {
+        self.api.deadline_reached(groups, &mut self.parts);
+        self.parts.delivery.deadline_reached(groups.now);
+        self.retention.deadline_reached(groups);
+        self.parts.sourcing.deadline_reached(groups.now);
+    }
+}

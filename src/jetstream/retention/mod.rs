@@ -1,0 +1,559 @@
+//! Work-queue and interest retention: the stream's leader proposes to remove the messages that its
+//! consumers no longer need, one batch at a time.
+//!
+//! The leader reads the committed state of its own replicas of the consumers, which the meta group
+//! places on all servers of such a stream. Until a replica has arrived, its consumer counts as
+//! needing every message that it matches. Whatever is unknown therefore only delays a removal.
+//!
+//! * A work queue removes the messages that a consumer lists as acknowledged, and those that a
+//!   mirror or source has copied and no consumer matches.
+//! * An interest stream removes those that no consumer needs. It checks a message when it is
+//!   stored, when a consumer releases it, when a consumer is deleted or changes its filters, and
+//!   under each new leader.
+//! * Neither removes a message that a mirror or source has yet to copy.
+//!
+//! Unless a batch consists of a work queue's acknowledged messages, the leader passes a
+//! [`barrier`] between finding it and proposing it.
+//!
+//! Upstream: `ackMsg` and `checkForInterest` in `server/stream.go`, `checkStateForInterestStream`
+//! and `cleanupNoInterestMessages` in `server/consumer.go`.
+
+mod barrier;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use self::barrier::Barriers;
+use super::sourcing::{Hold, Sourcing};
+use crate::canary::inject_bug;
+use crate::cluster::assignments::Change;
+use crate::cluster::consumer_check::filters;
+use crate::consumer::Consumer;
+use crate::groups::Groups;
+use crate::groups::group::StateMachine;
+use crate::groups::journal::{Bookmark, Entry};
+use crate::groups::slots::Slots;
+use crate::ids::{GroupId, Sequence, Term};
+use crate::limits::Limits;
+use crate::stream::Stream;
+use crate::stream::index::{Cursor, Filters, StreamIndex};
+use crate::time::{Duration, Time};
+use crate::wake::Wake;
+use crate::wire::RetentionPolicy;
+use crate::wire::control::Holder;
+
+/// Maximum messages in one batch, and maximum messages that one step checks.
+const MAX_BATCH: usize = 4096;
+/// The pause between two steps of a long check, in which the node handles other events.
+const YIELD: Duration = Duration::from_millis(1);
+/// The pause after the group rejected a removal.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// The state of retention on one node.
+#[derive(Debug, Default)]
+pub(super) struct Retention {
+    /// The local replicas of work queues and interest streams.
+    streams: BTreeMap<GroupId, Retained>,
+    /// The stream of each of their local consumers.
+    consumers: BTreeMap<GroupId, GroupId>,
+    /// The streams that need a step, and the meta group if the barriers do.
+    due: BTreeSet<GroupId>,
+    /// The streams that wait for a barrier.
+    confirming: BTreeSet<GroupId>,
+    /// The streams that wait for a time.
+    paused: BTreeSet<(Time, GroupId)>,
+    barriers: Barriers,
+    bookmark: Bookmark,
+}
+
+/// One replica of a work queue or interest stream.
+#[derive(Debug, Default)]
+struct Retained {
+    is_work_queue: bool,
+    /// The assigned consumers, by name.
+    consumers: BTreeMap<String, Interest>,
+    /// The local consumers that may have released messages.
+    releasing: BTreeSet<GroupId>,
+    /// In a work queue, the acknowledged messages of deleted consumers.
+    orphans: BTreeSet<Sequence>,
+    leading: Option<Leading>,
+}
+
+#[derive(Debug)]
+struct Interest {
+    filters: Filters,
+    replica: Option<GroupId>,
+    /// The number of its acknowledged messages at which a follower next drops the removed ones.
+    prune_at: usize,
+}
+
+/// The progress of one leadership.
+#[derive(Debug, Default)]
+struct Leading {
+    term: Term,
+    /// The next message to check. Earlier ones are checked again when a consumer releases them.
+    swept: Sequence,
+    /// Whether to check all messages again once the sweep reaches the end.
+    sweep_again: bool,
+    /// For each mirror and source, the sequence through which its copies were checked.
+    checked: BTreeMap<Holder, Sequence>,
+    /// Whether a work queue's next batch is of acknowledged messages, if there are copied ones too.
+    acked_first: bool,
+    /// The messages to remove, in ascending order.
+    batch: Vec<Sequence>,
+    /// The barrier that the batch waits for; `None` once it is proposed.
+    barrier: Option<u64>,
+    resume_at: Time,
+    /// The barrier that publishes without interest wait for, and their number.
+    publishes: Option<(u64, u64)>,
+}
+
+/// The result of a step.
+enum Next {
+    /// There is nothing to remove until the stream or its consumers have an event.
+    Finished,
+    /// Wait for an event of the stream.
+    Wait,
+    WaitForBarrier,
+    WaitUntil(Time),
+    Propose(Vec<Sequence>),
+}
+
+/// Whether a current replica has applied the removal of a message.
+fn is_removed(index: &StreamIndex, sequence: Sequence) -> bool {
+    sequence <= index.last() && !index.contains(sequence)
+}
+
+/// What a step reads, besides the consumers.
+#[derive(Clone, Copy)]
+struct View<'a> {
+    index: &'a StreamIndex,
+    holds: &'a BTreeMap<Holder, Hold>,
+    limits: &'a Limits,
+    now: Time,
+}
+
+impl View<'_> {
+    /// Whether a mirror or source has yet to copy a message.
+    fn is_held(&self, sequence: Sequence) -> bool {
+        let mut behind = self.holds.values().filter(|hold| hold.through < sequence);
+        inject_bug!(self.limits, SourceHoldsOtherSubjects, { return behind.next().is_some() });
+        behind.any(|hold| {
+            self.index.subject_of(sequence).is_some_and(|(it, _)| hold.filters.matches(it))
+        })
+    }
+
+    /// Drops the removed messages from a set, and copies those that are not held until `batch` is
+    /// full. Returns the number of held messages that it passed.
+    fn take_acked(&self, acked: &mut BTreeSet<Sequence>, batch: &mut Vec<Sequence>) -> u64 {
+        let unfiltered = self.holds.values().filter(|hold| hold.filters.matches_all());
+        let end = unfiltered.fold(self.index.last(), |end, hold| end.min(hold.through));
+        let (mut next, mut held) = (Sequence::ZERO, 0);
+        while batch.len() < MAX_BATCH
+            && let Some(&sequence) = acked.range(next..).next().filter(|at| **at <= end)
+        {
+            match self.index.contains(sequence) {
+                true if self.is_held(sequence) => held += 1,
+                true => batch.push(sequence),
+                false => drop(acked.remove(&sequence)),
+            }
+            next = sequence.next();
+        }
+        held
+    }
+
+    /// Appends the first matches in an inclusive range. Returns the last one if more may follow.
+    fn take_matches(
+        &self,
+        filters: &Filters,
+        (first, last): (Sequence, Sequence),
+        batch: &mut Vec<Sequence>,
+    ) -> Option<Sequence> {
+        let room = (last.since(first).saturating_add(1)).min(MAX_BATCH as u64) as usize;
+        let mut found = Cursor::new(filters.clone(), first).peek(self.index, first, room);
+        found.retain(|sequence| *sequence <= last);
+        batch.extend(&found);
+        found.last().copied().filter(|at| found.len() == room && *at < last)
+    }
+}
+
+impl Leading {
+    /// Follows the links. Messages are checked again if a link ends or its progress becomes unknown.
+    fn follow_holds(&mut self, holds: &BTreeMap<Holder, Hold>) {
+        self.sweep_again |= self.checked.keys().any(|holder| !holds.contains_key(holder));
+        self.checked.retain(|holder, _| holds.contains_key(holder));
+        for (holder, hold) in holds {
+            match self.checked.get_mut(holder) {
+                Some(checked) => *checked = hold.through.min(*checked),
+                None => drop(self.checked.insert(holder.clone(), Sequence::ZERO)),
+            }
+        }
+    }
+
+    /// Adds the messages that links have copied since the last check. Returns whether there are more.
+    fn collect_copied(&mut self, view: View<'_>) -> bool {
+        let mut more = false;
+        for (checked, hold) in self.checked.values_mut().zip(view.holds.values()) {
+            let through = hold.through.min(view.index.last());
+            if *checked < through && self.batch.len() < MAX_BATCH {
+                let range = (checked.next(), through);
+                let stopped = view.take_matches(&hold.filters, range, &mut self.batch);
+                *checked = stopped.unwrap_or(through);
+            }
+            more |= *checked < through;
+        }
+        more
+    }
+}
+
+impl Retained {
+    /// Keeps a follower's lists of acknowledged messages from growing.
+    fn follow(&mut self, index: &StreamIndex, slots: &mut Slots) {
+        self.leading = None;
+        self.orphans.retain(|sequence| !is_removed(index, *sequence));
+        let releasing = core::mem::take(&mut self.releasing);
+        for interest in self.consumers.values_mut().filter(|_| !releasing.is_empty()) {
+            let replica = interest.replica.filter(|id| releasing.contains(id));
+            let Some(consumer) = replica.and_then(|id| slots.consumer_mut(id)) else { continue };
+            let acked = &mut consumer.released.acked;
+            if !self.is_work_queue {
+                acked.clear();
+            } else if acked.len() >= interest.prune_at {
+                acked.retain(|sequence| !is_removed(index, *sequence));
+                interest.prune_at = 2 * acked.len() + 64;
+            }
+        }
+    }
+
+    fn lead(
+        &mut self,
+        (term, stream): (Term, &Stream),
+        view: View<'_>,
+        slots: &mut Slots,
+        barriers: &mut Barriers,
+    ) -> Next {
+        let mut own = self.leading.take().filter(|own| own.term == term).unwrap_or_else(|| {
+            self.releasing.extend(self.consumers.values().filter_map(|interest| interest.replica));
+            Leading { term, ..Leading::default() }
+        });
+        own.follow_holds(view.holds);
+        let next = match stream.may_release(view.now) {
+            true => self.step(&mut own, view, slots, barriers),
+            false => Next::Wait,
+        };
+        self.leading = Some(own);
+        next
+    }
+
+    fn step(
+        &mut self,
+        own: &mut Leading,
+        view: View<'_>,
+        slots: &mut Slots,
+        barriers: &mut Barriers,
+    ) -> Next {
+        if own.barrier.is_some_and(|barrier| !barriers.is_passed(barrier)) {
+            return Next::WaitForBarrier;
+        }
+        own.batch.retain(|sequence| view.index.contains(*sequence));
+        if own.barrier.take().is_some() {
+            self.keep_unneeded(&mut own.batch, view, slots);
+            if !own.batch.is_empty() {
+                return Next::Propose(own.batch.clone());
+            }
+        } else if !core::mem::take(&mut own.batch).is_empty() {
+            (own.sweep_again, own.resume_at) = (true, view.now + RETRY);
+        }
+        if view.now < own.resume_at {
+            return Next::WaitUntil(own.resume_at);
+        }
+        let acked_first = self.is_work_queue && core::mem::take(&mut own.acked_first);
+        if acked_first && self.collect_acked(own, view, slots) {
+            return Next::Propose(own.batch.clone());
+        }
+        let mut more = false;
+        if !self.is_work_queue {
+            more = self.collect_candidates(own, view, slots);
+        } else if core::mem::take(&mut own.sweep_again) {
+            own.checked.values_mut().for_each(|checked| *checked = Sequence::ZERO);
+        }
+        more |= own.collect_copied(view);
+        own.batch.sort_unstable();
+        own.batch.dedup();
+        self.keep_unneeded(&mut own.batch, view, slots);
+        if !own.batch.is_empty() {
+            (own.barrier, own.acked_first) = (Some(barriers.next()), true);
+            Next::WaitForBarrier
+        } else if self.is_work_queue && self.collect_acked(own, view, slots) {
+            Next::Propose(own.batch.clone())
+        } else if more {
+            own.resume_at = own.resume_at.max(view.now + YIELD);
+            Next::WaitUntil(own.resume_at)
+        } else {
+            Next::Finished
+        }
+    }
+
+    /// Fills a work queue's batch with acknowledged messages. Returns whether there are any.
+    fn collect_acked(&mut self, own: &mut Leading, view: View<'_>, slots: &mut Slots) -> bool {
+        let mut held = view.take_acked(&mut self.orphans, &mut own.batch);
+        self.releasing.retain(|id| {
+            slots.consumer_mut(*id).is_some_and(|consumer| {
+                held += view.take_acked(&mut consumer.released.acked, &mut own.batch);
+                !consumer.released.acked.is_empty()
+            })
+        });
+        // Every step passes the held messages again, so pauses bound their share of the processor.
+        own.resume_at = view.now + Duration::from_millis(held / 1000);
+        own.batch.sort_unstable();
+        own.batch.dedup();
+        !own.batch.is_empty()
+    }
+
+    /// Fills the batch with the messages of an interest stream that must be checked. Returns
+    /// whether there are more.
+    fn collect_candidates(&mut self, own: &mut Leading, view: View<'_>, slots: &mut Slots) -> bool {
+        let index = view.index;
+        let releasing = core::mem::take(&mut self.releasing);
+        // An unfiltered consumer needs every message after its position, and releases it later.
+        let mut end = index.last();
+        for Interest { filters, replica, .. } in self.consumers.values() {
+            let consumer = replica.and_then(|id| slots.consumer_mut(id));
+            if filters.matches_all() {
+                end = end.min(
+                    consumer.as_ref().map_or(Sequence::ZERO, |it| it.state().delivered.stream),
+                );
+            }
+            let (Some(consumer), Some(id)) =
+                (consumer, replica.filter(|id| releasing.contains(id)))
+            else {
+                continue;
+            };
+            let released = &mut consumer.released;
+            while own.batch.len() < MAX_BATCH
+                && let Some(sequence) = released.acked.pop_first()
+            {
+                own.batch.push(sequence);
+            }
+            if let Some((first, last)) = released.passed.filter(|_| own.batch.len() < MAX_BATCH) {
+                let stopped = view.take_matches(filters, (first, last), &mut own.batch);
+                released.passed = stopped.map(|at| (at.next(), last));
+            }
+            if !released.acked.is_empty() || released.passed.is_some() {
+                self.releasing.insert(id);
+            }
+        }
+        let mut left = MAX_BATCH;
+        while left > 0
+            && let Some(sequence) = index.at_or_after(own.swept).filter(|at| *at <= end)
+        {
+            own.batch.push(sequence);
+            (own.swept, left) = (sequence.next(), left - 1);
+        }
+        let restart = left > 0 && core::mem::take(&mut own.sweep_again);
+        if restart {
+            own.swept = Sequence::ZERO;
+        }
+        left == 0 || restart || !self.releasing.is_empty()
+    }
+
+    /// Keeps the stored messages that no consumer, mirror or source needs. In a work queue, those
+    /// must also have been copied.
+    fn keep_unneeded(&self, batch: &mut Vec<Sequence>, view: View<'_>, slots: &Slots) {
+        let replica = |id| slots.consumer(id);
+        let needs = |consumer: &Consumer, sequence: Sequence| {
+            inject_bug!(view.limits, DeadLettersForgotten, {
+                let state = consumer.state();
+                let mut dead =
+                    state.redelivered.keys().filter(|at| !state.pending.contains_key(at));
+                if dead.nth(1).is_some() && dead.any(|at| *at == sequence) {
+                    return false;
+                }
+            });
+            consumer.needs(sequence)
+        };
+        batch.retain(|&sequence| {
+            let Some((subject, _)) = view.index.subject_of(sequence) else { return false };
+            let mut matching = self.consumers.values().filter(|it| it.filters.matches(subject));
+            let unneeded = if self.is_work_queue {
+                inject_bug!(view.limits, QueueKeepsCopied, { return false });
+                matching.next().is_none()
+                    && view.holds.values().any(|hold| hold.has_copied(view.index, sequence))
+            } else {
+                matching
+                    .all(|it| it.replica.and_then(replica).is_some_and(|it| !needs(it, sequence)))
+            };
+            unneeded && !view.is_held(sequence)
+        });
+    }
+}
+
+impl Retention {
+    /// Whether [`run`](Self::run) has work.
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+        let paused = self.paused.first().map(|(time, _)| *time);
+        paused.into_iter().chain(self.barriers.deadline()).min().map(|time| (time, Wake::Expiry))
+    }
+
+    /// Notes the groups that had an event, or were closed.
+    pub(super) fn follow(&mut self, groups: &Groups) {
+        for entry in groups.journal.read(&mut self.bookmark) {
+            match entry {
+                Entry::Stepped(id) => self.note(groups, *id),
+                Entry::Closed(id, acked) => self.closed(*id, acked),
+            }
+        }
+    }
+
+    /// Notes that a group had an event, or that its links need fewer messages.
+    pub(super) fn note(&mut self, groups: &Groups, id: GroupId) {
+        let Retention { streams, consumers, due, barriers, .. } = self;
+        if let Some(stream) = consumers.get(&id) {
+            if let Some(retained) = streams.get_mut(stream) {
+                retained.releasing.insert(id);
+                due.insert(*stream);
+            }
+        } else if streams.contains_key(&id) || groups.meta == Some(id) && barriers.is_active() {
+            due.insert(id);
+        }
+    }
+
+    /// Follows a change to the assignment of a stream or of one of its consumers. Call it after the
+    /// local groups were opened and closed.
+    pub(super) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
+        let (Change::StreamAssigned(key)
+        | Change::StreamUpdated(key)
+        | Change::StreamRemoved(key)
+        | Change::ConsumerAssigned(key, _)
+        | Change::ConsumerRemoved(key, _)) = change;
+        let Some(assigned) = groups.assignment(key) else { return };
+        let (policy, id) = (assigned.assignment.config.retention, groups.assigned_stream(key));
+        let known = id.is_some_and(|id| self.streams.contains_key(&id));
+        if policy == RetentionPolicy::Limits && !known {
+            return;
+        }
+        let consumers = assigned.consumers().map(|consumer| {
+            let name = consumer.assignment.name.clone();
+            let filters = Filters::new(filters(&consumer.assignment.config));
+            let replica = groups.assigned_consumer(key, &name);
+            (name, Interest { filters, replica, prune_at: 0 })
+        });
+        let consumers: BTreeMap<_, _> = consumers.collect();
+        for replica in consumers.values().filter_map(|interest| interest.replica) {
+            if let Some(consumer) = groups.slots.consumer_mut(replica) {
+                consumer.set_retention(policy);
+            }
+            self.consumers.extend(id.map(|id| (replica, id)));
+        }
+        if policy != RetentionPolicy::Limits {
+            self.subscribe_to_barriers(groups);
+        }
+        let Some(id) = id else { return };
+        if policy == RetentionPolicy::Limits {
+            self.streams.remove(&id);
+            return;
+        }
+        let retained = self.streams.entry(id).or_default();
+        let narrowed = retained
+            .consumers
+            .iter()
+            .any(|(name, old)| consumers.get(name).is_none_or(|new| new.filters != old.filters));
+        if let Some(own) = &mut retained.leading {
+            own.sweep_again |= narrowed;
+        }
+        retained.is_work_queue = policy == RetentionPolicy::WorkQueue;
+        retained.consumers = consumers;
+        self.due.insert(id);
+    }
+
+    /// Forgets a closed group. A work queue takes over a consumer's acknowledged messages.
+    fn closed(&mut self, id: GroupId, acked: &BTreeSet<Sequence>) {
+        let Retention { streams, consumers, due, .. } = self;
+        streams.remove(&id);
+        if let Some(stream) = consumers.remove(&id)
+            && let Some(retained) = streams.get_mut(&stream).filter(|it| it.is_work_queue)
+        {
+            retained.orphans.extend(acked);
+            due.insert(stream);
+        }
+    }
+
+    /// Marks the streams and the barrier whose time has come as due.
+    pub(super) fn deadline_reached(&mut self, groups: &Groups) {
+        let Retention { paused, due, barriers, .. } = self;
+        while let Some(&(_, id)) = paused.first().filter(|(time, _)| *time <= groups.now) {
+            paused.pop_first();
+            due.insert(id);
+        }
+        barriers.expire(groups.now);
+        due.extend(groups.meta.filter(|_| barriers.is_active()));
+    }
+
+    /// Runs a step for each stream that is due. It runs when the driver polls, so the
+    /// acknowledgements of a batch of events share one log record.
+    pub(super) fn run(&mut self, groups: &mut Groups, sourcing: &Sourcing) {
+        for id in core::mem::take(&mut self.due) {
+            if groups.meta != Some(id) {
+                self.step(groups, sourcing, id);
+            } else if self.advance_barriers(groups, id) {
+                let Retention { due, confirming, .. } = self;
+                due.append(confirming);
+            }
+        }
+    }
+
+    fn step(&mut self, groups: &mut Groups, sourcing: &Sourcing, id: GroupId) {
+        let Retention { streams, barriers, confirming, due, .. } = self;
+        let Some((retained, key)) = streams.get_mut(&id).zip(groups.assigned.stream_of(id)) else {
+            return;
+        };
+        let (mut next, mut decide_at, now) = (Next::Wait, None, groups.now);
+        groups.slots.with_consumers(id, |group, consumers| {
+            let StateMachine::Stream(stream) = &mut group.machine else { return };
+            let (index, holds) = (stream.index(), sourcing.holds_on(key));
+            let view = View { index, holds, limits: &groups.config.limits, now };
+            match group.leading {
+                _ if !stream.is_current() => {}
+                Some(term) => next = retained.lead((term, stream), view, consumers, barriers),
+                None => retained.follow(index, consumers),
+            }
+            let mut awaits = matches!(next, Next::WaitForBarrier);
+            if let Some((own, deferred)) = retained.leading.as_mut().zip(stream.deferred())
+                && Some(own.term) == group.leading
+            {
+                if let Some((_, count)) = own.publishes.take_if(|it| barriers.is_passed(it.0)) {
+                    deferred.confirm(count);
+                }
+                let begin = || deferred.awaits_barrier().map(|count| (barriers.next(), count));
+                own.publishes = own.publishes.or_else(begin);
+                awaits |= own.publishes.is_some();
+            }
+            if awaits && confirming.insert(id) {
+                due.extend(groups.meta);
+            }
+            let interest = retained.consumers.values().map(|it| &it.filters);
+            let interest = interest.chain(holds.values().map(|hold| &hold.filters));
+            decide_at = stream.retention_stepped(now, interest, matches!(next, Next::Finished));
+        });
+        match next {
+            Next::Finished | Next::Wait | Next::WaitForBarrier => {}
+            Next::WaitUntil(time) => drop(self.paused.insert((time, id))),
+            Next::Propose(batch) => groups.with(id, |group, _| {
+                if let StateMachine::Stream(stream) = &mut group.machine {
+                    stream.release(&batch);
+                }
+            }),
+        }
+        match decide_at {
+            Some(time) if time > now => drop(self.paused.insert((time, id))),
+            // Any step of the group lets its waiting publishes continue.
+            Some(_) => groups.with(id, |_, _| {}),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,354 @@
+//! Mirrors, sources and republishing.
+//!
+//! The leader of a stream has one [`Link`] to each of its origins, which queues the origin's
+//! messages and proposes them in order. A link lives within one leadership and starts from the
+//! stream's committed position, so nothing that it holds needs to survive it.
+//!
+//! * `link` is the part that all origins share.
+//! * `pull` fetches from an origin in this cluster, where `serve` responds.
+//! * `external` consumes an origin in another JetStream, over the leaf connection.
+//! * `holds` tells an origin's retention what its links still need.
+
+mod external;
+mod holds;
+mod link;
+mod pull;
+mod serve;
+
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use bytes::Bytes;
+
+use self::external::External;
+pub(super) use self::holds::Hold;
+use self::link::Link;
+use self::pull::Pull;
+use self::serve::Session;
+use crate::cluster::alternates::stream_alternates;
+use crate::cluster::assignments::{Change, StreamKey};
+use crate::command::Message;
+use crate::config::Config;
+use crate::event::ClientMessage;
+use crate::groups::Groups;
+use crate::groups::group::StateMachine;
+use crate::groups::journal::{Bookmark, Entry};
+use crate::groups::timers::Timers;
+use crate::ids::{GroupId, PeerId, Term};
+use crate::internal::client_link::Route;
+use crate::jetstream::link::Link as AccountLink;
+use crate::stream::Stream;
+use crate::time::Time;
+use crate::wake::Wake;
+use crate::wire::control::{Channel, Exchange};
+use crate::wire::{ClientInfo, StreamAlternate, StreamInfo, StreamSource};
+
+/// A mirror serves its origin's direct gets once it lags by fewer messages. Upstream:
+/// `dgetCaughtUpThresh`.
+const CAUGHT_UP: u64 = 10;
+
+/// The state of mirrors and sources on one node.
+#[derive(Debug, Default)]
+pub(super) struct Sourcing {
+    /// Whether the node takes exchanges, which it does once any stream of the cluster has an origin.
+    listening: bool,
+    /// The streams with origins that this node leads.
+    copiers: BTreeMap<GroupId, Copier>,
+    /// For each local origin, the links that it serves, by their node and id.
+    sessions: BTreeMap<GroupId, BTreeMap<(PeerId, u64), Session>>,
+    holds: holds::Holds,
+    due: BTreeSet<GroupId>,
+    timers: Timers,
+    bookmark: Bookmark,
+    /// The origins whose links need fewer messages than before, until their retention is told.
+    pub(super) released: Vec<GroupId>,
+    /// The mirrors that have caught up or stopped, until their subscriptions are reviewed.
+    pub(super) changed: Vec<GroupId>,
+}
+
+/// The links of one leadership.
+#[derive(Debug, Default)]
+struct Copier {
+    term: Term,
+    /// The stream's revision when the links were last compared with its configuration.
+    revision: Option<(u64, u64)>,
+    /// Whether the desired configuration is in the log. Nothing is copied until it is.
+    configured: bool,
+    links: Vec<(Link, Transport)>,
+    /// The link that proposes first in the next step.
+    turn: usize,
+    /// The subscriptions of the external links.
+    inboxes: Vec<Bytes>,
+}
+
+/// The way in which a link gets its messages.
+#[derive(Debug)]
+enum Transport {
+    Pull(Pull),
+    External(External),
+}
+
+impl Sourcing {
+    /// Whether [`run`](Self::run) has work.
+    pub(super) fn is_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    pub(super) fn deadline(&self) -> Option<(Time, Wake)> {
+        self.timers.deadline()
+    }
+
+    /// Marks the streams whose deadline has passed as due.
+    pub(super) fn deadline_reached(&mut self, now: Time) {
+        self.due.extend(self.timers.expire(now));
+    }
+}
+
+impl Copier {
+    /// Keeps the links whose origin is unchanged, and starts the others.
+    fn reconfigure(&mut self, stream: &Stream, node: &Config) {
+        let config = stream.config();
+        self.revision = Some(stream.revision());
+        self.configured = stream.logged_config() == Some(config);
+        if !self.configured {
+            return;
+        }
+        let old = core::mem::take(&mut self.links).into_iter();
+        let mut old: BTreeMap<_, _> = old.map(|both| (both.0.key.clone(), both)).collect();
+        let start = |source: &StreamSource| {
+            let link = Link::new(stream, source, &node.limits);
+            let kept = old.remove(&link.key).filter(|(old, _)| old.is_like(&link));
+            kept.unwrap_or_else(|| match &source.external {
+                Some(external) if !is_local(source, &node.domain) => {
+                    (link, Transport::External(External::new(external.clone())))
+                }
+                _ => (link, Transport::Pull(Pull::default())),
+            })
+        };
+        self.links = config.mirror.iter().chain(&config.sources).map(start).collect();
+    }
+
+    fn deadline(&self) -> Option<Time> {
+        let deadlines =
+            self.links.iter().filter(|_| self.configured).flat_map(|(link, transport)| {
+                let own = match transport {
+                    Transport::Pull(pull) => Some(pull.deadline(link)),
+                    Transport::External(external) => external.deadline(link),
+                };
+                [link.retry_at, own]
+            });
+        deadlines.flatten().min()
+    }
+}
+
+/// Whether an origin is in this cluster. It may be named by the cluster's own domain, but what a leaf
+/// publishes does not come back to its cluster.
+fn is_local(source: &StreamSource, domain: &str) -> bool {
+    let is_own = |api: &str| api.is_empty() || api == format!("$JS.{domain}.API");
+    source.external.as_ref().is_none_or(|external| is_own(&external.api))
+}
+
+impl Sourcing {
+    /// Notes the groups that had an event, or were closed.
+    pub(super) fn follow(&mut self, groups: &Groups) {
+        for id in groups.journal.read(&mut self.bookmark).iter().map(Entry::group) {
+            if self.copiers.contains_key(&id)
+                || self.sessions.contains_key(&id)
+                || groups.meta.is_some() && groups.stream(id).is_some_and(Stream::copies)
+            {
+                self.due.insert(id);
+            }
+        }
+    }
+
+    /// Follows a change of assignments. The node starts to take exchanges when the first stream with
+    /// an origin is assigned, wherever it runs.
+    pub(super) fn follow_change(&mut self, groups: &mut Groups, change: &Change) {
+        let (Change::StreamAssigned(key) | Change::StreamUpdated(key) | Change::StreamRemoved(key)) =
+            change
+        else {
+            return;
+        };
+        self.reassign_holds(groups, key);
+        if !self.listening
+            && let Some(assigned) = groups.assignment(key)
+            && assigned.assignment.config.has_origins()
+        {
+            groups.listen(Channel::Source);
+            self.listening = true;
+        }
+    }
+
+    /// A stream and its mirrors, as NATS clients get them in its info.
+    pub(super) fn alternates(
+        &self,
+        groups: &Groups,
+        clients: &AccountLink,
+        info: &StreamInfo,
+    ) -> Vec<StreamAlternate> {
+        let Some(all) = groups.assignments().filter(|_| self.listening) else {
+            return Vec::new();
+        };
+        let (account, cluster) = (clients.account.clone(), groups.cluster.clone());
+        let client = ClientInfo { account, cluster, ..ClientInfo::default() };
+        stream_alternates(all, &client, &info.config.name, &info.domain)
+    }
+
+    /// Handles an exchange from another node, or from this one.
+    pub(super) fn handle_exchange(
+        &mut self,
+        groups: &mut Groups,
+        sender: PeerId,
+        exchange: Exchange,
+        messages: Vec<Message>,
+    ) {
+        match exchange {
+            Exchange::Request(request) => drop(self.open_session(groups, sender, request)),
+            Exchange::Batch(batch) => self.handle_batch(groups, sender, batch, messages),
+            Exchange::Unavailable(ticket, why) => self.handle_unavailable(groups, ticket, why),
+            Exchange::Identity(ticket, identity) => self.handle_identity(groups, ticket, &identity),
+        }
+    }
+
+    /// Handles a message from an external origin.
+    pub(super) fn handle_message(&mut self, groups: &Groups, id: GroupId, message: ClientMessage) {
+        let Some(copier) = self.copiers.get_mut(&id) else { return };
+        let found = copier.links.iter_mut().find_map(|(link, transport)| match transport {
+            Transport::External(it) if it.inbox() == Some(&message.subject) => Some((link, it)),
+            _ => None,
+        });
+        if let Some((link, external)) = found {
+            external.handle(link, groups.now, &groups.config.limits, message);
+            self.due.insert(id);
+        }
+    }
+
+    /// Runs a step for each stream that is due. It runs when the driver polls, so the messages of a
+    /// batch of events share log records.
+    pub(super) fn run(&mut self, groups: &mut Groups, clients: &mut AccountLink) {
+        for id in core::mem::take(&mut self.due) {
+            let copier = self.step_copier(groups, clients, id);
+            let sessions = self.step_sessions(groups, id);
+            let deadline = copier.into_iter().chain(sessions).min();
+            self.timers.set(id, deadline.map(|time| (time, Wake::Sourcing)));
+            for message in groups.stream_mut(id).map(Stream::take_republished).unwrap_or_default() {
+                clients.publish_everywhere(groups, message);
+            }
+            self.follow(groups);
+        }
+    }
+
+    /// Advances the links of a stream, if this node leads it. Returns their deadline.
+    fn step_copier(
+        &mut self,
+        groups: &mut Groups,
+        clients: &AccountLink,
+        id: GroupId,
+    ) -> Option<Time> {
+        let (now, old) = (groups.now, self.copiers.remove(&id));
+        let group = groups.group_at(id)?;
+        let (stream, key) = (group.stream()?, groups.assigned.stream_of(id)?);
+        let term = group.leading.filter(|_| stream.config().has_origins() && stream.is_current());
+        if old.as_ref().is_some_and(|old| Some(old.term) != term) {
+            self.stop_copier(groups, id);
+            return self.step_copier(groups, clients, id);
+        }
+        let (term, key) = (term?, key.clone());
+        let mut copier = old.unwrap_or(Copier { term, ..Copier::default() });
+        if copier.revision != Some(stream.revision()) {
+            copier.reconfigure(stream, &groups.config);
+        }
+        if copier.configured {
+            let has_work = copier.links.iter().any(|(link, _)| link.has_work(now));
+            if has_work && stream.has_room_for_copies(&groups.config.limits) {
+                propose_copies(groups, id, &mut copier);
+            }
+            self.request_copies(groups, clients, id, &key, &mut copier);
+            self.report_progress(groups, id, &mut copier);
+        }
+        let deadline = copier.deadline();
+        self.copiers.insert(id, copier);
+        deadline
+    }
+
+    fn stop_copier(&mut self, groups: &mut Groups, id: GroupId) {
+        groups.out.set_client_subscriptions(Route::Source(id), Vec::new());
+        if let Some(stream) = groups.stream_mut(id) {
+            (stream.origins.progress, stream.origins.caught_up) = (Vec::new(), false);
+        }
+        self.changed.push(id);
+    }
+
+    /// Sends the requests that are due.
+    fn request_copies(
+        &mut self,
+        groups: &mut Groups,
+        clients: &AccountLink,
+        id: GroupId,
+        key: &StreamKey,
+        copier: &mut Copier,
+    ) {
+        let (count, mut requests) = (copier.links.len(), Vec::new());
+        for (link, transport) in &mut copier.links {
+            link.retry_at.take_if(|time| *time <= groups.now);
+            match transport {
+                Transport::Pull(pull) => {
+                    self.step_pull(groups, clients, (id, key, count), link, pull)
+                }
+                Transport::External(external) => {
+                    let (clients, random) = (&groups.out.clients, &mut groups.random);
+                    requests.extend(external.step(link, groups.now, clients, random));
+                }
+            }
+        }
+        let inboxes = copier.links.iter().filter_map(|(_, transport)| match transport {
+            Transport::External(external) => external.inbox(),
+            Transport::Pull(_) => None,
+        });
+        if !inboxes.clone().eq(&copier.inboxes) {
+            copier.inboxes = inboxes.cloned().collect();
+            let wanted = copier.inboxes.iter().map(|inbox| (inbox.clone(), Bytes::new()));
+            groups.out.set_client_subscriptions(Route::Source(id), wanted.collect());
+        }
+        for request in requests {
+            // The outbox counts a failure, and the link times out.
+            let _ = groups.out.publish_to_clients(request);
+        }
+    }
+
+    fn report_progress(&mut self, groups: &mut Groups, id: GroupId, copier: &mut Copier) {
+        let Some(stream) = groups.stream_mut(id) else { return };
+        let (last, is_mirror) = (stream.index().last(), stream.config().mirror.is_some());
+        let origins = &mut stream.origins;
+        origins.progress.clear();
+        origins.progress.extend(copier.links.iter_mut().map(|(link, _)| link.progress(last)));
+        let close = origins.progress.iter().all(|it| it.heard.is_some() && it.lag < CAUGHT_UP);
+        if is_mirror && close && !core::mem::replace(&mut origins.caught_up, true) {
+            self.changed.push(id);
+        }
+    }
+}
+
+fn propose_copies(groups: &mut Groups, id: GroupId, copier: &mut Copier) {
+    copier.turn = (copier.turn + 1) % copier.links.len().max(1);
+    let (later, first) = copier.links.split_at_mut(copier.turn);
+    groups.with(id, |group, context| {
+        if let StateMachine::Stream(stream) = &mut group.machine {
+            for (link, _) in first.iter_mut().chain(later) {
+                link.propose(stream, &mut group.raft, context);
+            }
+        }
+    });
+}
+
+/// The part of an identity that follows from the origin's assignment.
+fn assigned_part(identity: &str) -> &str {
+    identity.split_once('-').map_or(identity, |(assigned, _)| assigned)
+}
+
+/// Distinguishes streams of the same name. Upstream: `identity` of `streamAssignment`.
+fn identity(created: crate::wire::GoTime) -> String {
+    format!("{}", PeerId::from_name(&format!("{created}")))
+}

@@ -1,0 +1,218 @@
+//! Fetches the messages of an origin in this cluster.
+//!
+//! A link has one request open, and sends the next as soon as it has proposed a batch. So the origin
+//! reads while the stream replicates. A current local replica of the origin serves the request if
+//! there is one, and otherwise the origin's leader does. A link whose stream takes no more messages
+//! asks for none, but still reports what it has committed.
+
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+use super::link::Link;
+use super::serve::HOLD;
+use super::{Sourcing, Transport, assigned_part, identity};
+use crate::cluster::assignments::StreamKey;
+use crate::command::Message;
+use crate::groups::Groups;
+use crate::ids::{GroupId, PeerId};
+use crate::jetstream::link::Link as AccountLink;
+use crate::raft::Health;
+use crate::stream::index::Filters;
+use crate::time::{Duration, Time};
+use crate::wire::control::{Batch, Control, Exchange, Request, Ticket};
+use crate::wire::{ApiError, GoTime};
+
+/// The first pause before a request is repeated. It doubles up to `MAX_DOUBLINGS` times.
+const RETRY: Duration = Duration::from_millis(250);
+const MAX_DOUBLINGS: u32 = 3;
+/// The bytes that the batches of all links of a stream add up to.
+const BATCHES: u64 = 8 << 20;
+/// The bytes of a batch, however many links there are.
+const MIN_BATCH: u64 = 16 << 10;
+
+/// The state of a link's requests.
+#[derive(Debug, Default)]
+pub(super) struct Pull {
+    /// Distinguishes the link from all others, earlier ones included; zero before the first request.
+    id: u64,
+    /// The node that sent the last response, unless a request has failed since.
+    server: Option<PeerId>,
+    /// The time of the next request.
+    due: Time,
+    /// The time of the next report, while the link has messages left.
+    report_at: Time,
+    /// The requests since the last response.
+    unanswered: u32,
+}
+
+impl Pull {
+    pub(super) fn deadline(&self, link: &Link) -> Time {
+        if link.is_drained() { self.due } else { self.report_at }
+    }
+}
+
+impl Sourcing {
+    /// Sends a link's request if it is due. The stream has `links` of them.
+    pub(super) fn step_pull(
+        &mut self,
+        groups: &mut Groups,
+        clients: &AccountLink,
+        (group, own, links): (GroupId, &StreamKey, usize),
+        link: &mut Link,
+        pull: &mut Pull,
+    ) {
+        if pull.deadline(link) > groups.now {
+            return;
+        }
+        let reports = !link.is_drained();
+        pull.report_at = groups.now + HOLD;
+        if !reports {
+            pull.due = groups.now + RETRY;
+        }
+        let key = StreamKey { account: own.account.clone(), name: link.source.name.clone() };
+        let (identity, mut peers) = match locate(groups, clients, &key) {
+            Ok(_) if link.has_bad_filter() => return,
+            Ok(found) => found,
+            Err(error) => return link.fail_with(error),
+        };
+        if identity != assigned_part(&link.identity) {
+            // Outdated assignments could lead back to an origin that was deleted.
+            let meta = groups.meta.and_then(|meta| groups.health(meta, groups.now));
+            if !link.identity.is_empty() && meta != Some(Health::Healthy) {
+                return;
+            }
+            link.identify(&identity);
+            (pull.id, pull.server) = (0, None);
+            self.due.insert(group);
+        }
+        if pull.id == 0 {
+            pull.id = groups.random.bits() | 1;
+        }
+        if pull.unanswered > 0 {
+            pull.server = None;
+        }
+        if pull.unanswered > MAX_DOUBLINGS {
+            link.fail(&format!("no leader of stream {:?} responds", key.name));
+        }
+        let (from, time) = link.start();
+        let beyond = |time| if time < GoTime::from_unix_nanos(0) { i64::MIN } else { i64::MAX };
+        let mirror = groups.stream(group).filter(|_| link.is_mirror);
+        let newest = mirror.and_then(|mirror| {
+            let sequence = mirror.index().last_matching(&Filters::default())?;
+            Some((sequence, mirror.index().get(sequence)?.timestamp))
+        });
+        let request = Request {
+            ticket: Ticket { group: group.0, link: pull.id, from },
+            account: key.account,
+            stream: key.name,
+            identity: link.identity.clone(),
+            start_time: time.map(|time| time.unix_nanos().unwrap_or(beyond(time))),
+            filters: link.filters.clone(),
+            holder: (own.name.clone(), link.key.clone()),
+            committed: link.committed,
+            newest,
+            max_bytes: (BATCHES / links.max(1) as u64).max(MIN_BATCH),
+        };
+        if reports {
+            return self.report_position(groups, &peers, Request { max_bytes: 0, ..request });
+        }
+        let patience = RETRY * (1 << pull.unanswered.min(MAX_DOUBLINGS));
+        pull.due = groups.now + if pull.server.is_some() { HOLD * 2 } else { patience };
+        pull.unanswered = pull.unanswered.saturating_add(1);
+        // A local replica that has failed to respond does not keep the others from being asked.
+        if self.open_session(groups, groups.me, request.clone()) && pull.unanswered == 1 {
+            return;
+        }
+        if let Some(server) = pull.server.filter(|server| *server != groups.me) {
+            peers = alloc::vec![server];
+        }
+        let (request, me) =
+            (Control::Source(groups.me, Exchange::Request(request), Vec::new()), groups.me);
+        for peer in peers.into_iter().filter(|peer| *peer != me) {
+            groups.send_control(peer, &request);
+        }
+    }
+
+    /// Sends a request for no messages to all servers of the origin.
+    fn report_position(&mut self, groups: &mut Groups, peers: &[PeerId], request: Request) {
+        let request = Exchange::Request(request);
+        for &peer in peers {
+            self.exchange_with(groups, peer, request.clone(), Vec::new());
+        }
+    }
+
+    /// The link that waits for the response to this request. Its stream becomes due.
+    fn awaiting(&mut self, ticket: Ticket) -> Option<(&mut Link, &mut Pull)> {
+        let group = GroupId(ticket.group);
+        let mut links = self.copiers.get_mut(&group)?.links.iter_mut();
+        self.due.insert(group);
+        links.find_map(|(link, transport)| match transport {
+            Transport::Pull(pull) if (pull.id, link.start().0) == (ticket.link, ticket.from) => {
+                Some((link, pull))
+            }
+            _ => None,
+        })
+    }
+
+    pub(super) fn handle_batch(
+        &mut self,
+        groups: &Groups,
+        sender: PeerId,
+        batch: Batch,
+        messages: Vec<Message>,
+    ) {
+        let now = groups.now;
+        let Some((link, pull)) = self.awaiting(batch.ticket) else { return };
+        (pull.server, pull.due, pull.unanswered) = (Some(sender), now, 0);
+        pull.report_at = now + HOLD;
+        messages.into_iter().for_each(|message| link.receive(message));
+        link.skip(batch.through);
+        link.hear(now, Some(batch.pending));
+        let (last, own) = (batch.last, link.received());
+        if link.is_mirror && last < own {
+            link.fail(&format!("the origin ends at sequence {last}, but the mirror at {own}"));
+        }
+    }
+
+    pub(super) fn handle_identity(&mut self, groups: &Groups, ticket: Ticket, identity: &str) {
+        let now = groups.now;
+        let Some((link, pull)) = self.awaiting(ticket) else { return };
+        link.identify(identity);
+        *pull = Pull { due: now, report_at: now + HOLD, ..Pull::default() };
+    }
+
+    pub(super) fn handle_unavailable(
+        &mut self,
+        groups: &Groups,
+        ticket: Ticket,
+        why: Option<String>,
+    ) {
+        let now = groups.now;
+        let Some((link, pull)) = self.awaiting(ticket) else { return };
+        (pull.server, pull.due) = (None, now + RETRY / 5);
+        if let Some(why) = why {
+            pull.due = now + RETRY;
+            link.fail(&why);
+        }
+    }
+}
+
+/// The identity and the servers of an origin.
+fn locate(
+    groups: &Groups,
+    clients: &AccountLink,
+    key: &StreamKey,
+) -> Result<(String, Vec<PeerId>), ApiError> {
+    if let Some(assigned) = groups.assignment(key) {
+        if assigned.offline().is_some() {
+            return Err(ApiError::STREAM_OFFLINE);
+        }
+        let assignment = &assigned.assignment;
+        return Ok((identity(assignment.created), assignment.group.peers.clone()));
+    }
+    match clients.configured_streams().iter().any(|one| one.name == key.name) {
+        true => Ok((String::new(), groups.peers.keys().copied().collect())),
+        false => Err(ApiError::STREAM_NOT_FOUND),
+    }
+}

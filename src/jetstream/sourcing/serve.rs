@@ -1,0 +1,267 @@
+//! Responds to the links that copy a local stream. A session only saves work: it keeps a link's
+//! cursor, and holds its request until there is something to send.
+
+use alloc::format;
+use alloc::string::ToString;
+use alloc::vec::Vec;
+
+use super::holds::has_holds;
+use super::{Sourcing, assigned_part, identity};
+use crate::canary::inject_bug;
+use crate::cluster::assignments::StreamKey;
+use crate::command::Message;
+use crate::groups::Groups;
+use crate::ids::{GroupId, GroupName, LoadId, PeerId, Sequence};
+use crate::raft::Health;
+use crate::stream::index::{Cursor, Filters, StreamIndex};
+use crate::stream::{Fetched, Reader};
+use crate::time::{Duration, Time};
+use crate::wire::control::{Batch, Control, Exchange, Request};
+
+/// The time for which a request waits for messages. An empty batch then serves as a heartbeat.
+pub(super) const HOLD: Duration = Duration::from_secs(1);
+/// The time without a request after which a session is dropped.
+const IDLE: Duration = Duration::from_secs(5);
+/// Maximum sessions of one origin. Further links are not served until some end.
+const MAX_SESSIONS: usize = 16_384;
+
+/// The state of serving one link.
+#[derive(Debug)]
+pub(super) struct Session {
+    request: Request,
+    /// Its position is the first sequence that the request wants and that the origin may have.
+    cursor: Cursor,
+    state: State,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    /// The request is answered by this time, with or without messages.
+    Waiting(Time),
+    Reading(LoadId),
+    /// The request is answered, and the session ends at this time.
+    Idle(Time),
+}
+
+impl Session {
+    /// The response to the request, which covers the sequences up to `through`.
+    fn batch(&mut self, index: &StreamIndex, through: Sequence, now: Time) -> Exchange {
+        if through >= self.cursor.position() {
+            self.cursor.advance(index, through);
+        }
+        self.state = State::Idle(now + IDLE);
+        let (ticket, pending) = (self.request.ticket, self.cursor.pending(index));
+        Exchange::Batch(Batch { ticket, through, last: index.last(), pending })
+    }
+}
+
+impl Sourcing {
+    /// Takes a link's request, and returns whether this node will respond.
+    pub(super) fn open_session(
+        &mut self,
+        groups: &mut Groups,
+        sender: PeerId,
+        request: Request,
+    ) -> bool {
+        let Some(id) = origin(groups, &request) else { return false };
+        let (key, from) = ((sender, request.ticket.link), request.ticket.from);
+        let Some(index) = servable(groups, id, sender, &request) else {
+            let known = self.sessions.get_mut(&id).and_then(|all| all.remove(&key));
+            if known.is_some() && sender != groups.me {
+                self.exchange_with(
+                    groups,
+                    sender,
+                    Exchange::Unavailable(request.ticket, None),
+                    Vec::new(),
+                );
+            }
+            return false;
+        };
+        let by_time = request.start_time.map(|time| index.first_at_or_after_time(time));
+        let from = from.max(by_time.unwrap_or_default()).max(index.first());
+        if objection(groups, id, &request).is_none() {
+            self.release_hold(groups, id, &request, request.committed);
+        }
+        if request.max_bytes == 0 {
+            return false;
+        }
+        let sessions = self.sessions.entry(id).or_default();
+        let old = sessions.remove(&key);
+        if sessions.len() >= MAX_SESSIONS {
+            return false;
+        }
+        // A new link gets its first response at once, and a repeated request keeps its place.
+        let state = match &old {
+            Some(Session { state: State::Idle(_), .. }) => State::Waiting(groups.now + HOLD),
+            Some(old) if old.request.ticket == request.ticket => old.state,
+            _ => State::Waiting(groups.now),
+        };
+        let (cursor, state) = match old.filter(|old| old.cursor.position() == from) {
+            Some(old) => (old.cursor, state),
+            None => (Cursor::new(Filters::new(&request.filters), from), State::Waiting(groups.now)),
+        };
+        sessions.insert(key, Session { request, cursor, state });
+        self.due.insert(id);
+        true
+    }
+
+    /// Passes an exchange to a node, which may be this one.
+    pub(super) fn exchange_with(
+        &mut self,
+        groups: &mut Groups,
+        to: PeerId,
+        exchange: Exchange,
+        messages: Vec<Message>,
+    ) {
+        match to == groups.me {
+            true => self.handle_exchange(groups, to, exchange, messages),
+            false => groups.send_control(to, &Control::Source(groups.me, exchange, messages)),
+        }
+    }
+
+    /// Advances the sessions of an origin, and returns their deadline.
+    pub(super) fn step_sessions(&mut self, groups: &mut Groups, id: GroupId) -> Option<Time> {
+        let mut sessions = self.sessions.remove(&id).unwrap_or_default();
+        let mut fetched: Vec<Fetched> = core::iter::from_fn(|| {
+            groups.stream_mut(id)?.take_fetched(|reader| reader == Reader::Source)
+        })
+        .collect();
+        sessions.retain(|(peer, _), session| {
+            self.step_session(groups, id, *peer, session, &mut fetched)
+        });
+        let deadlines = sessions.values().filter_map(|session| match session.state {
+            State::Waiting(time) | State::Idle(time) => Some(time),
+            State::Reading(_) => None,
+        });
+        let deadline = deadlines.min();
+        if !sessions.is_empty() {
+            self.sessions.insert(id, sessions);
+        }
+        deadline
+    }
+
+    /// Returns whether the session goes on.
+    fn step_session(
+        &mut self,
+        groups: &mut Groups,
+        id: GroupId,
+        peer: PeerId,
+        session: &mut Session,
+        fetched: &mut Vec<Fetched>,
+    ) -> bool {
+        let (now, ticket, limits) = (groups.now, session.request.ticket, &groups.config.limits);
+        let served = match servable(groups, id, peer, &session.request) {
+            Some(index) => objection(groups, id, &session.request).map_or(Ok(index), Err),
+            None => Err(Exchange::Unavailable(ticket, None)),
+        };
+        let (exchange, messages) = match (session.state, served) {
+            (State::Idle(until), _) => return now < until,
+            (_, Err(response)) => (response, Vec::new()),
+            (State::Reading(load), Ok(index)) => {
+                let Some(at) = fetched.iter().position(|one| one.id == load) else { return true };
+                let Fetched { through, messages, .. } = fetched.swap_remove(at);
+                match messages {
+                    Ok(messages) => (session.batch(index, through, now), messages),
+                    Err(error) => (
+                        Exchange::Unavailable(ticket, Some(error.description.to_string())),
+                        Vec::new(),
+                    ),
+                }
+            }
+            (State::Waiting(until), Ok(index)) => {
+                let from = session.cursor.position();
+                let wanted = session.cursor.peek(index, from, limits.read_messages.max(1));
+                if !wanted.is_empty() {
+                    // A batch for another node is about as large as an append entry.
+                    let remote = limits.append_entry_bytes.get().min(limits.peer_message.get() / 2);
+                    let max = session.request.max_bytes.min(if peer == groups.me {
+                        u64::MAX
+                    } else {
+                        remote
+                    });
+                    let load = groups.fetch(id, Reader::Source, &wanted, max);
+                    session.state = load.map_or(session.state, State::Reading);
+                    // The fetch may have finished at once.
+                    self.due.insert(id);
+                    return true;
+                }
+
+                // As in nats-server, a filtered mirror ends at its last match.
+                let all = session.request.filters.is_empty();
+                let through = if all { index.last() } else { from.previous().min(index.last()) };
+                let (batch, last) =
+                    ((now >= until).then(|| session.batch(index, through, now)), index.last());
+                if session.request.committed.next() >= ticket.from {
+                    // The link has stored every match.
+                    self.release_hold(groups, id, &session.request, last);
+                }
+                let Some(batch) = batch else { return true };
+                (batch, Vec::new())
+            }
+        };
+        let goes_on = matches!(exchange, Exchange::Batch(_));
+        self.exchange_with(groups, peer, exchange, messages);
+        goes_on
+    }
+}
+
+/// The index of a replica that may serve a node's request. A follower serves only this node,
+/// while it is current and is known to have reached the start, and not if the leader must hear
+/// of the link's progress.
+fn servable<'a>(
+    groups: &'a Groups,
+    id: GroupId,
+    to: PeerId,
+    request: &Request,
+) -> Option<&'a StreamIndex> {
+    let group = groups.group_at(id)?;
+    let index = group.stream().filter(|stream| stream.is_current())?.index();
+    let follows = || {
+        let health = group.health(groups.now, &groups.config.timers);
+        matches!(health, Health::Healthy | Health::Applying { .. })
+            && group.has(groups.me)
+            && request.ticket.from <= index.last().next()
+            && request.start_time.is_none()
+            && !has_holds(groups, id)
+    };
+    (group.leading.is_some() || to == groups.me && follows()).then_some(index)
+}
+
+/// The local replica of the origin that a request names.
+fn origin(groups: &Groups, request: &Request) -> Option<GroupId> {
+    let key = StreamKey { account: request.account.clone(), name: request.stream.clone() };
+    let assigned = assigned_part(&request.identity);
+    if assigned.is_empty() {
+        let mut names = groups.config.groups.iter().map(|group| &group.name);
+        let holds = |name: &GroupName| {
+            let stream = groups.names.get(name).and_then(|id| groups.stream(*id));
+            stream.is_some_and(|stream| stream.config().name == key.name)
+        };
+        return groups.names.get(names.find(|name| holds(name))?).copied();
+    }
+    let group = groups.group_at(groups.assigned_stream(&key)?)?;
+    (identity(group.info.topic.created) == assigned).then_some(group.id)
+}
+
+/// The response to a request whose position is not one in this origin, but in an earlier stream
+/// of its name. The link has then copied none of the messages before that position.
+fn objection(groups: &Groups, id: GroupId, request: &Request) -> Option<Exchange> {
+    let stream = groups.stream(id)?;
+    inject_bug!(groups.config.limits, SourceSkipsRestartedOrigin, { return None });
+    let known = request.identity.split_once('-').map(|(_, incarnation)| incarnation);
+    if let Some(own) = stream.incarnation().filter(|own| Some(*own) != known) {
+        let identity = format!("{}-{own}", assigned_part(&request.identity));
+        return Some(Exchange::Identity(request.ticket, identity));
+    }
+    let index = stream.index();
+    let differs = |(at, time)| index.get(at).is_some_and(|own| own.timestamp != time);
+    let diverged = request.committed > index.last() || request.newest.is_some_and(differs);
+    (diverged && has_holds(groups, id)).then(|| {
+        let why = format!(
+            "stream {:?} has started over since sequence {} was copied, and keeps its new \
+             messages: recreate the copy",
+            request.stream, request.committed
+        );
+        Exchange::Unavailable(request.ticket, Some(why))
+    })
+}

@@ -1,0 +1,166 @@
+//! The read-only queries of a node.
+
+use alloc::string::String;
+
+use super::Node;
+use crate::cluster::assignments::{Assignments, StreamKey};
+use crate::command::Leadership;
+use crate::config::Config;
+use crate::consumer::Consumer;
+use crate::groups::group::Group;
+use crate::ids::{GroupId, GroupName, Index};
+use crate::internal::client_link::ClientCounters;
+use crate::options::Options;
+use crate::raft;
+use crate::raft::Health;
+use crate::time::Time;
+
+/// An inconsistency in a node's state. It is always a bug in this crate, whatever the input was.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("group {group}: {what}")]
+pub struct InvariantViolation {
+    /// The affected group.
+    pub group: GroupName,
+    /// A description of the inconsistency.
+    pub what: String,
+}
+
+impl Node {
+    /// The configuration that the node was created with.
+    pub const fn config(&self) -> &Config {
+        &self.groups.config
+    }
+
+    /// The options from the last [`Event::Options`].
+    pub const fn options(&self) -> &Options {
+        &self.groups.pace.options
+    }
+
+    /// Looks up an open group by name.
+    pub fn group(&self, name: &GroupName) -> Option<GroupId> {
+        self.groups.names.get(name).copied()
+    }
+
+    /// The open groups in ascending order: those of the configuration, and then those that the meta
+    /// group has assigned to this server.
+    pub fn groups(&self) -> impl Iterator<Item = GroupId> {
+        self.groups.ids()
+    }
+
+    /// Returns a group's Raft state; `None` if there is no such group.
+    pub fn status(&self, group: GroupId) -> Option<raft::Status> {
+        self.groups.group_at(group).map(Group::status)
+    }
+
+    /// Returns the `applied` index of a group's [`status`](Self::status), cheaply enough to call
+    /// after every event; `None` if there is no such group.
+    pub fn applied(&self, group: GroupId) -> Option<Index> {
+        self.groups.group_at(group).map(Group::applied)
+    }
+
+    /// Returns who leads a group, and whether this node takes its proposals; `None` if there is no
+    /// such group. To learn of changes without polling, set
+    /// [`Options::leadership_changes`](crate::options::Options::leadership_changes).
+    pub fn leadership(&self, group: GroupId) -> Option<Leadership> {
+        self.groups.group_at(group).map(Group::leadership)
+    }
+
+    /// Returns whether this replica of a group is current at `now`, and if not, why; `None` if
+    /// there is no such group. A `now` before the last event counts as that event's time.
+    pub fn health(&self, group: GroupId, now: Time) -> Option<Health> {
+        self.groups.health(group, now)
+    }
+
+    /// Returns a consumer's replica; `None` if the group is not a consumer's.
+    pub fn consumer(&self, group: GroupId) -> Option<&Consumer> {
+        self.groups.consumer(group)
+    }
+
+    /// Bytes in flight for all stream catchups that the node serves. This exceeds
+    /// [`Limits::stream_catchups_in_flight`](crate::limits::Limits::stream_catchups_in_flight) only
+    /// if a single catchup does.
+    pub const fn catchup_bytes(&self) -> u64 {
+        self.groups.catchup_bytes()
+    }
+
+    /// The meta group's assignments, as far as this node has applied them; `None` if the node has
+    /// no meta group.
+    pub fn assignments(&self) -> Option<&Assignments> {
+        self.groups.assignments()
+    }
+
+    /// The group of a stream that the meta group assigned to this server; `None` unless it is
+    /// running here.
+    pub fn assigned_stream(&self, key: &StreamKey) -> Option<GroupId> {
+        self.groups.assigned_stream(key)
+    }
+
+    /// The group of a consumer that the meta group assigned to this server; `None` unless it is
+    /// running here.
+    pub fn assigned_consumer(&self, key: &StreamKey, name: &str) -> Option<GroupId> {
+        self.groups.assigned_consumer(key, name)
+    }
+
+    /// The stream for which the meta group assigned a group to this server, and the consumer's name
+    /// if it is a consumer's group. `None` for a configured or closed group.
+    pub fn assigned_to(&self, group: GroupId) -> Option<(&StreamKey, Option<&str>)> {
+        let assigned = &self.groups.assigned;
+        let consumer = || assigned.consumer_of(group).map(|(key, name)| (key, Some(name)));
+        assigned.stream_of(group).map(|key| (key, None)).or_else(consumer)
+    }
+
+    /// Bytes of messages from NATS clients that the node has taken and not yet answered, including
+    /// a fixed overhead for each. A driver should stop reading from the NATS server well before
+    /// this reaches [`ClientOptions::backlog`](crate::options::ClientOptions::backlog).
+    pub fn client_backlog(&self) -> u64 {
+        self.jetstream.link().backlog()
+    }
+
+    /// The totals of the service to NATS clients.
+    pub const fn client_counters(&self) -> &ClientCounters {
+        &self.groups.out.clients.counters
+    }
+
+    /// Whether the node is connected to the NATS server for clients; `None` if it serves none.
+    pub const fn clients_connected(&self) -> Option<bool> {
+        let link = &self.groups.out.clients;
+        if link.enabled { Some(link.max_payload().is_some()) } else { None }
+    }
+
+    /// The name of a storage limit that the node's streams have reached, so that it refuses
+    /// publishes: `stored_bytes`, `max_file_store` or `max_memory_store`.
+    pub fn reached_storage_limit(&self) -> Option<&'static str> {
+        let ([memory, files], server) =
+            (self.groups.pace.stored, self.groups.pace.options.server.as_ref());
+        if memory.saturating_add(files) >= self.groups.config.limits.stored_bytes.get() {
+            Some("stored_bytes")
+        } else if files > server?.disk.get() {
+            Some("max_file_store")
+        } else {
+            (memory > server?.memory.get()).then_some("max_memory_store")
+        }
+    }
+
+    /// Whether this node leads a consumer, and takes its pull requests and acks now.
+    pub fn delivers(&self, consumer: GroupId) -> bool {
+        let connected = self.groups.out.clients.leaf && self.groups.out.clients.is_connected();
+        let group = self.consumer(consumer).and(self.groups.group_at(consumer));
+        connected && group.is_some_and(|group| self.jetstream.link().is_serving(group))
+    }
+
+    /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it
+    /// between any two events; a production server does not need to.
+    ///
+    /// Takes time proportional to the groups, their members and their pending disk operations.
+    ///
+    /// # Errors
+    /// The first [`InvariantViolation`] found.
+    pub fn check_invariants(&self) -> Result<(), InvariantViolation> {
+        for group in self.groups.slots.iter() {
+            group
+                .check_invariants(&self.groups.config.limits)
+                .map_err(|what| InvariantViolation { group: group.raft.name().clone(), what })?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! The messages on `$JSC.SERVICE`, between the nodes that serve NATS clients.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+/// A message to all other nodes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Notice {
+    /// The sender responds to the request with this reply subject.
+    Responding(Bytes),
+    /// The sender's share of the account's usage.
+    Usage(Usage),
+    /// The sender has no connection to the NATS server.
+    Disconnected,
+    /// The reply to that: the sender has a connection.
+    Connected,
+    /// The sender published this message, which a stream captures.
+    Publish(ClientMessage),
+    /// A consumer of the sender delivered this message to a subject that a stream captures.
+    Deliver(Bytes, ClientMessage),
+    /// A consumer of the sender has messages for the stream that captures this subject.
+    AskForCredit(Bytes),
+    /// The reply to that: the sender leads the stream, and has room.
+    Credit(Bytes),
+}
+
+/// One node's share of the account's usage.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Usage {
+    /// Bytes of messages in memory and on disk.
+    pub bytes: [u64; 2],
+    /// API requests that the node answered.
+    pub requests: u64,
+    /// Those that it answered with an error.
+    pub errors: u64,
+}
+
+/// A NATS message, with its bytes as they are on the wire.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientMessage {
+    /// The subject.
+    pub subject: Bytes,
+    /// The reply subject, or empty.
+    pub reply: Bytes,
+    /// The header block, `NATS/1.0…\r\n\r\n`, or empty.
+    pub header: Bytes,
+    /// The body.
+    pub payload: Bytes,
+}
+
+impl ClientMessage {
+    /// The size that a server compares with its `max_payload`: header and payload.
+    pub const fn size(&self) -> u64 {
+        (self.header.len() + self.payload.len()) as u64
+    }
+}
