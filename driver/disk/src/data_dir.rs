@@ -5,8 +5,8 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use super::DiskError;
 use super::files::{create_private, private_file};
+use super::{DiskError, LOG};
 
 const LOCK: &str = "lock";
 const FORMAT: &str = "format";
@@ -19,6 +19,8 @@ pub(super) const LOST_AND_FOUND: &str = "lost+found";
 const VERSION: &str = "jetwake disk 3\n";
 /// The format that a start converts.
 const LEGACY_VERSION: &str = "jetwake disk 2\n";
+/// The subdirectories of format 2.
+const LEGACY_DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "snapshots"];
 /// The subdirectory with all data.
 pub(super) const SEGMENTS: &str = "segments";
 
@@ -26,8 +28,6 @@ pub(super) const SEGMENTS: &str = "segments";
 #[derive(Debug)]
 pub(super) struct DataDir {
     path: PathBuf,
-    /// Whether it had format 2 when it was opened.
-    pub(super) legacy: bool,
     /// The lock is released when the file is closed, even by SIGKILL.
     lock: File,
 }
@@ -43,10 +43,14 @@ impl DataDir {
     /// Locks the directory and checks its format. Creates it if it is missing.
     pub(super) fn open(path: &Path) -> Result<Self, DiskError> {
         make_dir(path).map_err(|error| DiskError::io(path, error))?;
+        // Taking the lock writes to the directory.
+        if !cfg!(feature = "format-2") && is_legacy(path)? {
+            return Err(DiskError::NeedsConversion { folder: path.to_owned() });
+        }
         let lock = lock(path)?;
-        let legacy = check_format(path)?;
+        check_format(path)?;
         sync_dir(path).map_err(|error| DiskError::io(path, error))?;
-        Ok(Self { path: path.to_owned(), legacy, lock })
+        Ok(Self { path: path.to_owned(), lock })
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -79,6 +83,7 @@ impl DataDir {
     }
 
     /// Durably marks the directory as having the current format.
+    #[cfg(feature = "format-2")]
     pub(super) fn set_format(&self) -> Result<(), DiskError> {
         write_format(&self.path)
     }
@@ -88,6 +93,19 @@ impl DataDir {
         let path = self.path.join(SEGMENTS);
         make_dir(&path).map_err(|error| DiskError::io(&path, error))?;
         Ok(path)
+    }
+}
+
+/// Deletes the files of format 2 from a directory that has the current format.
+pub(super) fn remove_legacy_files(dir: &Path) {
+    for path in LEGACY_DIRECTORIES.map(|name| dir.join(name)) {
+        let Ok(found) = fs::symlink_metadata(&path) else { continue };
+        if found.is_symlink() {
+            // The target may hold more than this node's files.
+            tracing::warn!(target: LOG, "{}: this link and its files are no longer used; delete them to free the space", path.display());
+        } else if let Err(error) = fs::remove_dir_all(&path) {
+            tracing::warn!(target: LOG, "{}: cannot delete these files, which are no longer used: {error}", path.display());
+        }
     }
 }
 
@@ -159,12 +177,22 @@ fn other_format(file: PathBuf, found: &[u8]) -> DiskError {
     DiskError::Format { file, found, expected: VERSION }
 }
 
-/// Returns whether the directory has format 2.
-fn check_format(dir: &Path) -> Result<bool, DiskError> {
+/// Whether the directory has format 2.
+pub(super) fn is_legacy(dir: &Path) -> Result<bool, DiskError> {
     let path = dir.join(FORMAT);
     match fs::read(&path) {
-        Ok(found) if found == VERSION.as_bytes() => Ok(false),
-        Ok(found) if found == LEGACY_VERSION.as_bytes() => Ok(true),
+        Ok(found) => Ok(found == LEGACY_VERSION.as_bytes()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) => Err(DiskError::io(&path, error)),
+    }
+}
+
+/// Accepts the formats that this build can open, and gives an empty directory the current one.
+fn check_format(dir: &Path) -> Result<(), DiskError> {
+    let path = dir.join(FORMAT);
+    match fs::read(&path) {
+        Ok(found) if found == VERSION.as_bytes() => Ok(()),
+        Ok(found) if found == LEGACY_VERSION.as_bytes() && cfg!(feature = "format-2") => Ok(()),
         Ok(found) => Err(other_format(path, &found)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let entries = fs::read_dir(dir).map_err(|error| DiskError::io(dir, error))?;
@@ -179,7 +207,7 @@ fn check_format(dir: &Path) -> Result<bool, DiskError> {
                     });
                 }
             }
-            write_format(dir).map(|()| false)
+            write_format(dir)
         }
         Err(error) => Err(DiskError::io(&path, error)),
     }

@@ -34,7 +34,7 @@ use crate::volume::{Space, Volume};
 use crate::writer::Writer;
 use crate::{LOG, Report, index};
 
-/// Staged bytes at which store changes are written, although nobody waits for them.
+/// Staged bytes at which store changes are written, although no command waits for them.
 const FLUSH_BYTES: u64 = 1 << 20;
 /// The segments that a start may have to replay, unless the index is large.
 const SEGMENTS_PER_INDEX: u64 = 4;
@@ -459,7 +459,7 @@ impl Engine {
         }
     }
 
-    /// Writes a small index again if it lacks a group. Only one change has the group's name, and
+    /// Writes a small index again if a group is missing from it. Only one change has the group's name, and
     /// without it the later ones are of no use. Call it with every tick.
     pub(crate) fn index_new_groups(&mut self) {
         if std::mem::take(&mut self.indexed.lacks_group) && self.indexed.length < self.sizes.block {

@@ -20,6 +20,8 @@
 mod blocks;
 #[doc(hidden)]
 pub mod check;
+#[cfg(feature = "format-2")]
+mod compat;
 #[cfg(test)]
 mod crash_tests;
 mod data_dir;
@@ -31,12 +33,13 @@ mod files;
 pub mod fuzzing;
 mod gaps;
 mod index;
-mod legacy;
 mod reader;
 mod replay;
 mod restore;
 mod segment;
+#[cfg(any(test, feature = "fuzzing", feature = "simulation"))]
 mod simulated;
+#[cfg(feature = "simulation")]
 #[doc(hidden)]
 pub mod simulation;
 mod state;
@@ -147,6 +150,16 @@ pub enum DiskError {
         /// The directory of the segments.
         folder: PathBuf,
     },
+    /// The directory has format 2, and this build is without the feature that converts it.
+    #[error(
+        "data directory {}: it has format 2, which only a build with the feature `format-2` converts; \
+         nothing was changed: start such a build once, for example the `jetwake` program",
+        folder.display()
+    )]
+    NeedsConversion {
+        /// The data directory.
+        folder: PathBuf,
+    },
 }
 
 impl DiskError {
@@ -231,7 +244,8 @@ impl Disk {
     /// group's index in `groups` is its [`GroupId`].
     ///
     /// This reads the index, not the records and messages, which are verified whenever they are
-    /// read, and slowly in the background. A directory of the previous format is converted first, which copies all its data.
+    /// read, and slowly in the background. With the default feature `format-2`, a directory of the
+    /// previous format is converted first, which copies all its data.
     ///
     /// The disk threads call `report` with each later event. It must not block. It may use an
     /// unbounded queue, because each command produces at most one event. The disk also
@@ -265,10 +279,11 @@ impl Disk {
         let dir = DataDir::open(dir)?;
         owner.map_or(Ok(()), |owner| dir.claim(owner.name))?;
         let volume: Arc<dyn Volume> = Arc::new(Directory(dir.segments()?));
-        if dir.legacy {
-            legacy::convert(&dir, &volume, groups)?;
+        #[cfg(feature = "format-2")]
+        if data_dir::is_legacy(dir.path())? {
+            compat::convert(&dir, &volume, groups)?;
         }
-        legacy::remove_remains(dir.path());
+        data_dir::remove_legacy_files(dir.path());
         files::restrict_all(dir.path());
 
         let report: Report = Arc::new(report);
@@ -397,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_says_that_a_thread_of_it_is_gone() {
+    fn a_disk_reports_that_one_of_its_threads_has_exited() {
         let dir = tempfile::tempdir().unwrap();
         let (mut disk, _) = Disk::open(dir.path(), &[], |_| {}).unwrap();
         assert!(!disk.has_ended());
@@ -409,5 +424,17 @@ mod tests {
             std::thread::sleep(Duration::from_millis(10));
         }
         panic!("it does not");
+    }
+
+    #[cfg(not(feature = "format-2"))]
+    #[test]
+    fn format_2_is_refused_and_unchanged_without_its_feature() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("format"), "jetwake disk 2\n").unwrap();
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        let error = Disk::open(dir.path(), &[], drop).unwrap_err();
+        assert!(error.to_string().contains("feature `format-2`"), "{error}");
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 2);
+        assert_eq!(std::fs::read(dir.path().join("format")).unwrap(), b"jetwake disk 2\n");
     }
 }

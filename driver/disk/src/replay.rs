@@ -31,7 +31,7 @@ pub(crate) enum Evidence {
 pub(crate) enum End {
     /// The state has every durable change. New batches go to this file and position.
     Complete(Box<dyn File>, Position),
-    /// The state lacks changes that may have been reported as durable, from this position on.
+    /// The state is missing changes that may have been reported as durable, from this position on.
     Broken(Position, Damage),
 }
 

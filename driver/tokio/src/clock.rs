@@ -150,7 +150,7 @@ mod tests {
 
     const STARTED: Time = Time::from_nanos(1 << 60);
 
-    /// Red when the time stays as wrong as the wall clock was at the start, or runs so wrong that a leader is missed.
+    /// Fails if the wall clock's initial error persists, or the correction is fast enough to cause an election.
     #[test]
     fn a_wall_clock_that_was_set_is_followed_slowly() {
         for off in [-10, 10] {

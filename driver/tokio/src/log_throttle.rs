@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_many_a_few_are_told_and_the_rest_is_counted() {
+    fn a_few_lines_are_logged_and_the_rest_is_counted() {
         let mut throttle = LogThrottle::default();
         let now = Time::ZERO;
         let logged = (0..100).filter_map(|_| throttle.admit(now)).collect::<Vec<_>>();

@@ -418,7 +418,7 @@ impl<S: Storage> Runtime<S> {
         while let Some(command) = self.next_command(now) {
             match command {
                 Command::Send { to, subject, reply, payload } => {
-                    // Clients wait for their acks, and nobody waits for the commit's announcement.
+                    // Clients wait for their acks, and no request waits for the commit's announcement.
                     if std::mem::take(&mut first_send) {
                         self.transport.flush_clients();
                     }
@@ -499,9 +499,9 @@ mod tests {
     use crate::transport::tls::Security;
     use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
-    /// Red when a leader whose disk failed goes on answering clients, beside the one that took its place.
+    /// Fails if a leader whose disk failed keeps answering clients beside its successor.
     #[test]
-    fn who_stands_aside_leaves_clients_to_the_others() {
+    fn a_halted_member_leaves_clients_to_the_others() {
         let aside = Report::StoodAside("a write failed".into());
         assert_eq!(role_in(&aside), Some((Role::Follower, true)));
     }
@@ -516,7 +516,7 @@ mod tests {
         }
     }
 
-    /// Red when a node goes on whose disk answers nobody any more.
+    /// Fails if a node keeps running after its disk has stopped.
     #[tokio::test]
     async fn a_node_without_a_disk_ends() {
         let (limits, timers) = (Limits::default(), Timers::default());
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_small_record_does_not_keep_what_came_with_it() {
+    fn a_small_record_does_not_keep_its_buffer_alive() {
         let read = Bytes::from(vec![7; 256 * 1024]);
         let [records, others] = ["$NRG.AE.S-x", "$JSC.R.x"].map(Subject::from_static);
         let copied = |subject, length| {

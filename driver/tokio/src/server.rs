@@ -19,10 +19,9 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
+use std::pin::Pin;
 use std::sync::Arc;
 
-#[cfg(feature = "nats")]
-use jetwake::config::Config;
 use jetwake::config::ConfigError;
 use jetwake::event::{Event, Opened};
 use jetwake::ids::{GroupName, PeerId};
@@ -81,6 +80,10 @@ pub enum StartError {
     },
 }
 
+/// A future whose code is compiled in this crate, with this crate's optimizations. The body of an
+/// `async fn`, and every task that it spawns, would be compiled in each crate that awaits it.
+type Compiled<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
 /// A node that is ready to run.
 pub struct Server {
     runtime: Runtime<Disk>,
@@ -117,7 +120,15 @@ impl Server {
         Self::assemble(server, trace, Hub::default()).await
     }
 
-    pub(crate) async fn assemble(
+    pub(crate) fn assemble<'a>(
+        server: &'a ServerConfig,
+        trace: Option<&'a Path>,
+        hub: Hub,
+    ) -> Compiled<'a, Result<Self, StartError>> {
+        Box::pin(Self::start_parts(server, trace, hub))
+    }
+
+    async fn start_parts(
         server: &ServerConfig,
         trace: Option<&Path>,
         hub: Hub,
@@ -131,15 +142,11 @@ impl Server {
         if let Err(error) = check_certificate(settings, &security) {
             tracing::error!(target: LOG, "the peers will refuse this node: {error}");
         }
-        let config = server.core(seed)?;
-        #[cfg(feature = "nats")]
-        let config = match &settings.way {
-            PeerTransport::Nats(access) => {
-                let limits = access.bound(&settings.name, config.limits).await;
-                Config { limits: limits.map_err(TransportError::from)?, ..config }
-            }
-            _ => config,
-        };
+        let mut config = server.core(seed)?;
+        if let PeerTransport::Nats(access) = &settings.way {
+            let limits = access.bound(&settings.name, config.limits).await;
+            config.limits = limits.map_err(TransportError::from)?;
+        }
         let node = Node::new(config).map_err(|error| settings.name_field(error))?;
         let observer = match trace {
             Some(path) => {
@@ -168,21 +175,14 @@ impl Server {
                 move |took| store.lock().observe(took),
             );
         }
-        let (transport, inbound) = Transport::start(transport).await?;
-        #[cfg(feature = "nats")]
-        let mut transport = transport;
-        #[cfg(feature = "nats")]
-        if let Some(service) = &settings.nats_clients {
-            transport.connect_nats_clients(service.clone()).await?;
-        }
-        #[cfg(feature = "nats")]
-        if let Some(leaf) = &server.nats_leaf {
-            transport.serve_nats_leaf(leaf).await?;
+        let (mut transport, inbound) = Transport::start(transport).await?;
+        if let Some(service) = server.service() {
+            transport.serve_nats(service, server.nats_leaf.is_some()).await?;
         }
         let address = transport.address();
         let reloader =
             Reloader { started: Arc::new(server.clone()), transport: transport.reloader() };
-        let start = (server.initial_events(), opened);
+        let start = (server.initial_events(transport.client_options()), opened);
         let mut runtime =
             Runtime::with_hub(node, Clock::start(), transport, disk, start, observer, hub);
         if let Some(monitor) = monitor {
@@ -224,7 +224,18 @@ impl Server {
     /// # Errors
     /// Those of [`Runtime::run`].
     pub async fn run(self, stop: impl Future<Output = ()>) -> Result<(), RuntimeError> {
-        self.runtime.run(self.inbound, self.disk, stop).await
+        let (stopping, stopped) = oneshot::channel();
+        let mut running = self.run_until(stopped);
+        tokio::select! {
+            biased;
+            () = stop => drop(stopping),
+            ended = &mut running => return ended,
+        }
+        running.await
+    }
+
+    fn run_until(self, stop: oneshot::Receiver<()>) -> Compiled<'static, Result<(), RuntimeError>> {
+        Box::pin(self.runtime.run(self.inbound, self.disk, async { stop.await.unwrap_or(()) }))
     }
 }
 
@@ -286,10 +297,10 @@ impl Reloader {
 /// Checks that the certificate is this server's, if there are peers that verify it.
 fn check_certificate(settings: &Settings, security: &Security) -> Result<(), TlsError> {
     let peers: Vec<String> = settings.peers.keys().cloned().collect();
-    match settings.way == PeerTransport::Direct && !peers.is_empty() {
-        true => security.check_server(&settings.name, &peers),
-        false => Ok(()),
+    if settings.way != PeerTransport::Direct || peers.is_empty() {
+        return Ok(());
     }
+    security.check_server(&settings.name, &peers)
 }
 
 /// The configured maximum number of clients, reduced to fit the limit on open files.

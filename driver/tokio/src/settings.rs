@@ -9,12 +9,13 @@
 //! `docs/configuration.md` lists all keys.
 
 mod capacity;
+mod compat;
+mod draft;
 mod error;
 mod file;
 mod groups;
 mod jetstream;
 mod limits;
-#[cfg(feature = "nats")]
 mod nats_clients;
 mod paths;
 mod server_config;
@@ -24,7 +25,7 @@ mod transport;
 mod units;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use jetwake::config::{Config, GroupConfig, GroupKind};
@@ -32,16 +33,19 @@ use jetwake::event::{Event, Request};
 use jetwake::ids::{GroupId, GroupName, PeerId};
 use jetwake::limits::{Limits, Timers};
 use jetwake::subject::Subject;
-use jetwake::wire::SubjectTransform;
 use serde::{Deserialize, Serialize};
 
 use crate::client::has_port;
 use crate::runtime::OWN_REQUEST;
 #[cfg(feature = "nats")]
-use crate::transport::nats::{NatsAccess, Service};
+use crate::transport::nats::NatsAccess;
+use crate::transport::nats::Service;
 use crate::transport::tls::{Security, TlsFiles, can_be_certified};
 use crate::transport::{Bounds, PeerTransport, TransportSettings};
 
+#[doc(hidden)]
+pub use compat::{Given, GivenStream, GivenTransport};
+use draft::Draft;
 pub use error::SettingsError;
 use error::invalid_field;
 pub use jetstream::JetStream;
@@ -49,21 +53,15 @@ pub use jetstream::JetStream;
 pub use paths::resolve_path;
 pub use server_config::ServerConfig;
 pub use sources::Sources;
+pub use stream::RawStream;
 use stream::Stream;
 pub use transport::RawTransport;
-
-#[doc(hidden)]
-pub use self::{RawSettings as Given, RawStream as GivenStream, RawTransport as GivenTransport};
 
 /// The default cluster name.
 pub const DEFAULT_CLUSTER: &str = "jetwake";
 
 /// Maximum bytes of a name, address or path.
 const MAX_TEXT_BYTES: usize = 1024;
-
-/// The error for an option that [`RawSettings`] has no field for.
-const NOT_IN_RAW_SETTINGS: &str =
-    "`RawSettings` cannot hold this option: read the file with `ServerConfig::read`";
 
 /// A node's settings before validation, with one field per TOML key. Convert them with
 /// `Settings::try_from`.
@@ -103,38 +101,6 @@ pub struct RawSettings {
     pub limits: toml::Table,
 }
 
-/// The basic options of one stream, before validation.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct RawStream {
-    /// The stream's name.
-    pub name: String,
-    /// The subjects that the stream captures.
-    pub subjects: Vec<String>,
-    /// A transform applied to each message's subject before the message is stored.
-    pub subject_transform: Option<SubjectTransform>,
-    /// The time for which message IDs are remembered for deduplication.
-    pub duplicate_window: Option<Span>,
-    /// Maximum size of a message, in bytes.
-    pub max_msg_size: Option<i32>,
-    /// Maximum number of messages. At the limit, the oldest are removed.
-    pub max_msgs: Option<i64>,
-    /// Maximum total size of the messages, in bytes. At the limit, the oldest are removed.
-    pub max_bytes: Option<i64>,
-    /// Maximum number of messages per subject. At the limit, that subject's oldest are removed.
-    pub max_msgs_per_subject: Option<i64>,
-    /// Whether the stream accepts atomic batch publishes.
-    #[serde(default)]
-    pub allow_atomic: bool,
-    /// The initial members of the stream's group; all servers if empty.
-    #[serde(default)]
-    pub servers: Vec<String>,
-    /// Whether this server, which must not be in `servers`, waits to be added to the group
-    /// (`jetwake peer add`).
-    #[serde(default)]
-    pub joins: bool,
-}
-
 /// A duration, written as `300ms` or `2m`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -163,26 +129,6 @@ impl From<Span> for String {
 }
 
 impl RawSettings {
-    /// Reads a settings file without validating it. Relative paths in it start at its directory.
-    ///
-    /// # Errors
-    /// [`SettingsError`] names the file and the line, or an option that only
-    /// [`ServerConfig::read`] can read.
-    pub fn read(path: &Path) -> Result<Self, SettingsError> {
-        let file = file::File::read(path)?;
-        let others = [
-            ("http", file.http.is_some()),
-            ("jetstream", file.jetstream.is_some()),
-            #[cfg(feature = "nats")]
-            ("nats_leaf", file.nats_leaf.is_some()),
-        ];
-        if let Some((key, _)) = others.into_iter().find(|(_, is_set)| *is_set) {
-            return invalid_field(key, NOT_IN_RAW_SETTINGS);
-        }
-        let streams = file.streams.into_iter().map(Stream::into_raw).collect::<Result<_, _>>()?;
-        Ok(Self { streams, ..file.raw })
-    }
-
     /// Fills unset fields from `other`. Peers, timers and limits are merged by key, and `self`
     /// wins. The streams of `other` are used only if `self` has none.
     #[must_use]
@@ -258,53 +204,32 @@ pub struct Settings {
 impl TryFrom<RawSettings> for Settings {
     type Error = SettingsError;
 
-    fn try_from(mut raw: RawSettings) -> Result<Self, SettingsError> {
-        let streams = raw.take_streams();
-        raw.with_streams(&streams, false)
+    fn try_from(raw: RawSettings) -> Result<Self, SettingsError> {
+        Ok(Draft::from(raw).validate()?.settings)
     }
 }
 
 impl RawSettings {
-    /// Validates the settings, with these streams in place of its own. A node with a meta group
-    /// needs no stream.
-    fn with_streams(self, streams: &[Stream], has_meta: bool) -> Result<Settings, SettingsError> {
-        #[cfg(feature = "nats")]
-        let access = self.nats_clients.clone();
-        let mut settings = self.without_streams()?;
-        if streams.is_empty() && !has_meta {
-            return invalid_field("stream", "missing, expected at least one stream, or jetstream");
-        }
-        settings.groups = groups::groups(streams, &settings)?;
-        #[cfg(feature = "nats")]
-        if let Some(access) = access {
-            settings.nats_clients =
-                Some(nats_clients::service("nats_clients", access, streams, &settings)?);
-        }
-        Ok(settings)
-    }
-
     /// Validates everything except the streams and `nats_clients`. The result has no groups: the
     /// caller adds them.
     ///
     /// # Errors
     /// [`SettingsError`] names the field.
     pub fn without_streams(self) -> Result<Settings, SettingsError> {
-        let raw = self;
         let missing = |field: &str, what: &str| {
             SettingsError::field(field, format!("missing, expected {what}"))
         };
-        let name = raw.name.clone().ok_or_else(|| missing("name", "the name of this server"))?;
-        let listen = raw
-            .listen
-            .clone()
-            .ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
-        let dir = raw.dir.clone().ok_or_else(|| missing("dir", "the data directory"))?;
-        let mut peers = raw.peers.clone();
+        let way = transport::select(&self);
+        let name = self.name.ok_or_else(|| missing("name", "the name of this server"))?;
+        let listen =
+            self.listen.ok_or_else(|| missing("listen", "an address such as 127.0.0.1:4101"))?;
+        let dir = self.dir.ok_or_else(|| missing("dir", "the data directory"))?;
+        let mut peers = self.peers;
         // All servers may share one peer list, which then includes this server.
         peers.remove(&name);
         let servers: Vec<String> = std::iter::once(&name).chain(peers.keys()).cloned().collect();
-        let tls = security(raw.tls.clone(), raw.insecure_plaintext, &servers)?;
-        let way = transport::select(&raw)?;
+        let tls = security(self.tls, self.insecure_plaintext, &servers)?;
+        let way = way?;
         for (peer, address) in &peers {
             check_text("peers", peer)?;
             check_address(&format!("peers.{peer}"), address)?;
@@ -313,15 +238,15 @@ impl RawSettings {
             check_dialable(&peers)?;
         }
         check_distinct(&servers)?;
-        let cluster = raw.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
+        let cluster = self.cluster.unwrap_or_else(|| DEFAULT_CLUSTER.into());
         check_text("name", &name)?;
         check_text("cluster", &cluster)?;
         check_address("listen", &listen)?;
         Ok(Settings {
             cluster,
-            seed: raw.seed,
-            limits: limits::limits(raw.limits)?,
-            timers: limits::timers(&raw.timers)?,
+            seed: self.seed,
+            limits: limits::limits(self.limits)?,
+            timers: limits::timers(&self.timers)?,
             name,
             listen,
             dir,
@@ -338,20 +263,20 @@ impl RawSettings {
 }
 
 impl Settings {
-    /// The JetStream domain in which NATS clients find the streams; empty if there is none.
-    fn domain(&self) -> &str {
+    /// The service on a client connection, which only the `nats` feature can configure.
+    fn client_service(&self) -> Option<&Service> {
         #[cfg(feature = "nats")]
-        if let Some(service) = &self.nats_clients {
-            return service.access.domain.as_deref().unwrap_or_default();
-        }
-        ""
+        return self.nats_clients.as_ref();
+        #[cfg(not(feature = "nats"))]
+        None
     }
 
     /// Builds the core's configuration.
     pub fn config(&self, seed: u64) -> Config {
+        let domain = self.client_service().and_then(|service| service.access.domain.clone());
         Config {
             name: self.name.clone(),
-            domain: self.domain().into(),
+            domain: domain.unwrap_or_default(),
             seed,
             limits: self.limits.clone(),
             timers: self.timers.clone(),
@@ -481,6 +406,8 @@ fn check_address(field: &str, address: &str) -> Result<(), SettingsError> {
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
 
     const FILE: &str = r#"
@@ -517,7 +444,7 @@ mod tests {
     "#;
 
     fn read(text: &str) -> Result<Settings, String> {
-        let dir = tempfile::tempdir().expect("a temporary folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("node.toml");
         std::fs::write(&path, text).expect("a file in it");
         let settings = RawSettings::read(&path).and_then(Settings::try_from);
@@ -536,7 +463,7 @@ mod tests {
 
     #[test]
     fn a_file_becomes_settings() {
-        let settings = read(FILE).expect("a sound file");
+        let settings = read(FILE).expect("a valid file");
         assert_eq!(settings.peers.keys().collect::<Vec<_>>(), ["n2", "n3"]);
         assert_eq!(settings.dir, Path::new("data"));
         let tls = settings.tls.expect("files of TLS");
@@ -561,15 +488,15 @@ mod tests {
 
     #[test]
     fn all_servers_form_the_same_groups() {
-        let one = read(FILE).expect("a sound file").groups;
+        let one = read(FILE).expect("a valid file").groups;
         let text = FILE.replace("\"n1\"", "\"n2\"").replace("n2 =", "n1 =");
-        assert_eq!(read(&text).expect("a sound file").groups, one);
+        assert_eq!(read(&text).expect("a valid file").groups, one);
     }
 
-    /// Or what the others keep would be another group after a change of the file.
+    /// Otherwise a change of `servers` would start a new group, without the stored data.
     #[test]
-    fn a_group_has_its_name_whoever_keeps_the_stream() {
-        let name = |text: &str| read(text).expect("a sound file").groups[0].name.clone();
+    fn a_groups_name_does_not_depend_on_its_members() {
+        let name = |text: &str| read(text).expect("a valid file").groups[0].name.clone();
         let fewer = FILE.replace("[[stream]]", "[[stream]]\nservers = ['n1', 'n2']");
         assert_eq!(name(&fewer), name(FILE));
         assert_ne!(name(&FILE.replace("ORDERS", "OTHERS")), name(FILE));
@@ -579,8 +506,8 @@ mod tests {
     fn a_server_joins_the_group_that_the_others_form() {
         let with = |more: &str| read(&FILE.replace("[[stream]]", &format!("[[stream]]\n{more}")));
         let founders = "servers = ['n2', 'n3']";
-        assert_eq!(with(founders).expect("a sound file").groups, []);
-        let joins = with(&format!("{founders}\njoins = true")).expect("a sound file").groups;
+        assert_eq!(with(founders).expect("a valid file").groups, []);
+        let joins = with(&format!("{founders}\njoins = true")).expect("a valid file").groups;
         assert_eq!((joins.len(), &joins[0].members[..]), (1, &["n2".into(), "n3".into()][..]));
     }
 
@@ -626,7 +553,7 @@ mod tests {
 
     #[test]
     fn flags_come_before_the_file() {
-        let raw = |text| toml::from_str::<RawSettings>(text).expect("sound TOML");
+        let raw = |text| toml::from_str::<RawSettings>(text).expect("valid TOML");
         let flags = raw("name = 'n7'\ninsecure_plaintext = true\n[peers]\nn2 = 'here:1'");
         let both = flags.or(raw(FILE));
         assert_eq!(both.name.as_deref(), Some("n7"));

@@ -36,7 +36,6 @@ impl RequestWindow {
     }
 
     /// The current weight.
-    #[cfg(feature = "nats")]
     pub(super) fn weight(&self) -> usize {
         self.update(|in_flight| in_flight.weight)
     }

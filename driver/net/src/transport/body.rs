@@ -193,56 +193,19 @@ impl<'a> Values<'a> {
 /// The borrowing mirror of [`Request`].
 #[derive(Deserialize)]
 enum BorrowedRequest<'a> {
-    Publish {
-        #[serde(borrow, with = "serde_bytes")]
-        subject: &'a [u8],
-        #[serde(borrow, with = "serde_bytes")]
-        header: &'a [u8],
-        #[serde(borrow, with = "serde_bytes")]
-        payload: &'a [u8],
-    },
-    Read {
-        first: Sequence,
-        most: usize,
-        bytes: ByteCount,
-    },
-    Delete {
-        sequence: Sequence,
-        no_erase: bool,
-    },
-    Purge {
-        #[serde(borrow, with = "serde_bytes")]
-        filter: &'a [u8],
-        before: Sequence,
-        keep: u64,
-    },
+    Publish { subject: &'a [u8], header: &'a [u8], payload: &'a [u8] },
+    Read { first: Sequence, most: usize, bytes: ByteCount },
+    Delete { sequence: Sequence, no_erase: bool },
+    Purge { filter: &'a [u8], before: Sequence, keep: u64 },
     Info,
     Snapshot,
-    StepDown {
-        to: Option<PeerId>,
-    },
-    AddPeer {
-        peer: PeerId,
-    },
-    RemovePeer {
-        peer: PeerId,
-    },
-    Forward {
-        #[serde(borrow, with = "serde_bytes")]
-        payload: &'a [u8],
-    },
+    StepDown { to: Option<PeerId> },
+    AddPeer { peer: PeerId },
+    RemovePeer { peer: PeerId },
+    Forward { payload: &'a [u8] },
     Campaign,
-    Observe {
-        observer: bool,
-    },
-    Api {
-        #[serde(borrow, with = "serde_bytes")]
-        client: &'a [u8],
-        #[serde(borrow, with = "serde_bytes")]
-        subject: &'a [u8],
-        #[serde(borrow, with = "serde_bytes")]
-        payload: &'a [u8],
-    },
+    Observe { observer: bool },
+    Api { client: &'a [u8], subject: &'a [u8], payload: &'a [u8] },
 }
 
 impl<'a> BorrowedRequest<'a> {
@@ -278,7 +241,7 @@ impl<'a> BorrowedRequest<'a> {
 /// The borrowing mirror of [`Answer`].
 #[derive(Deserialize)]
 enum BorrowedAnswer<'a> {
-    Json(#[serde(borrow, with = "serde_bytes")] &'a [u8]),
+    Json(&'a [u8]),
     Messages {
         #[serde(borrow)]
         messages: Vec<BorrowedMessage<'a>>,
@@ -291,11 +254,8 @@ enum BorrowedAnswer<'a> {
 struct BorrowedMessage<'a> {
     sequence: Sequence,
     time: Time,
-    #[serde(borrow, with = "serde_bytes")]
     subject: &'a [u8],
-    #[serde(borrow, with = "serde_bytes")]
     header: &'a [u8],
-    #[serde(borrow, with = "serde_bytes")]
     payload: &'a [u8],
 }
 
@@ -327,7 +287,7 @@ mod tests {
     fn frame_of<T: Serialize>(kind: Kind, values: &[T]) -> Frame {
         let mut buffer = BytesMut::new();
         frame::encode(&mut buffer, kind, values).expect("test values serialize");
-        frame::decode(&mut buffer, usize::MAX).expect("a sound frame").expect("a whole frame")
+        frame::decode(&mut buffer, usize::MAX).expect("a valid frame").expect("a whole frame")
     }
 
     fn bytes(text: &'static str) -> Bytes {
@@ -393,7 +353,7 @@ mod tests {
         .map(|(answer, id)| Answered { id, answer })
         .collect();
         let mut got = Vec::new();
-        decode_answers(&frame_of(Kind::Answers, &sent), &mut got).expect("sound answers");
+        decode_answers(&frame_of(Kind::Answers, &sent), &mut got).expect("valid answers");
         assert_eq!(got, sent);
     }
 
@@ -402,7 +362,7 @@ mod tests {
         let envelope = Envelope { subject: b"$NRG.AE.x", reply: Some(b"r"), payload: b"entries" };
         let bare = Envelope { subject: b"s", reply: None, payload: b"" };
         let frame = frame_of(Kind::Messages, &[envelope, bare]);
-        let messages = decode_messages(&frame).expect("sound messages");
+        let messages = decode_messages(&frame).expect("valid messages");
         assert_eq!(messages[0].subject, Subject::from_static("$NRG.AE.x"));
         assert_eq!(messages[0].reply, Some(Subject::from_static("r")));
         assert_eq!(messages[1].reply, None);

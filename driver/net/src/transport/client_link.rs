@@ -247,9 +247,9 @@ mod tests {
         assert!(link.window.wait(|open, _| open == 1).now_or_never().is_some());
     }
 
-    /// Red when a client that asks whether the node is there, and reads no answer, takes all its memory.
+    /// Fails if a client that sends pings and reads no answers can exhaust the node's memory.
     #[test]
-    fn who_reads_no_answers_is_not_read() {
+    fn a_client_that_reads_no_answers_is_not_read() {
         let bounds = Bounds { client_bytes: 1000, ..Bounds::default() };
         let address = "127.0.0.1:1".parse().expect("an address");
         let link = Arc::new(ClientLink::new("c".into(), address, 1_000, Arc::new(bounds)));
@@ -267,9 +267,9 @@ mod tests {
         assert!((1000..1100).contains(&waiting), "{waiting} bytes wait at a bound of 1000");
     }
 
-    /// Red when its client waits for ever, or is sent what it does not know.
+    /// Fails if the client gets no answer, or a kind of answer that it cannot decode.
     #[test]
-    fn a_client_is_told_what_upstream_does_not_say() {
+    fn a_client_gets_the_answers_that_nats_server_omits() {
         let bounds = Arc::new(Bounds::default());
         let address = "127.0.0.1:1".parse().expect("an address");
         let link = ClientLink::new("c".into(), address, 1_000, bounds);
@@ -280,7 +280,7 @@ mod tests {
         let writing = link.outbox.write_to(&mut written, |_| link.outbox.close());
         writing.now_or_never().expect("there is room").expect("memory takes it");
         let frame = frame::decode(&mut written[..].into(), usize::MAX);
-        let (frame, mut answers) = (frame.expect("sound").expect("whole"), Vec::new());
+        let (frame, mut answers) = (frame.expect("valid").expect("whole"), Vec::new());
         decode_answers(&frame, &mut answers).expect("answers");
         assert_eq!(answers, [Answered { id: 7, answer: Answer::Json(json) }]);
     }

@@ -79,7 +79,7 @@ impl fmt::Display for Counters {
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct Drops {
-    /// Messages for peers that could not be sent: too large, or rejected by the NATS client.
+    /// Messages for peers that could not be sent: too large, or with a subject that NATS forbids.
     pub messages_unsendable: Count,
     /// Messages from NATS clients that `serve_nats_clients` dropped because a queue was full. The
     /// core counts those that it refuses.

@@ -264,7 +264,7 @@ mod tests {
         let mut frames = Vec::new();
         for byte in &sent {
             input.extend_from_slice(&[*byte]);
-            frames.extend(decode(&mut input, 64).expect("a sound frame"));
+            frames.extend(decode(&mut input, 64).expect("a valid frame"));
         }
         let kinds: Vec<_> = frames.iter().map(|frame| frame.kind).collect();
         assert_eq!(kinds, [Kind::Refusal, Kind::Ping]);
@@ -274,18 +274,18 @@ mod tests {
 
     #[test]
     fn every_flipped_bit_is_found() {
-        let sound = sample();
-        for bit in 0..sound.len() * 8 {
-            let mut spoilt = sound.clone();
-            spoilt[bit / 8] ^= 1 << (bit % 8);
+        let valid = sample();
+        for bit in 0..valid.len() * 8 {
+            let mut corrupt = valid.clone();
+            corrupt[bit / 8] ^= 1 << (bit % 8);
             // A longer length waits for bytes that never come: nothing is handed out.
-            let decoded = decode(&mut spoilt, 1 << 31);
+            let decoded = decode(&mut corrupt, 1 << 31);
             assert!(!matches!(decoded, Ok(Some(_))), "bit {bit} went unnoticed");
         }
     }
 
     #[test]
-    fn what_is_wrong_is_named_before_the_frame_is_complete() {
+    fn an_invalid_header_is_reported_before_the_frame_is_complete() {
         let decode = |bytes: &[u8]| decode(&mut BytesMut::from(bytes), 100);
         assert_eq!(decode(b"GE"), Err(FrameError::Magic { found: b"GE".to_vec() }));
         assert_eq!(decode(b"jt"), Ok(None));

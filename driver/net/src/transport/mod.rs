@@ -17,7 +17,6 @@ pub mod frame;
 mod identity;
 mod interest;
 mod listener;
-#[cfg(feature = "nats")]
 pub mod nats;
 mod outbox;
 mod peer_link;
@@ -29,6 +28,7 @@ mod rights;
 mod serving;
 pub mod tls;
 mod trust;
+mod x509;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -163,7 +163,6 @@ pub enum PeerTransport {
     #[default]
     Direct,
     /// Through a NATS server, on the subjects that nats-servers use.
-    #[cfg(feature = "nats")]
     Nats(Box<nats::NatsAccess>),
 }
 
@@ -183,7 +182,6 @@ pub enum TransportError {
         why: std::io::Error,
     },
     /// The NATS server is unreachable, or rejects the connection.
-    #[cfg(feature = "nats")]
     #[error(transparent)]
     Nats(#[from] nats::NatsError),
 }
@@ -234,14 +232,11 @@ struct Shared {
 pub struct Transport {
     shared: Arc<Shared>,
     peer_names: watch::Receiver<Vec<String>>,
-    #[cfg(feature = "nats")]
-    nats: Option<nats::NatsLink>,
-    #[cfg(feature = "nats")]
+    nats: Option<Arc<nats::PeersLink>>,
     clients: Option<nats::ClientsLink>,
     #[cfg(feature = "nats")]
-    forwarding: Option<nats::ForwardingLink>,
+    forwarding: Option<nats::compat::ForwardingLink>,
     address: SocketAddr,
-    #[cfg_attr(not(feature = "nats"), expect(dead_code, reason = "held to abort them on drop"))]
     tasks: JoinSet<()>,
 }
 
@@ -276,11 +271,10 @@ impl Transport {
         let mut peer_names = shared.peer_names.subscribe();
         peer_names.mark_changed();
         let mut tasks = JoinSet::new();
-        #[cfg(feature = "nats")]
         let nats = match &way {
             PeerTransport::Direct => None,
             PeerTransport::Nats(access) => {
-                Some(nats::NatsLink::start(access, &shared, &mut tasks).await?)
+                Some(nats::PeersLink::start(access, &shared, &mut tasks).await?)
             }
         };
         tasks.spawn(listener::listen(listener, Arc::clone(&shared)));
@@ -289,9 +283,7 @@ impl Transport {
         let transport = Self {
             shared,
             peer_names,
-            #[cfg(feature = "nats")]
             nats,
-            #[cfg(feature = "nats")]
             clients: None,
             #[cfg(feature = "nats")]
             forwarding: None,
@@ -331,7 +323,6 @@ impl Transport {
         reply: Option<&Subject>,
         payload: &Bytes,
     ) {
-        #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
             return nats.send(subject, reply, payload);
         }
@@ -360,32 +351,24 @@ impl Transport {
     /// transport needs this: directly connected peers send regardless of subscriptions.
     #[doc(alias = "subscribe")]
     pub fn listen(&self, subject: &Subject) {
-        #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
-            nats.subscribe(subject.clone());
+            nats.set_subscribed(subject, true);
         }
-        #[cfg(not(feature = "nats"))]
-        let _ = subject;
     }
 
     /// Unsubscribes from a subject.
     #[doc(alias = "unsubscribe")]
     pub fn listen_no_longer(&self, subject: &Subject) {
-        #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
-            nats.unsubscribe(subject.clone());
+            nats.set_subscribed(subject, false);
         }
-        #[cfg(not(feature = "nats"))]
-        let _ = subject;
     }
 
     /// Waits until everything that was sent to peers and NATS clients has been written.
     pub async fn flushed(&self) {
-        #[cfg(feature = "nats")]
         if let Some(clients) = &self.clients {
             clients.flushed().await;
         }
-        #[cfg(feature = "nats")]
         if let Some(nats) = &self.nats {
             return nats.flushed().await;
         }

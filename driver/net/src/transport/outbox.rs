@@ -285,7 +285,7 @@ mod tests {
             state.take()
         } {
             let written = buffer.clone();
-            while let Some(frame) = decode(&mut buffer, 1 << 24).expect("a sound frame") {
+            while let Some(frame) = decode(&mut buffer, 1 << 24).expect("a valid frame") {
                 frames.push(frame);
             }
             assert!(buffer.is_empty(), "a buffer ends in half a frame");

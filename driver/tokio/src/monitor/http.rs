@@ -1,19 +1,12 @@
 //! The HTTP server: connection limits, routes and the health verdict.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::{ALLOW, CONTENT_TYPE, HeaderValue};
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Method, Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use jetwake::raft::Health;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -30,6 +23,8 @@ use crate::transport::Count;
 pub(super) const MAX_CONNECTIONS: usize = 32;
 /// Maximum size of a request's line and headers, in bytes.
 const MAX_HEAD_BYTES: usize = 8192;
+/// Maximum number of a request's headers.
+const MAX_HEADERS: usize = 100;
 /// Maximum lifetime of a connection, which serves one request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time for the event loop to answer a probe.
@@ -43,7 +38,36 @@ const APPLY_WAIT: Duration = Duration::from_millis(50);
 const TEXT: &str = "text/plain; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-type Response = hyper::Response<Full<Bytes>>;
+const OK: &str = "200 OK";
+const BAD_REQUEST: &str = "400 Bad Request";
+const NOT_FOUND: &str = "404 Not Found";
+const METHOD_NOT_ALLOWED: &str = "405 Method Not Allowed";
+const HEAD_TOO_LARGE: &str = "431 Request Header Fields Too Large";
+const UNAVAILABLE: &str = "503 Service Unavailable";
+
+struct Response {
+    status: &'static str,
+    content_type: &'static str,
+    body: String,
+}
+
+impl Response {
+    fn text(status: &'static str, body: impl Into<String>) -> Self {
+        Self { status, content_type: TEXT, body: body.into() }
+    }
+
+    async fn send(self, stream: &mut TcpStream, with_body: bool) -> std::io::Result<()> {
+        let Self { status, content_type, body } = self;
+        let allow = if status == METHOD_NOT_ALLOWED { "allow: GET, HEAD\r\n" } else { "" };
+        let (length, body) = (body.len(), if with_body { &body[..] } else { "" });
+        let text = format!(
+            "HTTP/1.1 {status}\r\ncontent-type: {content_type}\r\n{allow}connection: close\r\n\
+             content-length: {length}\r\n\r\n{body}"
+        );
+        stream.write_all(text.as_bytes()).await?;
+        stream.shutdown().await
+    }
+}
 
 struct Server {
     probes: mpsc::Sender<Probe>,
@@ -89,33 +113,47 @@ pub(super) async fn serve(
 }
 
 impl Server {
-    async fn converse(self: Arc<Self>, stream: TcpStream) {
-        let server = &self;
-        let service = service_fn(|request: Request<_>| async move {
-            Ok::<_, Infallible>(server.respond(request.method(), request.uri().path()).await)
-        });
-        let connection = http1::Builder::new()
-            .keep_alive(false)
-            .half_close(true)
-            .max_buf_size(MAX_HEAD_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
-        if !matches!(timeout(CONNECTION_TIMEOUT, connection).await, Ok(Ok(()))) {
+    async fn converse(self: Arc<Self>, mut stream: TcpStream) {
+        if timeout(CONNECTION_TIMEOUT, self.exchange(&mut stream)).await != Ok(Some(())) {
             self.dropped.add(1);
         }
     }
 
-    async fn respond(&self, method: &Method, path: &str) -> Response {
-        let answered = match (method, path) {
-            (&Method::GET | &Method::HEAD, "/healthz") => self.healthz().await,
-            (&Method::GET | &Method::HEAD, "/metrics") => self.metrics().await,
-            (_, "/healthz" | "/metrics") => {
-                let mut refused = response(StatusCode::METHOD_NOT_ALLOWED, TEXT, "use GET\n");
-                refused.headers_mut().insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-                return refused;
+    /// Reads one request and responds. Returns `None` if the request is invalid, or the connection
+    /// fails.
+    async fn exchange(&self, stream: &mut TcpStream) -> Option<()> {
+        let (mut head, mut length) = (vec![0; MAX_HEAD_BYTES], 0);
+        let status = loop {
+            match stream.read(&mut head[length..]).await.ok()? {
+                // A load balancer may only check that the port is open.
+                0 => return (length == 0).then_some(()),
+                read => length += read,
             }
-            _ => return response(StatusCode::NOT_FOUND, TEXT, "try /healthz or /metrics\n"),
+            let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
+            let mut request = httparse::Request::new(&mut headers);
+            match request.parse(&head[..length]) {
+                Ok(httparse::Status::Complete(_)) => {
+                    let (method, target) = (request.method?, request.path?);
+                    let response = self.respond(method, path(target)).await;
+                    return response.send(stream, method != "HEAD").await.ok();
+                }
+                Ok(httparse::Status::Partial) if length < MAX_HEAD_BYTES => {}
+                Ok(_) | Err(httparse::Error::TooManyHeaders) => break HEAD_TOO_LARGE,
+                Err(_) => break BAD_REQUEST,
+            }
         };
-        answered.unwrap_or_else(|why| response(StatusCode::SERVICE_UNAVAILABLE, TEXT, why))
+        let _ = Response::text(status, "").send(stream, true).await;
+        None
+    }
+
+    async fn respond(&self, method: &str, path: &str) -> Response {
+        let answered = match (method, path) {
+            ("GET" | "HEAD", "/healthz") => self.healthz().await,
+            ("GET" | "HEAD", "/metrics") => self.metrics().await,
+            (_, "/healthz" | "/metrics") => Ok(Response::text(METHOD_NOT_ALLOWED, "use GET\n")),
+            _ => Ok(Response::text(NOT_FOUND, "try /healthz or /metrics\n")),
+        };
+        answered.unwrap_or_else(|why| Response::text(UNAVAILABLE, why))
     }
 
     async fn healthz(&self) -> Result<Response, String> {
@@ -130,7 +168,7 @@ impl Server {
             lines.push(format!("{unhealthy} replicas are unhealthy in all\n"));
         }
         let problems = lines.concat();
-        if problems.is_empty() { Ok(response(StatusCode::OK, TEXT, "ok\n")) } else { Err(problems) }
+        if problems.is_empty() { Ok(Response::text(OK, "ok\n")) } else { Err(problems) }
     }
 
     async fn metrics(&self) -> Result<Response, String> {
@@ -142,9 +180,8 @@ impl Server {
         // The other metrics matter most when the disk hangs.
         let disk = timeout(PROBE_TIMEOUT, walk).await.ok().flatten();
         let (fsyncs, http_dropped) = (self.fsyncs.clone(), self.dropped.get());
-        let text = Scrape { sample, disk, fsyncs, http_dropped }.into_text();
-        let text = text.map_err(|error| format!("cannot encode the metrics: {error}\n"))?;
-        Ok(response(StatusCode::OK, OPEN_METRICS, text))
+        let body = Scrape { sample, disk, fsyncs, http_dropped }.into_text();
+        Ok(Response { status: OK, content_type: OPEN_METRICS, body })
     }
 
     /// Samples the node. Under load a follower nearly always has committed records to apply, so a
@@ -183,11 +220,13 @@ impl Server {
     }
 }
 
-fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
-    response
+/// The path of a request's target. A proxy sends a whole URL.
+fn path(target: &str) -> &str {
+    let target = target.split(['?', '#']).next().unwrap_or_default();
+    match target.split_once("://").filter(|_| !target.starts_with('/')) {
+        Some((_, rest)) => rest.find('/').map_or("/", |start| &rest[start..]),
+        None => target,
+    }
 }
 
 #[cfg(test)]
@@ -195,7 +234,6 @@ mod tests {
     use jetwake::config::Config;
     use jetwake::ids::{GroupId, GroupName, Index};
     use jetwake::node::Node;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
 
@@ -226,6 +264,7 @@ mod tests {
         let long = format!("GET /healthz HTTP/1.1\r\nX: {}", "x".repeat(2 * MAX_HEAD_BYTES));
         for (head, status, body) in [
             ("GET /healthz?verbose HTTP/1.1", "503", "the event loop does not answer"),
+            ("GET http://node:8222/healthz HTTP/1.0", "503", "the event loop does not answer"),
             ("POST /metrics HTTP/1.1", "405", "use GET"),
             ("GET / HTTP/1.1", "404", "/healthz"),
             ("\x16\x03\x01", "400", ""),
@@ -235,6 +274,8 @@ mod tests {
             assert!(response.starts_with(&format!("HTTP/1.1 {status}")), "{status}: {response}");
             assert!(response.contains(body), "{response}");
         }
+        let head = ask(address, "HEAD / HTTP/1.1").await;
+        assert!(head.ends_with("content-length: 25\r\n\r\n"), "{head}");
         let (oldest, newest) = (idle[0].try_read(&mut [0]), idle[1].try_read(&mut [0]));
         assert!(matches!((&oldest, &newest), (Ok(0), Err(_))), "{oldest:?}, {newest:?}");
     }
@@ -273,5 +314,9 @@ mod tests {
         let healthy = "jetwake_healthy{stream=\"busy\"} 1\n\
                        jetwake_healthy{stream=\"stuck\\\"\\n\"} 0\n";
         assert!(metrics.contains(healthy), "{metrics}");
+        for limit in ["0.0001", "1.0", "+Inf"] {
+            let bucket = format!("_seconds_bucket{{le=\"{limit}\",stream=\"busy\"}} 0\n");
+            assert!(metrics.contains(&bucket) && metrics.ends_with("\n# EOF\n"), "{metrics}");
+        }
     }
 }

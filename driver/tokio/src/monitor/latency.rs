@@ -1,13 +1,9 @@
 //! A latency histogram that is cheap enough to update for every publish.
 //!
-//! The histogram of prometheus-client takes a lock for each observation. This one is plain data
-//! that the event loop owns and copies into a sample.
+//! It is plain data that the event loop owns and copies into a sample, so an observation takes no lock.
 
-use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
-
-use prometheus_client::encoding::{MetricEncoder, NoLabelSet};
 
 /// Inclusive upper limits of the buckets, in microseconds.
 const BUCKETS: [u64; 16] = [
@@ -19,7 +15,7 @@ const BUCKETS: [u64; 16] = [
 pub(crate) struct Latencies {
     /// Not cumulative. The last count is for latencies above the last limit.
     counts: [u64; BUCKETS.len() + 1],
-    total: Duration,
+    pub(super) total: Duration,
 }
 
 impl Latencies {
@@ -29,12 +25,15 @@ impl Latencies {
         self.total = self.total.saturating_add(latency);
     }
 
-    pub(super) fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        // The encoder writes `f64::MAX` as `+Inf`.
-        let limits = BUCKETS.iter().map(|micros| *micros as f64 / 1e6).chain([f64::MAX]);
-        let buckets: Vec<_> = limits.zip(self.counts).collect();
-        let (sum, count) = (self.total.as_secs_f64(), self.counts.iter().sum());
-        encoder.encode_histogram::<NoLabelSet>(sum, count, &buckets, None)
+    pub(super) fn count(&self) -> u64 {
+        self.counts.iter().sum()
+    }
+
+    /// The limit of each bucket in seconds, as OpenMetrics writes it, and its cumulative count.
+    pub(super) fn buckets(&self) -> impl Iterator<Item = (String, u64)> {
+        let limits = BUCKETS.iter().map(|micros| format!("{:?}", *micros as f64 / 1e6));
+        let counts = (0..).map(|last| self.counts[..=last].iter().sum());
+        limits.chain(["+Inf".into()]).zip(counts)
     }
 }
 

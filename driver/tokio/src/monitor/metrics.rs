@@ -1,13 +1,9 @@
 //! Encodes one scrape as OpenMetrics text. `docs/monitoring.md` lists every metric.
 
-use std::fmt;
+use std::fmt::{Display, Write};
 
 use jetwake::command::Role;
 use jetwake::raft::{Catchup, Gap};
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
-use prometheus_client::metrics::MetricType;
-use prometheus_client::registry::Registry;
 use serde_json::Value;
 
 use super::{Fsyncs, GroupSample, Kind, Latencies, Sample};
@@ -75,15 +71,19 @@ const ROLES: [(&str, Option<Role>); 5] = [
 ];
 
 impl Scrape {
-    pub(super) fn into_text(self) -> Result<String, fmt::Error> {
-        let mut registry = Registry::with_prefix("jetwake");
-        registry.register_collector(Box::new(self));
-        let mut out = String::new();
-        text::encode(&mut out, &registry)?;
-        Ok(out)
+    pub(super) fn into_text(self) -> String {
+        let mut out = Families(String::new());
+        let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
+        out.gauge("build_info", "Always 1.", version);
+        self.streams(&mut out);
+        self.totals(&mut out);
+        self.disk(&mut out);
+        self.nats_clients(&mut out);
+        self.transport(&mut out);
+        out.0 + "# EOF\n"
     }
 
-    fn streams(&self, out: &mut Families<'_>) -> fmt::Result {
+    fn streams(&self, out: &mut Families) {
         let parse = |group: &GroupSample| serde_json::from_slice(&group.info).unwrap_or_default();
         let infos: Vec<Value> = self.sample.groups.iter().map(parse).collect();
         let groups =
@@ -92,7 +92,7 @@ impl Scrape {
             let rows = groups().filter_map(|(group, info)| {
                 Some(([("stream", &*group.name)], value(group, info)?))
             });
-            out.gauge(name, help, rows)?;
+            out.gauge(name, help, rows);
         }
 
         let roles = groups().flat_map(|(group, _)| {
@@ -100,7 +100,7 @@ impl Scrape {
                 ([("stream", &*group.name), ("role", name)], (group.status.role == role).into())
             })
         });
-        out.gauge("role", "1 for the node's current role.", roles)?;
+        out.gauge("role", "1 for the node's current role.", roles);
 
         let led = groups().filter(|(group, _)| group.status.role == Some(Role::Leader));
         let replicas = led.flat_map(|(group, info)| {
@@ -109,9 +109,9 @@ impl Scrape {
             })
         });
         let lags = replicas.clone().map(|(labels, it)| (labels, it["lag"].as_u64().unwrap_or(0)));
-        out.gauge("replica_lag", "Records or messages that a follower is missing.", lags)?;
+        out.gauge("replica_lag", "Records or messages that a follower is missing.", lags);
         let online = replicas.map(|(labels, it)| (labels, (it["offline"] != true).into()));
-        out.gauge("replica_online", "1 if the leader is in contact with a follower.", online)?;
+        out.gauge("replica_online", "1 if the leader is in contact with a follower.", online);
 
         let catchups = groups().flat_map(|(group, info)| {
             let log = log_gap(group.status.catchup);
@@ -123,15 +123,15 @@ impl Scrape {
             })
         });
         let done = catchups.clone().map(|(labels, (done, _))| (labels, done));
-        out.gauge("catchup_done", "Received in the running catchup.", done)?;
+        out.gauge("catchup_done", "Received in the running catchup.", done);
         let remaining = catchups.map(|(labels, (_, remaining))| (labels, remaining));
-        out.gauge("catchup_remaining", "Still missing in the running catchup.", remaining)?;
+        out.gauge("catchup_remaining", "Still missing in the running catchup.", remaining);
 
         let commits = groups().map(|(group, _)| ([("stream", &*group.name)], &group.commits));
-        out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits)
+        out.histogram("commit_latency_seconds", "Time from a publish to its ack.", commits);
     }
 
-    fn totals(&self, out: &mut Families<'_>) -> fmt::Result {
+    fn totals(&self, out: &mut Families) {
         let label = |kind| match kind {
             Kind::Stream => [("kind", "stream")],
             Kind::Consumer => [("kind", "consumer")],
@@ -141,38 +141,38 @@ impl Scrape {
         let totals = [Kind::Stream, Kind::Consumer, Kind::Meta]
             .map(|kind| (label(kind), self.sample.totals.get(&kind).copied().unwrap_or_default()));
         let replicas = totals.map(|(label, totals)| (label, totals.replicas));
-        out.gauge("replicas", "Replicas on this node.", replicas)?;
+        out.gauge("replicas", "Replicas on this node.", replicas);
         let led = totals.map(|(label, totals)| (label, totals.led));
-        out.gauge("replicas_leading", "Replicas on this node that lead their group.", led)?;
+        out.gauge("replicas_leading", "Replicas on this node that lead their group.", led);
         let unhealthy = totals.map(|(label, totals)| (label, totals.unhealthy));
-        out.gauge("replicas_unhealthy", "Unhealthy replicas on this node.", unhealthy)?;
+        out.gauge("replicas_unhealthy", "Unhealthy replicas on this node.", unhealthy);
         let catchups = [([], self.sample.catchup_bytes)];
-        out.gauge("catchup_bytes", "Unacknowledged bytes of served stream catchups.", catchups)?;
+        out.gauge("catchup_bytes", "Unacknowledged bytes of served stream catchups.", catchups);
         let assigned = [
             (label(Kind::Stream), self.sample.assigned_streams),
             (label(Kind::Consumer), self.sample.assigned_consumers),
         ];
-        out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned)
+        out.gauge("meta_assignments", "Streams or consumers that clients have created.", assigned);
     }
 
-    fn disk(&self, out: &mut Families<'_>) -> fmt::Result {
+    fn disk(&self, out: &mut Families) {
         // Copies, so that the disk threads do not wait for the encoder.
         let (log, store) = (self.fsyncs.log.lock().clone(), self.fsyncs.store.lock().clone());
         let fsyncs = [([("database", "log")], &log), ([("database", "store")], &store)];
-        out.histogram("fsync_latency_seconds", "Duration of a database's fsync.", fsyncs)?;
+        out.histogram("fsync_latency_seconds", "Duration of a database's fsync.", fsyncs);
         let parts = self.disk.iter().flat_map(|usage| usage.parts);
         let parts = parts.map(|(part, bytes)| ([("part", part)], bytes));
-        out.gauge("disk_bytes", "Bytes allocated in the data directory.", parts)?;
+        out.gauge("disk_bytes", "Bytes allocated in the data directory.", parts);
         let available = self.disk.as_ref().and_then(|usage| Some(([], usage.available?)));
-        out.gauge("disk_available_bytes", "Free bytes on the data's file system.", available)
+        out.gauge("disk_available_bytes", "Free bytes on the data's file system.", available);
     }
 
-    fn nats_clients(&self, out: &mut Families<'_>) -> fmt::Result {
+    fn nats_clients(&self, out: &mut Families) {
         let Sample { drops, nats, nats_connected, nats_backlog, .. } = &self.sample;
         let connected = nats_connected.map(|connected| ([], connected.into()));
-        out.gauge("nats_connected", "1 if the connection for NATS clients is up.", connected)?;
+        out.gauge("nats_connected", "1 if the connection for NATS clients is up.", connected);
         let backlog = [([], *nats_backlog)];
-        out.gauge("nats_backlog_bytes", "Unanswered messages of NATS clients.", backlog)?;
+        out.gauge("nats_backlog_bytes", "Unanswered messages of NATS clients.", backlog);
         let unsent = drops.answers.get() + nats.unconnected + nats.oversized;
         for (name, help, count) in [
             ("nats_messages_received", "Messages from NATS clients.", nats.received),
@@ -186,12 +186,11 @@ impl Scrape {
             ("client_messages_dropped", "Messages refused by the backlog.", nats.over_backlog),
             ("answers_dropped", "Answers that could not be sent.", unsent),
         ] {
-            out.counter(name, help, [([], count)])?;
+            out.counter(name, help, [([], count)]);
         }
-        Ok(())
     }
 
-    fn transport(&self, out: &mut Families<'_>) -> fmt::Result {
+    fn transport(&self, out: &mut Families) {
         // No `..`: a new counter must get a metric.
         let Counters {
             connections_accepted,
@@ -219,7 +218,7 @@ impl Scrape {
             ("requests", "Requests from clients.", requests),
             ("requests_denied", "Requests that a role does not allow.", &drops.requests_denied),
         ] {
-            out.counter(name, help, [([], count.get())])?;
+            out.counter(name, help, [([], count.get())]);
         }
         let dropped = [
             ("no_subscriber", messages_unheard),
@@ -229,7 +228,7 @@ impl Scrape {
             ("unsendable", &drops.messages_unsendable),
         ];
         let dropped = dropped.map(|(reason, count)| ([("reason", reason)], count.get()));
-        out.counter("peer_messages_dropped", "Dropped messages from or to peers.", dropped)?;
+        out.counter("peer_messages_dropped", "Dropped messages from or to peers.", dropped);
 
         let mut refusals = drops.refusals();
         for (code, count) in &self.sample.nats.refusals {
@@ -237,27 +236,14 @@ impl Scrape {
         }
         let codes: Vec<_> = refusals.iter().map(|(code, n)| (code.to_string(), *n)).collect();
         let codes = codes.iter().map(|(code, count)| ([("err_code", &**code)], *count));
-        out.counter("requests_refused", "Requests answered with an error.", codes)?;
+        out.counter("requests_refused", "Requests answered with an error.", codes);
         let open = [([], self.sample.open_requests as u64)];
-        out.gauge("requests_open", "Requests that wait for their answer.", open)?;
+        out.gauge("requests_open", "Requests that wait for their answer.", open);
         let dropped = [([], self.http_dropped)];
-        out.counter("http_connections_dropped", "HTTP connections closed by a limit.", dropped)?;
+        out.counter("http_connections_dropped", "HTTP connections closed by a limit.", dropped);
         let expires = self.sample.certificate_expires;
         let expires = expires.map(|time| ([], time.as_nanos() / 1_000_000_000));
-        out.gauge("certificate_expiry_timestamp_seconds", "Certificate expiry.", expires)
-    }
-}
-
-impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Families(encoder);
-        let version = [([("version", env!("CARGO_PKG_VERSION"))], 1)];
-        out.gauge("build_info", "Always 1.", version)?;
-        self.streams(&mut out)?;
-        self.totals(&mut out)?;
-        self.disk(&mut out)?;
-        self.nats_clients(&mut out)?;
-        self.transport(&mut out)
+        out.gauge("certificate_expiry_timestamp_seconds", "Certificate expiry.", expires);
     }
 }
 
@@ -274,27 +260,23 @@ const fn log_gap(catchup: Catchup) -> Option<Gap> {
     }
 }
 
-/// Writes metric families from rows of labels and values. The library escapes label values.
-struct Families<'a>(DescriptorEncoder<'a>);
+/// Writes metric families from rows of labels and values.
+struct Families(String);
 
 type Labels<'a, const N: usize> = [(&'static str, &'a str); N];
 
-impl Families<'_> {
+impl Families {
     fn gauge<'l, const N: usize>(
         &mut self,
         name: &str,
         help: &str,
         rows: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
-    ) -> fmt::Result {
-        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        rows.into_iter().try_for_each(|(labels, value)| {
+    ) {
+        self.describe(name, help, "gauge");
+        for (labels, value) in rows {
             // OpenMetrics gauges are signed.
-            let value = i64::try_from(value).unwrap_or(i64::MAX);
-            match N {
-                0 => family.encode_gauge(&value),
-                _ => family.encode_family(&labels)?.encode_gauge(&value),
-            }
-        })
+            self.row(name, "", &labels, &i64::try_from(value).unwrap_or(i64::MAX));
+        }
     }
 
     fn counter<'l, const N: usize>(
@@ -302,12 +284,9 @@ impl Families<'_> {
         name: &str,
         help: &str,
         rows: impl IntoIterator<Item = (Labels<'l, N>, u64)>,
-    ) -> fmt::Result {
-        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Counter)?;
-        rows.into_iter().try_for_each(|(labels, value)| match N {
-            0 => family.encode_counter::<NoLabelSet, _, u64>(&value, None),
-            _ => family.encode_family(&labels)?.encode_counter::<NoLabelSet, _, u64>(&value, None),
-        })
+    ) {
+        self.describe(name, help, "counter");
+        rows.into_iter().for_each(|(labels, value)| self.row(name, "_total", &labels, &value));
     }
 
     fn histogram<'l>(
@@ -315,9 +294,28 @@ impl Families<'_> {
         name: &str,
         help: &str,
         rows: impl IntoIterator<Item = (Labels<'l, 1>, &'l Latencies)>,
-    ) -> fmt::Result {
-        let mut family = self.0.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        rows.into_iter()
-            .try_for_each(|(labels, latencies)| latencies.encode(family.encode_family(&labels)?))
+    ) {
+        self.describe(name, help, "histogram");
+        for ([label], latencies) in rows {
+            self.row(name, "_sum", &[label], &format_args!("{:?}", latencies.total.as_secs_f64()));
+            self.row(name, "_count", &[label], &latencies.count());
+            for (limit, count) in latencies.buckets() {
+                self.row(name, "_bucket", &[("le", &limit), label], &count);
+            }
+        }
+    }
+
+    fn describe(&mut self, name: &str, help: &str, kind: &str) {
+        // Writing to a string cannot fail.
+        let _ = writeln!(self.0, "# HELP jetwake_{name} {help}\n# TYPE jetwake_{name} {kind}");
+    }
+
+    fn row(&mut self, name: &str, suffix: &str, labels: &[(&str, &str)], value: &dyn Display) {
+        self.0.extend(["jetwake_", name, suffix]);
+        for (index, (key, text)) in labels.iter().enumerate() {
+            let text = text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
+            self.0.extend([if index == 0 { "{" } else { "," }, key, "=\"", &text, "\""]);
+        }
+        let _ = writeln!(self.0, "{} {value}", if labels.is_empty() { "" } else { "}" });
     }
 }

@@ -5,7 +5,7 @@ use jetwake::options::ServerOptions;
 
 use super::{JetStream, Settings};
 
-/// The memory for streams if the system does not tell its size, as in nats-server.
+/// The memory for streams if the system does not report its size, as in nats-server.
 const DEFAULT_MEMORY: u64 = 256 << 20;
 
 impl JetStream {

@@ -10,26 +10,12 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue, Deserializer, ValueDeserializer};
 
 use super::stream::{Stream, toml_keys};
-use super::{JetStream, RawSettings, SettingsError, resolve_path};
+use super::{Draft, JetStream, RawSettings, SettingsError, resolve_path};
 use crate::text::read_file;
-#[cfg(feature = "nats")]
 use crate::transport::nats::NatsAccess;
 
-/// The contents of a settings file, not yet validated.
-#[derive(Default)]
-pub(super) struct File {
-    /// Everything that [`RawSettings`] can hold, except the streams.
-    pub(super) raw: RawSettings,
-    pub(super) streams: Vec<Stream>,
-    pub(super) http: Option<String>,
-    pub(super) jetstream: Option<JetStream>,
-    #[cfg(feature = "nats")]
-    pub(super) nats_leaf: Option<NatsAccess>,
-    /// Whether the file is one stream in JSON.
-    pub(super) is_json: bool,
-}
-
-impl File {
+impl Draft {
+    /// Reads a file. Relative paths in it start at its directory.
     pub(super) fn read(path: &Path) -> Result<Self, SettingsError> {
         let text = read_text(path)?;
         // No TOML document starts with a brace.
@@ -59,7 +45,7 @@ struct Toml<'a> {
 }
 
 impl Toml<'_> {
-    fn parse(&self) -> Result<File, SettingsError> {
+    fn parse(&self) -> Result<Draft, SettingsError> {
         let mut document = DeTable::parse(self.text).map_err(|error| self.invalid(error))?;
         let root = document.get_mut();
         let http = root.remove("http").map(|value| self.value(value)).transpose()?;
@@ -74,20 +60,19 @@ impl Toml<'_> {
             }
         }
         let jetstream = root.remove("jetstream").map(|value| self.jetstream(value)).transpose()?;
-        #[cfg(feature = "nats")]
         let nats_leaf = root.remove("nats_leaf").map(|value| self.leaf(value)).transpose()?;
-        let mut raw = RawSettings::deserialize(Deserializer::from(document))
+        let raw = RawSettings::deserialize(Deserializer::from(document))
             .map_err(|error| self.invalid(error))?;
-        raw.resolve_paths(self.base)?;
-        Ok(File {
+        let mut draft = Draft {
             raw,
             streams: streams.unwrap_or_default(),
             http,
             jetstream: jetstream.flatten(),
-            #[cfg(feature = "nats")]
             nats_leaf,
             is_json: false,
-        })
+        };
+        draft.resolve_paths(self.base)?;
+        Ok(draft)
     }
 
     /// Reads `true`, `false` or a section.
@@ -100,15 +85,14 @@ impl Toml<'_> {
     }
 
     /// Reads a URL, a list of URLs or a section.
-    #[cfg(feature = "nats")]
     fn leaf(&self, mut value: Spanned<DeValue<'_>>) -> Result<NatsAccess, SettingsError> {
         string_to_list(&mut value);
-        let mut access = match value.get_ref() {
-            DeValue::Array(_) => NatsAccess { servers: self.value(value)?, ..Default::default() },
-            _ => self.value(value)?,
-        };
-        super::paths::resolve_access("nats_leaf", self.base, Some(&mut access))?;
-        Ok(access)
+        match value.get_ref() {
+            DeValue::Array(_) => {
+                Ok(NatsAccess { servers: self.value(value)?, ..Default::default() })
+            }
+            _ => self.value(value),
+        }
     }
 
     fn streams(&self, value: Spanned<DeValue<'_>>) -> Result<Vec<Stream>, SettingsError> {

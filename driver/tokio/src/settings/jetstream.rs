@@ -113,7 +113,6 @@ impl JetStream {
 /// Without a prefix, the meta group would exchange messages with that of the nats-servers.
 fn check_transport(transport: &PeerTransport) -> Result<(), ConfigError> {
     match transport {
-        #[cfg(feature = "nats")]
         PeerTransport::Nats(access) if access.prefix.is_none() => Err(invalid(
             "nats.prefix",
             "missing: with jetstream, the NATS transport needs a prefix that separates the meta \

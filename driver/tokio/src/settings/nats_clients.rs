@@ -59,7 +59,7 @@ pub(super) fn service(
     Ok(Service { access, streams, api: true })
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "nats"))]
 mod tests {
     use super::super::RawSettings;
     use super::*;
@@ -75,16 +75,16 @@ mod tests {
     }
 
     #[test]
-    fn streams_of_others_are_known_by_name() {
+    fn streams_without_a_local_replica_are_served_too() {
         let both = "{ name = 'A', subjects = ['a'], servers = ['n2'] }, \
                     { name = 'B', subjects = ['b.>'] }";
-        let streams = service(both).expect("sound").streams;
+        let streams = service(both).expect("valid").streams;
         let named: Vec<_> = streams.iter().map(|one| (&one.name[..], one.kept)).collect();
         assert_eq!(named, [("A", false), ("B", true)]);
     }
 
     #[test]
-    fn a_stream_takes_in_nothing_that_servers_say() {
+    fn a_stream_cannot_capture_reserved_subjects() {
         for subject in [">", "*.API.>", "$NRG.x", "_INBOX.>"] {
             let error = service(&format!("{{ name = 'A', subjects = ['{subject}'] }}"));
             let error = error.expect_err(subject);
@@ -93,7 +93,7 @@ mod tests {
         let prefixed = "{ name = 'A', subjects = ['a.>'] }]\ntransport = 'nats'\n\
                         nats = { servers = ['nats://here'], prefix = 'a' }\npeers2 = [";
         let raw = format!("{FILE}stream = [{prefixed}]\n").replace("peers2 = []\n", "");
-        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
+        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
         let error = Settings::try_from(raw).expect_err("its peers are there").to_string();
         assert!(error.contains("overlaps the reserved subjects \"a.>\""), "{error}");
     }
@@ -102,8 +102,8 @@ mod tests {
     fn the_domain_of_the_clients_is_that_of_the_streams() {
         let file = FILE.replace("['nats://here']", "['nats://here'], domain = 'hub'");
         let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
-        let settings = Settings::try_from(raw).expect("sound");
+        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
+        let settings = Settings::try_from(raw).expect("valid");
         assert_eq!(settings.config(1).domain, "hub");
     }
 
@@ -111,7 +111,7 @@ mod tests {
     fn clients_are_served_without_a_prefix() {
         let file = FILE.replace("['nats://here']", "['nats://here'], prefix = 'p'");
         let raw = format!("{file}stream = [{{ name = 'A', subjects = ['a'] }}]");
-        let raw: RawSettings = toml::from_str(&raw).expect("sound TOML");
+        let raw: RawSettings = toml::from_str(&raw).expect("valid TOML");
         let error = Settings::try_from(raw).expect_err("a prefix").to_string();
         assert!(error.contains("nats_clients.prefix"), "{error}");
     }

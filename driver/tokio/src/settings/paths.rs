@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{RawSettings, SettingsError, check_text, invalid_field};
+use super::{Draft, SettingsError, check_text, invalid_field};
 use crate::LOG;
 
 /// Resolves the value of a field to a path. A leading `~` is the home directory, and a relative
@@ -28,35 +28,22 @@ pub fn resolve_path(field: &str, base: &Path, path: &Path) -> Result<PathBuf, Se
     }
 }
 
-impl RawSettings {
+impl Draft {
     /// Applies [`resolve_path`] to every path.
     pub(super) fn resolve_paths(&mut self, base: &Path) -> Result<(), SettingsError> {
-        let mut paths = Vec::from_iter(self.dir.as_mut().map(|dir| ("dir", dir)));
-        if let Some(tls) = &mut self.tls {
+        let mut paths = Vec::from_iter(self.raw.dir.as_mut().map(|dir| ("dir", dir)));
+        if let Some(tls) = &mut self.raw.tls {
             let (ca, certificate, key) = (&mut tls.ca, &mut tls.certificate, &mut tls.key);
             paths.extend([("tls.ca", ca), ("tls.certificate", certificate), ("tls.key", key)]);
         }
         for (field, path) in paths {
             *path = resolve_path(field, base, path)?;
         }
-        #[cfg(feature = "nats")]
-        for (field, access) in [("nats", &mut self.nats), ("nats_clients", &mut self.nats_clients)]
-        {
-            resolve_access(field, base, access.as_mut())?;
+        for (field, access) in self.connections() {
+            for path in access.into_iter().flat_map(|access| access.paths()) {
+                *path = resolve_path(field, base, path)?;
+            }
         }
         Ok(())
     }
-}
-
-/// Applies [`resolve_path`] to the files of a NATS connection.
-#[cfg(feature = "nats")]
-pub(super) fn resolve_access(
-    field: &str,
-    base: &Path,
-    access: Option<&mut crate::transport::nats::NatsAccess>,
-) -> Result<(), SettingsError> {
-    for path in access.into_iter().flat_map(|access| access.paths()) {
-        *path = resolve_path(field, base, path)?;
-    }
-    Ok(())
 }

@@ -6,16 +6,12 @@ use std::path::{Path, PathBuf};
 use jetwake::config::{Config, ConfigError, GroupKind};
 use jetwake::event::Event;
 use jetwake::ids::GroupId;
-use jetwake::options::Options;
-#[cfg(feature = "nats")]
-use jetwake::options::{ClientOptions, ConfiguredStream};
+use jetwake::options::{ClientOptions, Options};
 use serde_json::{Value, json};
 
-use super::stream::Stream;
 use super::{JetStream, RawSettings, Settings, SettingsError, Sources};
 use crate::transport::PeerTransport;
-#[cfg(feature = "nats")]
-use crate::transport::nats::{NatsAccess, ServedStream};
+use crate::transport::nats::{NatsAccess, ServedStream, Service};
 
 /// The validated configuration of a server: [`Settings`], and the options that it has no field for.
 ///
@@ -31,25 +27,15 @@ pub struct ServerConfig {
     pub jetstream: Option<JetStream>,
     /// The NATS server whose clients the node serves over a leaf connection. It excludes
     /// `settings.nats_clients`.
-    #[cfg(feature = "nats")]
     pub nats_leaf: Option<NatsAccess>,
     /// The streams of the settings file, including those that this node does not store. Empty
     /// without `nats_leaf`.
-    #[cfg(feature = "nats")]
-    pub(crate) leaf_streams: Vec<ServedStream>,
+    pub(super) leaf_streams: Vec<ServedStream>,
 }
 
 impl From<Settings> for ServerConfig {
     fn from(settings: Settings) -> Self {
-        Self {
-            settings,
-            http: None,
-            jetstream: None,
-            #[cfg(feature = "nats")]
-            nats_leaf: None,
-            #[cfg(feature = "nats")]
-            leaf_streams: Vec::new(),
-        }
+        Self { settings, http: None, jetstream: None, nats_leaf: None, leaf_streams: Vec::new() }
     }
 }
 
@@ -85,9 +71,8 @@ impl ServerConfig {
         if let Some(jetstream) = &self.jetstream {
             config.groups.push(jetstream.group(&self.settings)?);
         }
-        #[cfg(feature = "nats")]
         if let Some(leaf) = &self.nats_leaf {
-            if self.settings.nats_clients.is_some() {
+            if self.settings.client_service().is_some() {
                 let why = "cannot be combined with nats_clients".into();
                 return Err(ConfigError { field: "nats_leaf".into(), why });
             }
@@ -97,8 +82,9 @@ impl ServerConfig {
     }
 
     /// The events that the node must handle before [`Event::Opened`]. The data directory must exist.
-    pub(crate) fn initial_events(&self) -> Vec<Event> {
-        let mut events = vec![Event::Options(Box::new(self.options()))];
+    /// `clients` are the options of the transport's connection for NATS clients.
+    pub(crate) fn initial_events(&self, clients: Option<ClientOptions>) -> Vec<Event> {
+        let mut events = vec![Event::Options(Box::new(self.options(clients)))];
         events.extend(self.settings.assigned());
         if self.jetstream.is_some() {
             let group = GroupId(u32::try_from(self.settings.groups.len()).unwrap_or(u32::MAX));
@@ -107,39 +93,24 @@ impl ServerConfig {
         events
     }
 
-    fn options(&self) -> Options {
+    fn options(&self, mut clients: Option<ClientOptions>) -> Options {
         let mut options = Options::recommended();
         options.one_way_commits = matches!(self.settings.way, PeerTransport::Direct);
         options.server = self.jetstream.as_ref().map(|jetstream| jetstream.server(&self.settings));
-        #[cfg(feature = "nats")]
-        {
-            options.clients = self.client_options();
-        }
-        options
-    }
-
-    #[cfg(feature = "nats")]
-    fn client_options(&self) -> Option<ClientOptions> {
-        let mut options = ClientOptions::default();
-        let streams = match (&self.nats_leaf, &self.settings.nats_clients) {
-            (Some(_), _) => &self.leaf_streams,
-            (None, Some(service)) => {
-                (options.leaf, options.api) = (false, service.api);
-                &service.streams
-            }
-            (None, None) => return None,
-        };
         // The settings have no creation time, and that of the data directory survives a restart.
         let born = self.settings.dir.metadata().and_then(|metadata| metadata.created()).ok();
         let born = born.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
-        let describe = |stream: &ServedStream| {
-            let mut stream = ConfiguredStream::new(stream.name.clone(), stream.subjects.clone());
+        for stream in clients.iter_mut().flat_map(|clients| &mut clients.configured_streams) {
             stream.created = born.map(|since| jetwake::time::Time::ZERO + since);
-            stream
-        };
-        options.configured_streams = streams.iter().map(describe).collect();
-        options.cluster.clone_from(&self.settings.cluster);
-        Some(options)
+        }
+        options.clients = clients;
+        options
+    }
+
+    /// The service for NATS clients, if there is one. It is on a leaf connection with `nats_leaf`.
+    pub(crate) fn service(&self) -> Option<Service> {
+        let leaf = |access| Service { access, streams: self.leaf_streams.clone(), api: true };
+        self.nats_leaf.clone().map(leaf).or_else(|| self.settings.client_service().cloned())
     }
 
     /// Names the settings that differ in `new` and that a running server cannot change.
@@ -147,21 +118,18 @@ impl ServerConfig {
         let (old_server, new_server) = (self, new);
         let (old, new) = (&self.settings, &new.settings);
         let same_way = std::mem::discriminant(&old.way) == std::mem::discriminant(&new.way);
-        #[cfg(feature = "nats")]
-        let clients = |settings: &Settings| settings.nats_clients.clone().map(|one| one.access);
+        let clients = |settings: &Settings| Some(settings.client_service()?.access.clone());
         let differences = [
             ("cluster", old.cluster != new.cluster),
             ("listen", old.listen != new.listen),
             ("http", old_server.http != new_server.http),
             ("jetstream", old_server.meta_options() != new_server.meta_options()),
-            #[cfg(feature = "nats")]
             ("nats_leaf", old_server.nats_leaf != new_server.nats_leaf),
             ("dir", old.dir != new.dir),
             ("seed", old.seed != new.seed),
             ("insecure_plaintext", old.tls.is_some() != new.tls.is_some()),
             ("transport", !same_way),
             ("nats", same_way && old.way != new.way),
-            #[cfg(feature = "nats")]
             ("nats_clients", clients(old) != clients(new)),
         ];
         let differing = differences.into_iter().filter(|(_, differs)| *differs);
@@ -216,12 +184,6 @@ impl Settings {
             error.field = field;
         }
         error
-    }
-}
-
-impl RawSettings {
-    pub(super) fn take_streams(&mut self) -> Vec<Stream> {
-        self.streams.drain(..).enumerate().map(Stream::from_raw).collect()
     }
 }
 

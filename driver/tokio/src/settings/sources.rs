@@ -2,11 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use super::file::{File, read_stream};
+use super::file::read_stream;
 use super::{
-    JetStream, RawSettings, ServerConfig, SettingsError, check_address, invalid_field, resolve_path,
+    Draft, JetStream, RawSettings, ServerConfig, SettingsError, invalid_field, resolve_path,
 };
-#[cfg(feature = "nats")]
 use crate::transport::nats::NatsAccess;
 
 /// A settings file and the values that override it, as the flags of `jetwake node` do.
@@ -28,13 +27,10 @@ pub struct Sources {
     /// Replaces [`JetStream::tags`], unless it is empty.
     pub tags: Vec<String>,
     /// Replaces [`ServerConfig::nats_leaf`].
-    #[cfg(feature = "nats")]
     pub nats_leaf: Option<NatsAccess>,
     /// Replaces the JetStream domain of `nats_leaf` or `nats_clients`.
-    #[cfg(feature = "nats")]
     pub domain: Option<String>,
     /// Credentials and TLS files for every NATS connection of the file. Its other fields are unused.
-    #[cfg(feature = "nats")]
     pub nats_login: NatsAccess,
 }
 
@@ -46,46 +42,28 @@ impl Sources {
     pub fn load(&self) -> Result<ServerConfig, SettingsError> {
         let here = Path::new("");
         let file = match &self.file {
-            Some(path) => File::read(&resolve_path("config", here, path)?)?,
-            None => File::default(),
+            Some(path) => Draft::read(&resolve_path("config", here, path)?)?,
+            None => Draft::default(),
         };
-        let mut overrides = self.overrides.clone();
+        let (http, nats_leaf) = (self.http.clone(), self.nats_leaf.clone());
+        let mut overrides = Draft { http, nats_leaf, ..self.overrides.clone().into() };
         overrides.resolve_paths(here)?;
-        let mut streams = overrides.take_streams();
         for path in &self.stream_files {
-            streams.push(read_stream(&resolve_path("stream", here, path)?)?);
+            overrides.streams.push(read_stream(&resolve_path("stream", here, path)?)?);
         }
-        if streams.is_empty() || file.is_json {
-            streams.extend(file.streams);
-        }
-        let jetstream = self.jetstream(file.jetstream)?;
-        let raw = overrides.or(file.raw);
-        #[cfg(feature = "nats")]
-        let (raw, nats_leaf) = self.nats_clients(raw, file.nats_leaf)?;
-        let mut config = ServerConfig::from(raw.with_streams(&streams, jetstream.is_some())?);
-        if let Some(jetstream) = &jetstream {
-            let checked = jetstream.group(&config.settings);
-            checked.map_err(|error| SettingsError::field(error.field, error.why))?;
-        }
-        config.jetstream = jetstream;
-        config.http = self.http.clone().or(file.http);
-        config.http.iter().try_for_each(|address| check_address("http", address))?;
-        #[cfg(feature = "nats")]
-        if let Some(access) = nats_leaf {
-            let leaf =
-                super::nats_clients::service("nats_leaf", access, &streams, &config.settings)?;
-            (config.nats_leaf, config.leaf_streams) = (Some(leaf.access), leaf.streams);
-        }
-        Ok(config)
+        let mut draft = overrides.or(file);
+        draft.jetstream = self.jetstream(draft.jetstream)?;
+        self.override_nats(&mut draft)?;
+        draft.validate()
     }
 
     fn jetstream(&self, in_file: Option<JetStream>) -> Result<Option<JetStream>, SettingsError> {
         let Some(mut jetstream) = in_file.or_else(|| self.jetstream.then(JetStream::default))
         else {
-            return match self.joins || !self.tags.is_empty() {
-                true => invalid_field("jetstream", "missing, but joins or tags are set"),
-                false => Ok(None),
-            };
+            if self.joins || !self.tags.is_empty() {
+                return invalid_field("jetstream", "missing, but joins or tags are set");
+            }
+            return Ok(None);
         };
         jetstream.joins |= self.joins;
         if !self.tags.is_empty() {
@@ -94,21 +72,14 @@ impl Sources {
         Ok(Some(jetstream))
     }
 
-    /// Selects the connection that serves NATS clients, and sets its domain. Returns the settings
-    /// and the leaf connection.
-    #[cfg(feature = "nats")]
-    fn nats_clients(
-        &self,
-        mut raw: RawSettings,
-        leaf_in_file: Option<NatsAccess>,
-    ) -> Result<(RawSettings, Option<NatsAccess>), SettingsError> {
-        let mut leaf = self.nats_leaf.clone();
-        super::paths::resolve_access("nats_leaf", Path::new(""), leaf.as_mut())?;
-        let mut leaf = leaf.or(leaf_in_file);
+    /// Applies the login to every NATS connection, and the domain to the one that serves clients.
+    fn override_nats(&self, draft: &mut Draft) -> Result<(), SettingsError> {
         let mut login = self.nats_login.clone();
-        super::paths::resolve_access("nats", Path::new(""), Some(&mut login))?;
+        for path in login.paths() {
+            *path = resolve_path("nats", Path::new(""), path)?;
+        }
         let mut is_used = login == NatsAccess::default();
-        for access in [&mut leaf, &mut raw.nats, &mut raw.nats_clients].into_iter().flatten() {
+        for access in draft.connections().into_iter().filter_map(|(_, access)| access) {
             override_login(access, login.clone());
             is_used = true;
         }
@@ -119,7 +90,8 @@ impl Sources {
                  effect, because the node connects to no NATS server"
             );
         }
-        match (&mut leaf, &mut raw.nats_clients, &self.domain) {
+        let [_, (_, clients), (_, leaf)] = draft.connections();
+        match (leaf, clients, &self.domain) {
             (Some(_), Some(_), _) => {
                 return invalid_field("nats_leaf", "cannot be combined with nats_clients");
             }
@@ -131,12 +103,11 @@ impl Sources {
             }
             (.., None) => {}
         }
-        Ok((raw, leaf))
+        Ok(())
     }
 }
 
 /// Replaces the credentials and TLS files that `login` has.
-#[cfg(feature = "nats")]
 fn override_login(access: &mut NatsAccess, login: NatsAccess) {
     // These are one choice: a credentials file would otherwise take precedence over `--user`.
     if login.credentials.is_some() || login.nkey.is_some() || login.user.is_some() {

@@ -2,14 +2,14 @@
 //! which are validated in one place.
 
 use std::path::Path;
-use std::time::Duration;
 
 use jetwake::cluster::stream_check;
 use jetwake::stream::check_config;
-use jetwake::wire::StreamConfig;
+use jetwake::wire::{StreamConfig, SubjectTransform};
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
-use super::{RawStream, SettingsError, Span, invalid_field, units};
+use super::{SettingsError, Span, units};
 use crate::LOG;
 
 type Options = Map<String, Value>;
@@ -76,7 +76,39 @@ fn kind(key: &str) -> Option<Kind> {
     OPTIONS.iter().find(|(name, _)| *name == key).map(|(_, kind)| *kind)
 }
 
-/// One stream, not yet validated.
+/// The basic options of one stream, before validation.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RawStream {
+    /// The stream's name.
+    pub name: String,
+    /// The subjects that the stream captures.
+    pub subjects: Vec<String>,
+    /// A transform applied to each message's subject before the message is stored.
+    pub subject_transform: Option<SubjectTransform>,
+    /// The time for which message IDs are remembered for deduplication.
+    pub duplicate_window: Option<Span>,
+    /// Maximum size of a message, in bytes.
+    pub max_msg_size: Option<i32>,
+    /// Maximum number of messages. At the limit, the oldest are removed.
+    pub max_msgs: Option<i64>,
+    /// Maximum total size of the messages, in bytes. At the limit, the oldest are removed.
+    pub max_bytes: Option<i64>,
+    /// Maximum number of messages per subject. At the limit, that subject's oldest are removed.
+    pub max_msgs_per_subject: Option<i64>,
+    /// Whether the stream accepts atomic batch publishes.
+    #[serde(default)]
+    pub allow_atomic: bool,
+    /// The initial members of the stream's group; all servers if empty.
+    #[serde(default)]
+    pub servers: Vec<String>,
+    /// Whether this server, which must not be in `servers`, waits to be added to the group
+    /// (`jetwake peer add`).
+    #[serde(default)]
+    pub joins: bool,
+}
+
+/// One stream with all its options, not yet validated.
 #[derive(Default)]
 pub(super) struct Stream {
     /// Precedes a key in errors: `stream[0].`.
@@ -84,7 +116,7 @@ pub(super) struct Stream {
     /// The initial members; all servers if empty.
     pub(super) servers: Vec<String>,
     pub(super) joins: bool,
-    options: Options,
+    pub(super) options: Options,
     /// The `num_replicas` of a JSON file. It was chosen for another cluster, so it need not match.
     replicas_in_json: Option<i64>,
 }
@@ -248,32 +280,6 @@ impl Stream {
             joins: raw.joins,
             options: options.map(|(key, value)| (key.to_owned(), value)).collect(),
             replicas_in_json: None,
-        }
-    }
-
-    /// Converts to a [`RawStream`], unless that has no field for one of the options.
-    pub(super) fn into_raw(self) -> Result<RawStream, SettingsError> {
-        let config = self.unchecked()?;
-        let has = |key| self.options.contains_key(key);
-        let window = Span(Duration::from_nanos(config.duplicate_window.max(0).unsigned_abs()));
-        let raw = RawStream {
-            name: config.name,
-            subjects: config.subjects,
-            subject_transform: config.subject_transform,
-            duplicate_window: has("duplicate_window").then_some(window),
-            max_msg_size: has("max_msg_size").then_some(config.max_msg_size),
-            max_msgs: has("max_msgs").then_some(config.max_msgs),
-            max_bytes: has("max_bytes").then_some(config.max_bytes),
-            max_msgs_per_subject: has("max_msgs_per_subject")
-                .then_some(config.max_msgs_per_subject),
-            allow_atomic: config.allow_atomic,
-            servers: self.servers,
-            joins: self.joins,
-        };
-        let kept = Self::from_raw((0, raw.clone())).options;
-        match self.options.keys().find(|key| !kept.contains_key(*key)) {
-            Some(key) => invalid_field(format!("{}{key}", self.prefix), super::NOT_IN_RAW_SETTINGS),
-            None => Ok(raw),
         }
     }
 }

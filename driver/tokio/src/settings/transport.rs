@@ -75,7 +75,7 @@ mod tests {
         let error = settings(&format!("{FILE}transport = 'nats'")).expect_err("no server");
         assert!(error.contains("nats.servers: missing"), "{error}");
         let nats = "nats = { servers = ['nats://here'], credentials = 'a.creds' }";
-        let found = settings(&format!("{FILE}{nats}\ntransport = 'nats'")).expect("sound");
+        let found = settings(&format!("{FILE}{nats}\ntransport = 'nats'")).expect("valid");
         let PeerTransport::Nats(access) = found.way else { panic!("not through NATS") };
         assert_eq!(access.servers, ["nats://here"]);
         let error = settings(&format!("{FILE}{nats}").replace("''", "'a:1'")).expect_err("TCP");

@@ -1,32 +1,18 @@
-//! The address and credentials of a NATS server, and the connection to it.
+//! The address and credentials of a NATS server, and the errors of a connection to it.
 
 use std::fmt;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::PathBuf;
 
-use async_nats::{Client, ConnectOptions, Event};
-use jetwake::ids::ByteCount;
-use jetwake::limits::Limits;
 use serde::Deserialize;
 use thiserror::Error;
 use tokio_rustls::rustls::ClientConfig;
 
 use super::tls;
-use super::urls::{Urls, UserInfo};
-use crate::LOG;
-use crate::transport::pem;
+use super::urls::Urls;
 use crate::transport::tls::TlsError;
 
-/// Initial delay before reconnecting to the server. It doubles up to [`RECONNECT_MAX`].
-const RECONNECT_MIN: Duration = Duration::from_millis(50);
-/// Maximum reconnect delay.
-const RECONNECT_MAX: Duration = Duration::from_secs(1);
-/// Interval between pings to the server.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum bytes that replication adds to a published message, mostly for its subject.
-const REPLICATION_OVERHEAD: u64 = 66 * 1024;
-/// Maximum messages queued in one subscription. Further messages are dropped.
-pub(super) const SUBSCRIPTION_CAPACITY: usize = 8 * 1024;
+pub(super) const REPLICATION_OVERHEAD: u64 = 66 * 1024;
 
 /// The address and credentials of a NATS server. Only one kind of credentials is used: the first
 /// that is given, in the order of the fields, then the credentials in a URL, then the environment
@@ -85,6 +71,7 @@ pub enum NatsError {
     #[error("nats: {0}")]
     Settings(&'static str),
     /// The server is unreachable, or rejects the connection.
+    #[cfg(feature = "nats")]
     #[error("NATS server {servers}: {why}{}", hint(.why))]
     Connect {
         /// The server URLs, without credentials.
@@ -116,7 +103,8 @@ pub enum NatsError {
         /// The server's `max_payload`, in bytes.
         found: u64,
     },
-    /// The connection failed during setup.
+    /// The connection failed during setup. Without the `nats` feature, this includes the causes of
+    /// `Connect`.
     #[error("NATS server {servers}: {why}")]
     Ended {
         /// The server URLs, without credentials.
@@ -129,7 +117,7 @@ pub enum NatsError {
     Tls(#[from] TlsError),
 }
 
-/// Explains a certificate from another CA. async-nats exposes the TLS error only as text.
+/// Explains a certificate from another CA, given the text of a TLS error.
 pub(super) fn hint(error: &dyn fmt::Display) -> &'static str {
     let text = error.to_string();
     if text.contains("UnknownIssuer") || text.contains("BadSignature") {
@@ -153,70 +141,10 @@ impl NatsAccess {
         let Ok(Urls { servers, .. }) = Urls::parse(&self.servers) else {
             return "(invalid)".into();
         };
-        servers.iter().map(|server| server.as_url_str()).collect::<Vec<_>>().join(", ")
+        servers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
     }
 
-    /// Connects to the server. Until it is dropped, the client reconnects and restores its
-    /// subscriptions after a lost connection. It does not receive its own messages. `name` appears
-    /// in the server's monitoring, and `on_event` is called for each connection event.
-    ///
-    /// # Errors
-    /// [`NatsError`] if the server is unreachable now, or rejects the connection.
-    pub async fn connect(
-        &self,
-        name: &str,
-        on_event: impl Fn(&Event) + Send + Sync + 'static,
-    ) -> Result<Client, NatsError> {
-        let Urls { servers, user_info } = Urls::parse(&self.servers)?;
-        let options = self
-            .options(user_info)?
-            .name(name)
-            .no_echo()
-            .ping_interval(PING_INTERVAL)
-            .subscription_capacity(SUBSCRIPTION_CAPACITY)
-            .reconnect_delay_callback(|attempts| {
-                let doublings = u32::try_from(attempts).unwrap_or(u32::MAX).min(16);
-                RECONNECT_MIN.saturating_mul(1 << doublings).min(RECONNECT_MAX)
-            })
-            // The core's subjects are valid, and the server validates a client's reply subject.
-            .skip_subject_validation(true)
-            .event_callback(move |event| {
-                on_event(&event);
-                std::future::ready(())
-            });
-        options
-            .connect(servers)
-            .await
-            .map_err(|why| NatsError::Connect { servers: self.shown_servers(), why })
-    }
-
-    /// Lowers the limits on what a leader appends to fit the server's `max_payload`: a record that
-    /// cannot reach the followers would block all commits in its group. Messages from peers may
-    /// still be larger, because a server forwards whatever another server accepted.
-    ///
-    /// # Errors
-    /// [`NatsError`] if the server is unreachable now, rejects the connection, or has too small a
-    /// `max_payload`.
-    #[doc(hidden)]
-    pub async fn bound(&self, name: &str, limits: Limits) -> Result<Limits, NatsError> {
-        let client = self.connect(name, |_| {}).await?;
-        let found = client.max_payload() as u64;
-        let max = found.saturating_sub(REPLICATION_OVERHEAD);
-        if max == 0 {
-            return Err(NatsError::SmallMessages { servers: self.shown_servers(), found });
-        }
-        let max = ByteCount::new(max);
-        if limits.message > max {
-            tracing::info!(target: LOG, "message size limited to {max} bytes by the NATS server's max_payload");
-        }
-        Ok(Limits {
-            message: limits.message.min(max),
-            append_entry_bytes: limits.append_entry_bytes.min(max),
-            ..limits
-        })
-    }
-
-    fn options(&self, in_url: Option<UserInfo>) -> Result<ConnectOptions, NatsError> {
+    pub(super) fn check_prefix(&self) -> Result<(), NatsError> {
         let is_prefix = |text: &str| {
             text.split('.').all(|token| {
                 !token.is_empty()
@@ -230,24 +158,7 @@ impl NatsAccess {
                 "prefix: expected tokens of letters, digits, '-' and '_', with dots between them",
             ));
         }
-        let mut options = ConnectOptions::new();
-        if let Some(file) = &self.credentials {
-            options = options
-                .credentials(&read(file)?)
-                .map_err(|why| NatsError::File { path: file.clone(), why })?;
-        } else if let Some(file) = &self.nkey {
-            options = options.nkey(read(file)?.trim().to_owned());
-        } else {
-            options = match self.login(in_url) {
-                Some(Login::Token(token)) => options.token(token),
-                Some(Login::User { name, password }) => options.user_and_password(name, password),
-                None => options,
-            };
-        }
-        if let Some(config) = self.custom_tls()? {
-            options = options.tls_client_config(config);
-        }
-        Ok(options.require_tls(self.ca.is_some()))
+        Ok(())
     }
 
     /// The TLS configuration, if these settings have a CA or a client certificate.
@@ -260,40 +171,4 @@ impl NatsAccess {
         let is_custom = self.ca.is_some() || own.is_some();
         Ok(is_custom.then(|| tls::config(self.ca.as_deref(), own)).transpose()?)
     }
-
-    /// The user and password, or the token: from the fields, else the URL, else the environment.
-    pub(super) fn login(&self, in_url: Option<UserInfo>) -> Option<Login> {
-        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
-        let in_environment = variable("JETWAKE_NATS_USER")
-            .map(|name| UserInfo { name, password: variable("JETWAKE_NATS_PASSWORD") });
-        let in_fields = self.user.clone().map(|name| UserInfo { name, password: None });
-        let may_be_token = in_fields.is_none() && in_url.is_some();
-        // A password without a user in the environment is for any user.
-        let for_any = variable("JETWAKE_NATS_PASSWORD").filter(|_| in_environment.is_none());
-        let sources: Vec<_> = [in_fields, in_url, in_environment].into_iter().flatten().collect();
-        let Some(UserInfo { name, .. }) = sources.first() else {
-            if self.password.is_some() {
-                tracing::warn!(target: LOG, "the NATS password is not used, because there is no user");
-            }
-            return None;
-        };
-        // One user's password is never sent for another.
-        let mut own = sources.iter().filter(|source| source.name == *name);
-        let password = self.password.clone().or_else(|| own.find_map(|it| it.password.clone()));
-        Some(match password.or(for_any) {
-            None if may_be_token => Login::Token(name.clone()),
-            password => Login::User { name: name.clone(), password: password.unwrap_or_default() },
-        })
-    }
-}
-
-/// Credentials that are not a file.
-#[derive(Clone)]
-pub(super) enum Login {
-    Token(String),
-    User { name: String, password: String },
-}
-
-pub(super) fn read(file: &Path) -> Result<String, NatsError> {
-    pem::read(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
 }

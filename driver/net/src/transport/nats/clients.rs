@@ -19,7 +19,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::access::{NatsAccess, NatsError};
 use super::codec::Dialect;
-use super::connection::{Batch, Connection, Limits, Status};
+use super::connection::{Batch, Connection, Status};
 use super::dial::Dialer;
 use super::sender::Sender;
 use super::warnings::Warning;
@@ -85,61 +85,35 @@ pub(in crate::transport) struct ClientsLink {
 }
 
 impl ClientsLink {
-    /// Spawns the task of a client connection on `tasks`; see [`start`](Self::start).
-    pub(in crate::transport) async fn client(
-        service: &Service,
+    /// Spawns the connection's task on `tasks`. Fails if the servers that are up reject the first
+    /// attempt. Otherwise the task keeps trying.
+    pub(in crate::transport) async fn start(
+        Service { access, streams, api }: Service,
+        leaf: bool,
         shared: &Shared,
         tasks: &mut JoinSet<()>,
     ) -> Result<Self, NatsError> {
-        let describe =
-            |it: &ServedStream| ConfiguredStream::new(it.name.clone(), it.subjects.clone());
         let mut options = ClientOptions::default();
-        (options.leaf, options.api) = (false, service.api);
-        options.configured_streams = service.streams.iter().map(describe).collect();
-        Self::start(&service.access, options, shared, tasks).await
-    }
-
-    /// Spawns the task of a leaf connection on `tasks`; see [`start`](Self::start).
-    pub(in crate::transport) async fn leaf(
-        access: &NatsAccess,
-        shared: &Shared,
-        tasks: &mut JoinSet<()>,
-    ) -> Result<Self, NatsError> {
-        Self::start(access, ClientOptions::default(), shared, tasks).await
-    }
-
-    /// Fails if the servers that are up reject the first attempt. Otherwise the task keeps trying.
-    async fn start(
-        access: &NatsAccess,
-        mut options: ClientOptions,
-        shared: &Shared,
-        tasks: &mut JoinSet<()>,
-    ) -> Result<Self, NatsError> {
+        (options.leaf, options.api) = (leaf, api);
         options.cluster.clone_from(&shared.hello.cluster);
-        let dialect = if options.leaf { Dialect::Leaf } else { Dialect::Client };
-        let (to_loop, batches) = mpsc::unbounded_channel();
-        let (status, drops) = (Arc::new(Status::default()), Arc::clone(&shared.drops));
+        let describe = |it: ServedStream| ConfiguredStream::new(it.name, it.subjects);
+        options.configured_streams = streams.into_iter().map(describe).collect();
+        let dialect = if leaf { Dialect::Leaf } else { Dialect::Client };
+        let dialer = Dialer::for_clients(&access, dialect, api, &shared.hello)?;
+        let (connection, batches) = Connection::new(dialer, shared);
+        let (status, drops) = (Arc::clone(&connection.status), Arc::clone(&shared.drops));
         status.set_problem(Some(format!("NATS server {}: connecting", access.shown_servers())));
-        let connection = Connection {
-            dialer: Dialer::new(access, dialect, options.api, &shared.hello)?,
-            batches: to_loop,
-            status: Arc::clone(&status),
-            bounds: Arc::clone(&shared.bounds),
-            drops: Arc::clone(&drops),
-            advertised: Vec::new(),
-            limits: Limits::default(),
-        };
         let (started, failures) = oneshot::channel();
         // A server buffers for a leaf without limit, but disconnects a client that falls behind.
-        let task = match options.leaf {
-            true => tasks.spawn(connection.run(started)),
-            false => tasks.spawn(connection.run_on_thread(started)),
+        let task = if leaf {
+            tasks.spawn(connection.run(started))
+        } else {
+            tasks.spawn(connection.run_on_thread(started))
         };
         let failures = timeout(START_TIMEOUT, failures).await.ok().and_then(Result::ok);
-        let mut failures = failures.into_iter().flatten();
-        if let Some(error) = failures.find_map(|it| it.into_start_error(access.shown_servers())) {
+        if let Some(failure) = failures.into_iter().flatten().find(|it| !it.is_temporary()) {
             task.abort();
-            return Err(error);
+            return Err(failure.into_error(access.shown_servers()));
         }
         Ok(Self {
             options,

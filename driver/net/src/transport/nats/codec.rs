@@ -52,7 +52,7 @@ pub(crate) enum Op {
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Decoded {
     Op(Op),
-    /// The input lacks at least this many bytes.
+    /// At least this many bytes are missing.
     Missing(usize),
 }
 

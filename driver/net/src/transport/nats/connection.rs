@@ -1,4 +1,4 @@
-//! The task that keeps the connection for clients: it connects, reads, writes and reconnects.
+//! The task that keeps a connection to a NATS server: it connects, reads, writes and reconnects.
 //!
 //! Each read becomes one batch of events for the event loop, in the order of arrival.
 
@@ -14,7 +14,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
-use super::dial::{Address, Dialer, Failure, Handshake, Socket};
+use super::dial::{Address, Dialer, Failure, Handshake};
 use super::max_payload::Trials;
 use super::probe::{self, Probe};
 use super::sender::{Output, Sender, abridged};
@@ -23,7 +23,7 @@ use super::warnings::{Warning, Warnings};
 use crate::LOG;
 use crate::text::printable;
 use crate::transport::backpressure::RequestWindow;
-use crate::transport::{Bounds, Drops};
+use crate::transport::{Bounds, Connection as Socket, Drops, Shared};
 
 /// The size of a read buffer. A message that the node holds keeps its whole buffer alive.
 const READ_BUFFER: usize = 64 * 1024;
@@ -131,19 +131,19 @@ impl Status {
 
 /// The task's state.
 pub(super) struct Connection {
-    pub(super) dialer: Dialer,
-    pub(super) batches: mpsc::UnboundedSender<Batch>,
+    dialer: Dialer,
+    batches: mpsc::UnboundedSender<Batch>,
     pub(super) status: Arc<Status>,
-    pub(super) bounds: Arc<Bounds>,
-    pub(super) drops: Arc<Drops>,
+    bounds: Arc<Bounds>,
+    drops: Arc<Drops>,
     /// The servers that the cluster has advertised.
-    pub(super) advertised: Vec<Address>,
-    pub(super) limits: Limits,
+    advertised: Vec<Address>,
+    limits: Limits,
 }
 
 /// What earlier leaf connections have shown about limits that the server does not announce.
 #[derive(Debug, Default)]
-pub(super) struct Limits {
+struct Limits {
     /// The latest `max_payload`, if it differed from the announced one.
     max_payload: Option<u64>,
     /// Whether a connection has ended. A message above `max_payload` may have been the reason, even
@@ -154,6 +154,14 @@ pub(super) struct Limits {
 }
 
 impl Connection {
+    /// Returns the task's state, and the receiver of its input.
+    pub(super) fn new(dialer: Dialer, shared: &Shared) -> (Self, mpsc::UnboundedReceiver<Batch>) {
+        let (batches, receiver) = mpsc::unbounded_channel();
+        let (bounds, drops) = (Arc::clone(&shared.bounds), Arc::clone(&shared.drops));
+        let (status, advertised, limits) = Default::default();
+        (Self { dialer, batches, status, bounds, drops, advertised, limits }, receiver)
+    }
+
     /// Like [`run`](Self::run), on a thread of its own, so that reading continues during a long
     /// turn of the event loop. The thread ends when the future is dropped.
     pub(super) async fn run_on_thread(self, started: oneshot::Sender<Vec<Failure>>) {
@@ -191,8 +199,7 @@ impl Connection {
         loop {
             let mut failures = Vec::new();
             for address in self.addresses(lost.take()) {
-                let dialed = timeout(self.bounds.handshake, self.dialer.dial(&address)).await;
-                match dialed.unwrap_or_else(|_| Err(Failure::Unavailable("timed out".into()))) {
+                match self.dialer.dial(&address, self.bounds.handshake).await {
                     Ok(link) => {
                         started.take().map(|started| started.send(Vec::new()));
                         logged.clear();
@@ -254,7 +261,7 @@ impl Connection {
         let (announced, known) = (link.info.max_payload, self.limits.max_payload);
         if !std::mem::replace(&mut self.limits.in_doubt, true) {
             if link.info.is_in_named_account() {
-                let sent = link.send_unheard(announced.min(MAX_FIRST_TRIAL));
+                let sent = link.send_trial(announced.min(MAX_FIRST_TRIAL));
                 timeout(self.bounds.handshake, sent).await.ok()?.ok()?;
             }
             return Some(announced);
@@ -282,7 +289,8 @@ impl Connection {
         }
         let suspects = AtomicBool::new(link.may_reach(&probe));
         let Handshake { socket, input, info, interest, .. } = link;
-        tracing::info!(target: LOG, "connected to the NATS server for clients at {address}");
+        let users = if self.dialer.is_for_peers { "peers" } else { "clients" };
+        tracing::info!(target: LOG, "connected to the NATS server for {users} at {address}");
         let status = Arc::clone(&self.status);
         if is_leaf && info.jetstream && probe.api == "$JS.API." {
             status.warnings.raise(Warning::ServerAnswers, || {
@@ -358,8 +366,8 @@ impl Connection {
         };
         status.warnings.clear();
         output.unwritten.wake();
-        tracing::warn!(target: LOG, "disconnected from the NATS server for clients at {address}: {why}");
-        self.drops.nats_disconnects.add(1);
+        tracing::warn!(target: LOG, "disconnected from the NATS server for {users} at {address}: {why}");
+        self.drops.nats_disconnects.add((!self.dialer.is_for_peers).into());
         self.status.set_problem(Some(format!("NATS server {address}: {why}")));
         self.push(Batch { events: vec![ClientEvent::Disconnected], ..Batch::default() });
     }
@@ -418,6 +426,7 @@ impl Reader<'_> {
                 let bytes = buffered - self.input.len();
                 expected = batch.events.len();
                 batch.urgent = self.connection.dialer.dialect == Dialect::Client
+                    && !self.connection.dialer.is_for_peers
                     && bytes + decoded.as_ref().unwrap_or(&0) > expected * URGENT_MESSAGE;
                 (batch.weight, batch.read_ahead) =
                     if batch.urgent { (expected * URGENT_WEIGHT, bytes) } else { (bytes, 0) };
@@ -433,7 +442,7 @@ impl Reader<'_> {
         }
     }
 
-    /// Decodes all complete operations. Returns the number of bytes that the next one lacks.
+    /// Decodes all complete operations. Returns the number of bytes missing from the next one.
     fn decode(&mut self, batch: &mut Batch) -> Result<usize, String> {
         let dialect = self.connection.dialer.dialect;
         loop {

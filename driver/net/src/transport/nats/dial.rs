@@ -1,35 +1,37 @@
-//! Establishes a connection that serves clients: TCP, TLS, the login, and the checks that the
-//! JetStream API reaches this node and no other JetStream.
+//! Establishes a connection to a NATS server: TCP, TLS and the login. For clients, it also checks that
+//! the JetStream API reaches this node and no other JetStream.
 
 use std::io;
 use std::net::IpAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_nats::{ConnectErrorKind, ServerAddr};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::BytesMut;
 use jetwake::event::{ClientEvent, ClientMessage};
 use jetwake::subject::matches;
-use nkeys::KeyPair;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, ClientConfig};
 
-use super::access::{self, Login, NatsAccess, NatsError};
+use super::access::{self, NatsAccess, NatsError};
 use super::codec::{self, Decoded, Dialect, Op, PING, PONG};
 use super::info::Info;
+use super::login::Login;
 use super::probe::{self, Probe};
 use super::tls;
-use super::urls::Urls;
+use super::urls::{Url, Urls, shown_host};
 use crate::text::printable;
+use crate::transport::Connection as Socket;
 use crate::transport::body::Hello;
 
+/// The default ports of a server.
+const CLIENT_PORT: u16 = 4222;
+const LEAF_PORT: u16 = 7422;
 /// Timeout of the probe for another JetStream on the same API subjects.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The subject of messages that only try a size. No permission denies a subject below `_R_`.
@@ -40,11 +42,6 @@ const TLS_FIRST_DELAY: Duration = Duration::from_millis(500);
 const MAX_HANDSHAKE_MESSAGE: usize = 1024 * 1024;
 /// The nats-server release whose leaf protocol this node speaks. A server may demand a minimum.
 const LEAF_VERSION: &str = "2.15.3";
-
-/// A socket, with or without TLS.
-pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 
 /// The address of one NATS server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,9 +55,7 @@ pub(super) struct Address {
 
 impl std::fmt::Display for Address {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { host, port, .. } = self;
-        let (open, close) = if host.contains(':') { ("[", "]") } else { ("", "") };
-        write!(f, "{open}{}{close}:{port}", printable(host))
+        write!(f, "{}:{}", shown_host(&self.host), self.port)
     }
 }
 
@@ -69,14 +64,18 @@ impl Address {
     /// configured addresses: even a single server advertises its own, which would bypass a proxy.
     pub(super) fn advertised(&self, info: &Info) -> Vec<Self> {
         let urls = info.connect_urls.iter().filter(|_| !info.is_from_leaf_port());
-        let to_address = |url: ServerAddr| {
-            let host = url.host().to_owned();
+        let to_address = |Url { host, port, .. }: Url| {
             // Servers advertise IP addresses, which their certificates seldom have.
             let is_ip = host.parse::<IpAddr>().is_ok();
             let tls_name = if is_ip { self.tls_name.clone() } else { host.clone() };
-            Self { host, port: url.port(), tls_name, requires_tls: self.requires_tls }
+            Self {
+                host,
+                port: port.unwrap_or(CLIENT_PORT),
+                tls_name,
+                requires_tls: self.requires_tls,
+            }
         };
-        urls.filter_map(|url| url.parse().ok()).map(to_address).collect()
+        urls.filter_map(|url| Url::parse("nats", url)).map(to_address).collect()
     }
 }
 
@@ -109,19 +108,23 @@ impl From<io::Error> for Failure {
 }
 
 impl Failure {
-    /// The error with which a starting node gives up, unless it should keep trying.
-    pub(super) fn into_start_error(self, servers: String) -> Option<NatsError> {
+    /// Whether a starting node that serves clients should keep trying.
+    pub(super) const fn is_temporary(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Withheld(_))
+    }
+
+    /// The error with which a starting node gives up.
+    pub(super) fn into_error(self, servers: String) -> NatsError {
+        #[cfg(feature = "nats")]
+        if let Some(why) = super::compat::connect_error(&self) {
+            return NatsError::Connect { servers, why };
+        }
         match self {
-            Self::Unavailable(_) | Self::Withheld(_) => None,
-            Self::Rejected(why) if why == "authorization violation" => {
-                let why = ConnectErrorKind::AuthorizationViolation.into();
-                Some(NatsError::Connect { servers, why })
+            Self::Unavailable(why) | Self::Withheld(why) | Self::Rejected(why) => {
+                NatsError::Ended { servers, why }
             }
-            Self::Rejected(why) => Some(NatsError::Ended { servers, why }),
-            Self::HasJetStream { api, found } => {
-                Some(NatsError::HasJetStream { servers, api, found })
-            }
-            Self::Settings(error) => Some(error),
+            Self::HasJetStream { api, found } => NatsError::HasJetStream { servers, api, found },
+            Self::Settings(error) => error,
         }
     }
 }
@@ -130,13 +133,16 @@ impl Failure {
 #[derive(Clone)]
 pub(super) struct Dialer {
     pub(super) dialect: Dialect,
+    /// Whether the connection is for peers, as opposed to clients.
+    pub(super) is_for_peers: bool,
     /// The configured servers.
     pub(super) servers: Vec<Address>,
     /// Whether another JetStream in the account keeps the node from connecting. Once the node has
     /// served clients, only the JetStream of a leaf's own server does.
     pub(super) probes: bool,
-    access: NatsAccess,
-    login: Option<Login>,
+    /// The JetStream domain; empty if there is none.
+    domain: String,
+    login: Login,
     /// Built on first use, because loading the system's roots is slow.
     tls: Option<Arc<ClientConfig>>,
     name: String,
@@ -144,51 +150,81 @@ pub(super) struct Dialer {
 }
 
 impl Dialer {
-    /// Validates the settings and the files that they name.
-    pub(super) fn new(
+    /// A dialer for the connection that serves clients. Validates the settings and their files.
+    pub(super) fn for_clients(
         access: &NatsAccess,
         dialect: Dialect,
         probes: bool,
         hello: &Hello,
     ) -> Result<Self, NatsError> {
-        let Urls { servers, user_info } = Urls::parse(&access.servers)?;
-        if servers.iter().any(ServerAddr::is_websocket) {
-            return Err(NatsError::Settings("servers: WebSocket URLs are not supported"));
-        }
-        let to_address = |url: ServerAddr| Address {
-            host: url.host().to_owned(),
-            tls_name: url.host().to_owned(),
-            requires_tls: url.tls_required() || access.ca.is_some(),
-            port: url.into_inner().port().unwrap_or(match dialect {
-                Dialect::Client => 4222,
-                Dialect::Leaf => 7422,
-            }),
+        let name = match dialect {
+            Dialect::Client => format!("{} for clients", hello.name),
+            Dialect::Leaf => hello.name.clone(),
         };
-        let has_key = access.credentials.is_some() || access.nkey.is_some();
         // A server passes nothing between leaves of one cluster name, and refuses its own name.
         let cluster = ["jetwake", &hello.cluster].into_iter().chain(access.domain.as_deref());
-        let dialer = Self {
-            dialect,
-            servers: servers.into_iter().map(to_address).collect(),
-            probes,
-            access: access.clone(),
-            login: if has_key { None } else { access.login(user_info) },
-            tls: access.custom_tls()?.map(Arc::new),
-            name: hello.name.clone(),
-            cluster: cluster.collect::<Vec<_>>().join("-").replace(char::is_whitespace, "_"),
+        let cluster = cluster.collect::<Vec<_>>().join("-").replace(char::is_whitespace, "_");
+        Ok(Self { probes, cluster, ..Self::new(access, dialect, name)? })
+    }
+
+    /// A dialer for the connection to peers. Validates the settings and their files.
+    pub(super) fn for_peers(access: &NatsAccess, name: &str) -> Result<Self, NatsError> {
+        access.check_prefix()?;
+        match Self::new(access, Dialect::Client, name.to_owned()) {
+            Ok(dialer) => Ok(Self { is_for_peers: true, ..dialer }),
+            // A key that cannot sign is a failed login, whose error also names the servers.
+            Err(NatsError::File { path, why })
+                if access.credentials.is_none() && why.kind() == io::ErrorKind::InvalidData =>
+            {
+                let why = format!("{}: {why}", path.display());
+                Err(NatsError::Ended { servers: access.shown_servers(), why })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    fn new(access: &NatsAccess, dialect: Dialect, name: String) -> Result<Self, NatsError> {
+        let Urls { servers, user_info } = Urls::parse(&access.servers)?;
+        if servers.iter().any(|url| url.scheme.starts_with("ws")) {
+            return Err(NatsError::Settings("servers: WebSocket URLs are not supported"));
+        }
+        let to_address = |Url { scheme, host, port }: Url| Address {
+            tls_name: host.clone(),
+            host,
+            requires_tls: scheme == "tls" || access.ca.is_some(),
+            port: port.unwrap_or(if dialect == Dialect::Leaf { LEAF_PORT } else { CLIENT_PORT }),
         };
-        dialer.connect_options("")?;
-        Ok(dialer)
+        let (tls, login) = (access.custom_tls()?.map(Arc::new), Login::new(access, user_info));
+        login.prove(b"")?;
+        Ok(Self {
+            dialect,
+            is_for_peers: false,
+            servers: servers.into_iter().map(to_address).collect(),
+            probes: false,
+            domain: access.domain.clone().unwrap_or_default(),
+            login,
+            tls,
+            name,
+            cluster: String::new(),
+        })
     }
 
     /// The prefix of the API's subjects, with its trailing dot.
     pub(super) fn api(&self) -> String {
-        let domain = self.access.domain.as_deref().filter(|domain| !domain.is_empty());
-        domain.map_or_else(|| "$JS.API.".into(), |domain| format!("$JS.{domain}.API."))
+        if self.domain.is_empty() { "$JS.API.".into() } else { format!("$JS.{}.API.", self.domain) }
     }
 
     /// Connects to a server, and logs in.
-    pub(super) async fn dial(&mut self, address: &Address) -> Result<Handshake, Failure> {
+    pub(super) async fn dial(
+        &mut self,
+        to: &Address,
+        limit: Duration,
+    ) -> Result<Handshake, Failure> {
+        let timed_out = |_| Err(Failure::Unavailable("timed out".into()));
+        timeout(limit, self.log_in(to)).await.unwrap_or_else(timed_out)
+    }
+
+    async fn log_in(&mut self, address: &Address) -> Result<Handshake, Failure> {
         let mut link = self.open(address).await?;
         if link.info.is_from_leaf_port() != (self.dialect == Dialect::Leaf) {
             return Err(Failure::Rejected(String::from(match self.dialect {
@@ -201,7 +237,7 @@ impl Dialer {
                 }
             })));
         }
-        if !link.info.headers {
+        if !link.info.headers && !self.is_for_peers {
             return Err(Failure::Rejected("the server does not support headers".into()));
         }
         let options = self.connect_options(&link.info.nonce)?;
@@ -295,19 +331,20 @@ impl Dialer {
         Ok(Handshake { info: link.info, ..Handshake::new(self.dialect, Box::new(socket)) })
     }
 
-    /// The argument of `CONNECT`. Each call reads the key files, so a reconnect uses renewed ones.
+    /// The argument of `CONNECT`.
     fn connect_options(&self, nonce: &str) -> Result<Value, NatsError> {
         let mut options = match self.dialect {
             Dialect::Client => json!({
-                "name": format!("{} for clients", self.name),
+                "name": self.name,
                 "lang": "rust",
                 "version": env!("CARGO_PKG_VERSION"),
                 "protocol": 1,
                 "verbose": false,
                 "pedantic": false,
-                "echo": true,
+                // A node needs neither its own messages to peers, nor a status if none subscribes.
+                "echo": !self.is_for_peers,
                 "headers": true,
-                "no_responders": true,
+                "no_responders": !self.is_for_peers,
             }),
             // With a remote account, the server closes an earlier connection of the same node.
             Dialect::Leaf => json!({
@@ -315,31 +352,19 @@ impl Dialer {
                 "server_id": self.name,
                 "cluster": self.cluster,
                 "remote_account": "$G",
-                "domain": self.access.domain.as_deref().unwrap_or_default(),
+                "domain": self.domain,
                 "version": LEAF_VERSION,
                 "headers": true,
             }),
         };
-        if let Some(file) = &self.access.credentials {
-            let text = access::read(file)?;
-            let lines: Vec<_> = text.lines().collect();
-            let is_rule = |line: &str| line.starts_with("---");
-            let sections = lines.windows(3).filter(|it| is_rule(it[0]) && is_rule(it[2]));
-            let mut values = sections.map(|it| it[1]).filter(|it| !it.contains([' ', '*']));
-            let (Some(jwt), Some(seed)) = (values.next(), values.next()) else {
-                return Err(invalid_file(file, "expected a user JWT and an nkey seed"));
-            };
-            (options["jwt"], options["sig"]) = (jwt.into(), sign(file, seed, nonce)?.1.into());
-        } else if let Some(file) = &self.access.nkey {
-            let (key, signature) = sign(file, access::read(file)?.trim(), nonce)?;
-            (options["nkey"], options["sig"]) = (key.into(), signature.into());
+        let proof = self.login.prove(nonce.as_bytes())?;
+        if let Some(signature) = &proof.signature {
+            options["sig"] = BASE64_URL_SAFE_NO_PAD.encode(signature).into();
         }
-        match &self.login {
-            Some(Login::Token(token)) => options["auth_token"] = json!(token),
-            Some(Login::User { name, password }) => {
-                (options["user"], options["pass"]) = (json!(name), json!(password));
+        for (key, value) in json!(proof).as_object().into_iter().flatten() {
+            if !value.is_null() {
+                options[key] = value.clone();
             }
-            None => {}
         }
         Ok(options)
     }
@@ -379,25 +404,12 @@ impl Dialer {
     }
 }
 
-/// Signs a nonce with an nkey from `file`. Returns the public key and the signature.
-fn sign(file: &Path, seed: &str, nonce: &str) -> Result<(String, String), NatsError> {
-    // The library's error could quote the seed.
-    let invalid = |_| invalid_file(file, "expected an nkey seed");
-    let key = KeyPair::from_seed(seed).map_err(invalid)?;
-    let signature = key.sign(nonce.as_bytes()).map_err(invalid)?;
-    Ok((key.public_key(), BASE64_URL_SAFE_NO_PAD.encode(signature)))
-}
-
-fn invalid_file(file: &Path, why: &str) -> NatsError {
-    NatsError::File { path: file.to_owned(), why: io::Error::new(io::ErrorKind::InvalidData, why) }
-}
-
 fn parse_info(json: &[u8]) -> Result<Info, Failure> {
     serde_json::from_slice(json)
         .map_err(|why| Failure::Rejected(format!("invalid INFO: {}", printable(&why.to_string()))))
 }
 
-/// A connection that does not carry clients' messages yet.
+/// A connection that does not carry the node's messages yet.
 pub(super) struct Handshake {
     dialect: Dialect,
     pub(super) socket: Box<dyn Socket>,
@@ -429,9 +441,9 @@ impl Handshake {
         Ok(())
     }
 
-    /// Publishes a message of this size that nobody receives. Fails if the server closes the leaf's
+    /// Publishes a message of this size that no subscriber receives. Fails if the server closes the leaf's
     /// connection because of it.
-    pub(super) async fn send_unheard(&mut self, size: u64) -> Result<(), Failure> {
+    pub(super) async fn send_trial(&mut self, size: u64) -> Result<(), Failure> {
         if self.has_subscriber(|filter| matches(filter, TRIAL_SUBJECT.as_bytes())) {
             return Ok(());
         }

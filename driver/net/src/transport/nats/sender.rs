@@ -43,14 +43,18 @@ impl Output {
         let _ = self.chunks.send(chunk);
     }
 
+    pub(super) fn is_open(&self) -> bool {
+        !self.chunks.is_closed()
+    }
+
     /// Whether at least so many bytes wait for a connection that is still open.
     pub(super) fn holds(&self, bytes: usize) -> bool {
-        self.unwritten.weight() >= bytes && !self.chunks.is_closed()
+        self.unwritten.weight() >= bytes && self.is_open()
     }
 
     /// Waits until fewer bytes wait, or the connection has ended.
     pub(super) async fn below(&self, bytes: usize) {
-        self.unwritten.wait(|_, weight| weight < bytes || self.chunks.is_closed()).await;
+        self.unwritten.wait(|_, weight| weight < bytes || !self.is_open()).await;
     }
 }
 
@@ -60,7 +64,7 @@ pub(super) struct Sender {
     dialect: Dialect,
     pub(super) output: Output,
     buffer: Vec<u8>,
-    /// The reason why messages are dropped until the next flush, if any.
+    /// The reason why messages to clients are dropped until the next flush, if any.
     blocked: Option<&'static str>,
     pub(super) max_payload: u64,
     /// Whether the server cuts the subject of a delivery at an `@`.
@@ -70,7 +74,7 @@ pub(super) struct Sender {
     /// The queue groups of a leaf's account. A server passes a leaf's message to a queue group only
     /// if the message names the group.
     pub(super) queue_groups: Filters<Bytes>,
-    /// Whether the core has been told that output is congested.
+    /// Whether the core has received the event that output is congested.
     pub(super) congested: bool,
     /// The queue groups of the current message.
     queues: Vec<Bytes>,
@@ -143,10 +147,16 @@ impl Sender {
             let next = Vec::with_capacity(self.buffer.len().min(CHUNK));
             self.output.push(std::mem::replace(&mut self.buffer, next));
         }
-        self.blocked = match self.output.chunks.is_closed() {
-            true => Some("the connection is lost"),
-            false => self.output.holds(MAX_UNWRITTEN).then_some("the server reads too slowly"),
+        self.blocked = if self.output.is_open() {
+            self.output.holds(MAX_UNWRITTEN).then_some("the server reads too slowly")
+        } else {
+            Some("the connection is lost")
         };
+    }
+
+    /// The bytes that are encoded but not written.
+    pub(super) fn unwritten(&self) -> usize {
+        self.buffer.len() + self.output.unwritten.weight()
     }
 
     /// Asks again for the subscriptions that the server may have refused.
@@ -155,7 +165,7 @@ impl Sender {
     }
 
     fn send(&mut self, to: &[u8], shown: &[u8], message: &ClientMessage) {
-        if let Err(why) = self.encode(to, shown, message) {
+        if let Err(why) = self.blocked.map_or_else(|| self.encode(to, shown, message), Err) {
             self.drops.answers.add(1);
             self.dropped += 1;
             if self.dropped.is_power_of_two() {
@@ -167,15 +177,12 @@ impl Sender {
     }
 
     /// Encodes a message, unless the server would close the connection because of it.
-    fn encode(
+    pub(super) fn encode(
         &mut self,
         to: &[u8],
         shown: &[u8],
         message: &ClientMessage,
     ) -> Result<(), &'static str> {
-        if let Some(why) = self.blocked {
-            return Err(why);
-        }
         if message.size() > self.max_payload {
             return Err("it exceeds the server's max_payload");
         }

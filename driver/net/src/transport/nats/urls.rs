@@ -1,9 +1,51 @@
 //! Separates the URLs of NATS servers from the credentials in them.
 
-use async_nats::ServerAddr;
+use std::fmt;
+use std::net::Ipv6Addr;
+
 use percent_encoding::percent_decode_str;
 
 use super::NatsError;
+
+/// The URL of a server, without credentials.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Url {
+    pub(super) scheme: &'static str,
+    pub(super) host: String,
+    pub(super) port: Option<u16>,
+}
+
+impl Url {
+    /// Parses `HOST` or `HOST:PORT`. An IPv6 address is in brackets.
+    pub(super) fn parse(scheme: &str, address: &str) -> Option<Self> {
+        let known = ["nats", "tls", "ws", "wss"];
+        let scheme = known.into_iter().find(|known| known.eq_ignore_ascii_case(scheme))?;
+        let (host, port) = match address.rsplit_once(':') {
+            Some(parts) if !address.ends_with(']') => parts,
+            _ => (address, ""),
+        };
+        let is_invalid = |it: char| it.is_control() || " #/:<>?@[\\]^|".contains(it);
+        let host = match host.strip_prefix('[') {
+            Some(rest) => rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok()?.to_string(),
+            None if host.is_empty() || host.contains(is_invalid) => return None,
+            None => host.to_owned(),
+        };
+        let port = if port.is_empty() { None } else { Some(port.parse().ok()?) };
+        Some(Self { scheme, host, port })
+    }
+}
+
+impl fmt::Display for Url {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.scheme, shown_host(&self.host))?;
+        self.port.map_or(Ok(()), |port| write!(f, ":{port}"))
+    }
+}
+
+/// A host as it is written before a port.
+pub(super) fn shown_host(host: &str) -> String {
+    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
+}
 
 /// The part of a URL before its `@`, percent-decoded. A name without a password is a token.
 #[derive(PartialEq, Eq)]
@@ -15,8 +57,7 @@ pub(super) struct UserInfo {
 /// The servers of one cluster. Errors never quote a URL: any part of a malformed one may be secret.
 #[derive(Default)]
 pub(super) struct Urls {
-    /// The servers, without credentials, because async-nats logs them.
-    pub(super) servers: Vec<ServerAddr>,
+    pub(super) servers: Vec<Url>,
     pub(super) user_info: Option<UserInfo>,
 }
 
@@ -41,8 +82,7 @@ impl Urls {
             }
             for host in hosts.split(',').map(str::trim).filter(|host| !host.is_empty()) {
                 let host = host.split(['/', '?', '#']).next().unwrap_or_default();
-                let server = format!("{scheme}://{host}").parse::<ServerAddr>().ok();
-                urls.servers.push(server.filter(|it| !it.host().is_empty()).ok_or(INVALID)?);
+                urls.servers.push(Url::parse(scheme, host).ok_or(INVALID)?);
             }
         }
         if urls.servers.is_empty() {
@@ -111,6 +151,11 @@ mod tests {
             ("u:p@a,u:p@b", "nats: servers: ambiguous list"),
             ("nats://u:p@a,nats://u:q@b", "nats: servers: the URLs have different credentials"),
             ("nats://u:secret", "nats: servers: invalid URL"),
+            ("NATS://[0::1],a:", "nats://[::1] nats://a"),
+            ("::1", "nats: servers: invalid URL"),
+            ("[a]:1", "nats: servers: invalid URL"),
+            ("a b", "nats: servers: invalid URL"),
+            (":1", "nats: servers: invalid URL"),
             ("http://u:secret@a", "nats: servers: invalid URL"),
             ("nats://u:secret@a:99999", "nats: servers: invalid URL"),
             ("nats://u:%ff@a", "nats: servers: a URL's credentials are not UTF-8"),
@@ -120,7 +165,7 @@ mod tests {
             match Urls::parse(&[entry.into()]) {
                 Ok(Urls { servers, user_info }) => {
                     let user = user_info.map(|it| format!("{} {:?}", it.name, it.password));
-                    let found = servers.iter().map(|it| it.as_url_str().to_owned()).chain(user);
+                    let found = servers.iter().map(Url::to_string).chain(user);
                     assert_eq!(found.collect::<Vec<_>>().join(" "), expected);
                 }
                 Err(error) => {

@@ -1,8 +1,8 @@
-//! Serves NATS clients for [`Transport::serve_nats_clients`](super::super::Transport): forwards their
+//! Serves NATS clients for [`Transport::serve_nats_clients`](crate::transport::Transport): forwards their
 //! publishes, and the API requests in [`api`], as [`Inbound::Requests`].
 //!
 //! Event loops that were written for release 0.1.0 depend on this. The program does not use it: the
-//! core serves its clients, through [`clients`](super::clients).
+//! core serves its clients, through `ClientsLink`.
 
 mod api;
 mod responder;
@@ -26,14 +26,16 @@ use tokio::task::JoinSet;
 
 use self::api::{Action, Shape};
 use self::responder::{DeferredRequests, Respond, StreamLeaders};
-use super::access::{NatsAccess, NatsError};
-use super::{MAX_BATCH, ServedStream, Service, header_block};
+use super::header_block;
 use crate::LOG;
-use crate::transport::Drops;
 use crate::transport::backpressure::RequestWindow;
+use crate::transport::nats::probe::Probe;
+use crate::transport::nats::{NatsAccess, NatsError, ServedStream, Service};
 use crate::transport::requester::{ClientRequest, Requester, published_bytes};
-use crate::transport::{Bounds, Inbound, Shared};
+use crate::transport::{Bounds, Drops, Inbound, Shared};
 
+/// Maximum messages from one subscription in a batch for the event loop.
+const MAX_BATCH: usize = 256;
 /// Timeout of the probe for another JetStream on the same API subjects.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -128,17 +130,9 @@ async fn check_no_jetstream(
     let probe = client.request(format!("{prefix}INFO"), Bytes::new());
     // An error or a timeout means that no JetStream answers there.
     let Ok(Ok(answer)) = tokio::time::timeout(PROBE_TIMEOUT, probe).await else { return Ok(()) };
-    let not_enabled = [ApiError::NOT_ENABLED, ApiError::NOT_ENABLED_FOR_ACCOUNT];
-    match api::error_in(&Answer::Json(answer.payload.clone())) {
-        // Another jetwake node.
-        Some(error) if error.is(&ApiError::BAD_REQUEST) => Ok(()),
-        Some(error) if not_enabled.iter().any(|one| one.is(&error)) => Ok(()),
-        found => {
-            let servers = access.shown_servers();
-            let found = found.map_or_else(|| "it is enabled".into(), |error| error.to_string());
-            Err(NatsError::HasJetStream { servers, api: format!("{prefix}>"), found })
-        }
-    }
+    let Some(found) = Probe::found(&answer.payload) else { return Ok(()) };
+    let (servers, api) = (access.shown_servers(), format!("{prefix}>"));
+    Err(NatsError::HasJetStream { servers, api, found })
 }
 
 /// The single [`Requester`] that represents all NATS clients.
@@ -504,9 +498,8 @@ mod tests {
         clients.answer(admitted.id, admitted.weight, answer);
     }
 
-    /// Red when publishers to a stream that does not acknowledge are answered.
     #[test]
-    fn a_client_hears_nothing_that_upstream_does_not_say() {
+    fn a_stream_with_no_ack_sends_no_response() {
         let (clients, mut work) = clients(Bounds::default());
         let json = Bytes::from_static(b"{\"stream\":\"S\",\"seq\":1}");
         for answer in [Answer::Silent(json.clone()), Answer::Json(json)] {
@@ -514,12 +507,12 @@ mod tests {
             let answered = matches!(work.try_recv(), Ok(Operation::Answer { .. }));
             assert_eq!(answered, matches!(answer, Answer::Json(_)));
         }
-        assert!(clients.pending.lock().expect("nobody has panicked").is_empty());
+        assert!(clients.pending.lock().expect("no thread has panicked").is_empty());
     }
 
-    /// Red when a server that takes answers slowly has the node keep them all.
+    /// Fails if the node keeps every answer for a server that reads slowly.
     #[test]
-    fn answers_that_have_not_left_take_room() {
+    fn unsent_answers_count_against_the_window() {
         let (clients, mut work) = clients(Bounds { client_bytes: 100, ..Bounds::default() });
         let answer = Answer::Json(Bytes::from_static(&[b' '; 60]));
         publish(&clients, &answer);
@@ -530,7 +523,7 @@ mod tests {
             "two answers of 60 bytes wait"
         );
         let Ok(Operation::Answer { answer, .. }) = work.try_recv() else {
-            panic!("nobody is answered")
+            panic!("expected an answer")
         };
         clients.window.release(answer.len());
         assert!(clients.wait_for_capacity().now_or_never().is_some(), "one of them has left");

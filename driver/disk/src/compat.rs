@@ -33,8 +33,6 @@ use crate::state::Change;
 use crate::volume::Volume;
 use crate::{DiskError, LOG};
 
-/// The subdirectories of format 2.
-const DIRECTORIES: [&str; 5] = ["log", "store", "votes", "standing", "snapshots"];
 /// The lowest number of a group that was created at run time.
 const FIRST_ASSIGNED: u32 = 1 << 31;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
@@ -143,19 +141,6 @@ fn copy(
     conversion.engine.close().map_err(into_error)?;
     let sources = [("log", &log), ("store", &store)].into_iter();
     Ok(sources.filter(|(_, source)| source.damage.is_some()).map(|(name, _)| name).collect())
-}
-
-/// Deletes the files of format 2 from a directory that has the current format.
-pub(crate) fn remove_remains(dir: &Path) {
-    for path in DIRECTORIES.map(|name| dir.join(name)) {
-        let Ok(found) = fs::symlink_metadata(&path) else { continue };
-        if found.is_symlink() {
-            // The target may hold more than this node's files.
-            tracing::warn!(target: LOG, "{}: this link and its files are no longer used; delete them to free the space", path.display());
-        } else if let Err(error) = fs::remove_dir_all(&path) {
-            tracing::warn!(target: LOG, "{}: cannot delete these files, which are no longer used: {error}", path.display());
-        }
-    }
 }
 
 impl Conversion {

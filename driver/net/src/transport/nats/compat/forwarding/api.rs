@@ -253,14 +253,10 @@ impl Shape {
 
 /// Returns the API error in an answer, if there is one.
 pub(super) fn error_in(answer: &Answer) -> Option<ApiError> {
-    #[derive(Deserialize)]
-    struct Refused {
-        error: Option<ApiError>,
-    }
     let Answer::Json(json) = answer else { return None };
     // Avoid parsing most answers. Quotes inside strings are escaped, so only a key can match.
     memchr::memmem::find(json, b"\"error\":")?;
-    serde_json::from_slice::<Refused>(json).ok()?.error
+    crate::client::refusal(json)
 }
 
 /// Converts stream info to nats-server's format: removes the `jetwake` object and adds the
@@ -370,7 +366,7 @@ mod tests {
         std::str::from_utf8(bytes).expect("JSON is text")
     }
 
-    /// Red when it is passed over: what is left of the wish is to purge everything.
+    /// If the field were ignored, the rest of the request would purge everything.
     #[test]
     fn a_purge_with_a_field_that_is_not_known_is_refused() {
         for payload in [r#"{"Filter":"a"}"#, r#"{"subject":"a","seq":7}"#] {
@@ -382,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_ask_the_stream_what_they_say() {
+    fn api_requests_become_node_requests() {
         let one = Sequence::new(1);
         let read_one = Request::Read { first: one, most: 1, bytes: ByteCount::new(1) };
         let last = Request::ReadLast { filter: Bytes::from_static(b"a.*") };
@@ -409,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_served_is_refused_as_upstream_refuses() {
+    fn unsupported_requests_get_nats_servers_errors() {
         for (subject, payload, expected) in [
             ("STREAM.MSG.GET.S", r#"{"seq":1,"last_by_subj":"a"}"#, "10003"),
             ("STREAM.MSG.GET.S", r#"{"next_by_subj":"a"}"#, "10003"),
@@ -436,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_those_of_upstream() {
+    fn responses_match_nats_servers() {
         let message = Message {
             sequence: Sequence::new(7),
             time: jetwake::time::Time::from_nanos(1_500_000_000_000_000_001),

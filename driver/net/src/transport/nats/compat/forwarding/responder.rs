@@ -130,9 +130,9 @@ impl DeferredRequests {
 mod tests {
     use super::*;
 
-    /// Red when clients get no answer about a stream that nobody leads, or two at once.
+    /// Fails if a request about a stream without a leader gets no answer, or two at once.
     #[test]
-    fn members_answer_later_while_nobody_leads() {
+    fn members_answer_after_a_delay_without_a_leader() {
         let leaders = StreamLeaders::new(2);
         let turns = || (leaders.for_stream(0), leaders.for_stream(1), leaders.for_cluster());
         assert_eq!(turns(), (Respond::Never, Respond::Never, Respond::Later), "it keeps neither");
@@ -151,9 +151,9 @@ mod tests {
         assert_eq!(turns(), (Respond::Never, Respond::Never, Respond::Never));
     }
 
-    /// Red when nobody says which streams there are as long as the first one has no leader.
+    /// Fails if no node lists the streams while the first one has no leader.
     #[test]
-    fn the_first_stream_that_is_led_speaks_for_all() {
+    fn the_first_stream_with_a_leader_answers_for_the_cluster() {
         let leaders = StreamLeaders::new(3);
         leaders.note(1, Role::Leader, true);
         assert_eq!(leaders.for_cluster(), Respond::Later, "others may lead the first one");

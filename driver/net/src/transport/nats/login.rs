@@ -1,0 +1,148 @@
+//! The credentials of a NATS connection. Key files are read for every login, so that a reconnect
+//! uses renewed ones.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crc::{CRC_16_XMODEM, Crc};
+use data_encoding::BASE32_NOPAD;
+use ring::signature::{Ed25519KeyPair, KeyPair};
+use serde::Serialize;
+
+use super::urls::UserInfo;
+use super::{NatsAccess, NatsError};
+use crate::LOG;
+use crate::transport::pem;
+
+/// The checksum at the end of an nkey, in little-endian order.
+const NKEY_CHECKSUM: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+/// The first five bits of a seed: `S` in base32. The next eight are the key's role.
+const SEED_PREFIX: u8 = 18;
+
+/// The one kind of credentials that a connection uses.
+#[derive(Clone)]
+pub(super) enum Login {
+    Anonymous,
+    Credentials(PathBuf),
+    Nkey(PathBuf),
+    Token(String),
+    User { name: String, password: String },
+}
+
+/// The fields of `CONNECT` that authenticate a connection.
+#[derive(Default, Serialize)]
+pub(super) struct Proof {
+    pub(super) jwt: Option<String>,
+    pub(super) nkey: Option<String>,
+    /// `CONNECT` has it as `sig`, in base64.
+    #[serde(skip)]
+    pub(super) signature: Option<Vec<u8>>,
+    pub(super) auth_token: Option<String>,
+    pub(super) user: Option<String>,
+    pub(super) pass: Option<String>,
+}
+
+impl Login {
+    /// Selects the credentials: from the fields, else the URL, else the environment.
+    pub(super) fn new(access: &NatsAccess, in_url: Option<UserInfo>) -> Self {
+        if let Some(file) = &access.credentials {
+            return Self::Credentials(file.clone());
+        }
+        if let Some(file) = &access.nkey {
+            return Self::Nkey(file.clone());
+        }
+        let variable = |name| std::env::var(name).ok().filter(|value| !value.is_empty());
+        let in_environment = variable("JETWAKE_NATS_USER")
+            .map(|name| UserInfo { name, password: variable("JETWAKE_NATS_PASSWORD") });
+        let in_fields = access.user.clone().map(|name| UserInfo { name, password: None });
+        let may_be_token = in_fields.is_none() && in_url.is_some();
+        // A password without a user in the environment is for any user.
+        let for_any = variable("JETWAKE_NATS_PASSWORD").filter(|_| in_environment.is_none());
+        let sources: Vec<_> = [in_fields, in_url, in_environment].into_iter().flatten().collect();
+        let Some(UserInfo { name, .. }) = sources.first() else {
+            if access.password.is_some() {
+                tracing::warn!(target: LOG, "the NATS password is not used, because there is no user");
+            }
+            return Self::Anonymous;
+        };
+        // One user's password is never sent for another.
+        let mut own = sources.iter().filter(|source| source.name == *name);
+        let password = access.password.clone().or_else(|| own.find_map(|it| it.password.clone()));
+        match password.or(for_any) {
+            None if may_be_token => Self::Token(name.clone()),
+            password => Self::User { name: name.clone(), password: password.unwrap_or_default() },
+        }
+    }
+
+    /// Answers a server's nonce.
+    pub(super) fn prove(&self, nonce: &[u8]) -> Result<Proof, NatsError> {
+        let invalid = |file: &Path, why| NatsError::File {
+            path: file.to_owned(),
+            why: io::Error::new(io::ErrorKind::InvalidData, why),
+        };
+        let read = |file: &Path| {
+            pem::read(file).map_err(|why| NatsError::File { path: file.to_owned(), why })
+        };
+        let signed = |file: &Path, seed: &str| {
+            sign(seed, nonce).ok_or_else(|| invalid(file, "expected an nkey seed"))
+        };
+        let mut proof = Proof::default();
+        match self {
+            Self::Anonymous => {}
+            Self::Credentials(file) => {
+                let text = read(file)?;
+                let lines: Vec<_> = text.lines().collect();
+                let is_rule = |line: &str| line.starts_with("---");
+                let sections = lines.windows(3).filter(|it| is_rule(it[0]) && is_rule(it[2]));
+                let mut values = sections.map(|it| it[1]).filter(|it| !it.contains([' ', '*']));
+                let (Some(jwt), Some(seed)) = (values.next(), values.next()) else {
+                    return Err(invalid(file, "expected a user JWT and an nkey seed"));
+                };
+                (proof.jwt, proof.signature) = (Some(jwt.into()), Some(signed(file, seed)?.1));
+            }
+            Self::Nkey(file) => {
+                let (key, signature) = signed(file, read(file)?.trim())?;
+                (proof.nkey, proof.signature) = (Some(key), Some(signature));
+            }
+            Self::Token(token) => proof.auth_token = Some(token.clone()),
+            Self::User { name, password } => {
+                (proof.user, proof.pass) = (Some(name.clone()), Some(password.clone()));
+            }
+        }
+        Ok(proof)
+    }
+}
+
+/// Signs a nonce with an nkey. Returns the public key and the signature, if the seed is valid.
+///
+/// Upstream: `strkey.go` in `nats-io/nkeys`.
+fn sign(seed: &str, nonce: &[u8]) -> Option<(String, Vec<u8>)> {
+    let seed = BASE32_NOPAD.decode(seed.as_bytes()).ok()?;
+    let (body, checksum) = seed.split_last_chunk()?;
+    let ([first, second], secret) = body.split_first_chunk()?;
+    if first >> 3 != SEED_PREFIX || NKEY_CHECKSUM.checksum(body).to_le_bytes() != *checksum {
+        return None;
+    }
+    let pair = Ed25519KeyPair::from_seed_unchecked(secret).ok()?;
+    let mut public = [&[(first << 5) | (second >> 3)], pair.public_key().as_ref()].concat();
+    public.extend(NKEY_CHECKSUM.checksum(&public).to_le_bytes());
+    Some((BASE32_NOPAD.encode(&public), pair.sign(nonce).as_ref().to_vec()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nkeys_agree_with_the_nats_library() {
+        for pair in [nkeys::KeyPair::new_user(), nkeys::KeyPair::new_account()] {
+            let (seed, key) = (pair.seed().unwrap(), pair.public_key());
+            assert_eq!(sign(&seed, b"nonce"), Some((key.clone(), pair.sign(b"nonce").unwrap())));
+            let other = if &seed[9..10] == "A" { "B" } else { "A" };
+            let mistyped = [&seed[..9], other, &seed[10..]].concat();
+            for invalid in [&mistyped, &seed[..56], &key, "", "SU!"] {
+                assert_eq!(sign(invalid, b"nonce"), None, "{invalid}");
+            }
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! The one model of settings before validation. A file, [`Sources`](super::Sources) and
+//! [`RawSettings`] each become a [`Draft`], and only a draft becomes a [`ServerConfig`].
+
+use super::{
+    JetStream, RawSettings, ServerConfig, SettingsError, Stream, check_address, groups,
+    invalid_field, nats_clients,
+};
+use crate::transport::nats::NatsAccess;
+
+/// All settings of a server, not yet validated. New keys belong here, because [`RawSettings`] is
+/// exhaustive.
+#[derive(Default)]
+pub(super) struct Draft {
+    /// Everything that [`RawSettings`] can hold, except the streams.
+    pub(super) raw: RawSettings,
+    pub(super) streams: Vec<Stream>,
+    pub(super) http: Option<String>,
+    pub(super) jetstream: Option<JetStream>,
+    pub(super) nats_leaf: Option<NatsAccess>,
+    /// Whether the source is one stream in JSON, which other sources add to instead of replacing it.
+    pub(super) is_json: bool,
+}
+
+impl From<RawSettings> for Draft {
+    fn from(mut raw: RawSettings) -> Self {
+        let streams = raw.streams.drain(..).enumerate().map(Stream::from_raw).collect();
+        Self { raw, streams, ..Self::default() }
+    }
+}
+
+impl Draft {
+    /// Fills unset fields from `other`, as [`RawSettings::or`] does.
+    pub(super) fn or(mut self, other: Self) -> Self {
+        if self.streams.is_empty() || other.is_json {
+            self.streams.extend(other.streams);
+        }
+        Self {
+            raw: self.raw.or(other.raw),
+            http: self.http.or(other.http),
+            jetstream: self.jetstream.or(other.jetstream),
+            nats_leaf: self.nats_leaf.or(other.nats_leaf),
+            ..self
+        }
+    }
+
+    /// The NATS connections by their keys: for peers, for clients, and as a leaf.
+    pub(super) const fn connections(&mut self) -> [(&'static str, Option<&mut NatsAccess>); 3] {
+        #[cfg(feature = "nats")]
+        let (peers, clients) = (self.raw.nats.as_mut(), self.raw.nats_clients.as_mut());
+        #[cfg(not(feature = "nats"))]
+        let (peers, clients) = (None, None);
+        [("nats", peers), ("nats_clients", clients), ("nats_leaf", self.nats_leaf.as_mut())]
+    }
+
+    pub(super) fn validate(self) -> Result<ServerConfig, SettingsError> {
+        let Self { raw, streams, http, jetstream, nats_leaf, .. } = self;
+        #[cfg(feature = "nats")]
+        let clients = raw.nats_clients.clone();
+        let mut settings = raw.without_streams()?;
+        if streams.is_empty() && jetstream.is_none() {
+            return invalid_field("stream", "missing, expected at least one stream, or jetstream");
+        }
+        settings.groups = groups::groups(&streams, &settings)?;
+        #[cfg(feature = "nats")]
+        if let Some(access) = clients {
+            let service = nats_clients::service("nats_clients", access, &streams, &settings)?;
+            settings.nats_clients = Some(service);
+        }
+        if let Some(jetstream) = &jetstream {
+            let checked = jetstream.group(&settings);
+            checked.map_err(|error| SettingsError::field(error.field, error.why))?;
+        }
+        http.iter().try_for_each(|address| check_address("http", address))?;
+        let leaf = |access| nats_clients::service("nats_leaf", access, &streams, &settings);
+        let leaf_streams = nats_leaf.clone().map(leaf).transpose()?.map(|leaf| leaf.streams);
+        let leaf_streams = leaf_streams.unwrap_or_default();
+        Ok(ServerConfig { settings, http, jetstream, nats_leaf, leaf_streams })
+    }
+}
