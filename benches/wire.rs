@@ -23,15 +23,8 @@ fn append_entry(data: &[u8]) -> Bytes {
     for _ in 0..ENTRIES {
         assert!(builder.push(EntryKind::Normal, data));
     }
-    let leader = PeerId::from_wire(*b"S1abcdef");
-    builder.finish(
-        leader,
-        Term::new(3),
-        Index::new(900),
-        Term::new(3),
-        Index::new(901),
-        Term::new(3),
-    )
+    let (leader, term) = (PeerId::from_wire(*b"S1abcdef"), Term::new(3));
+    builder.finish(leader, term, Index::new(900), term, Index::new(901), term)
 }
 
 /// Bytes with an owner beside, as those of a network buffer have.

@@ -2,13 +2,12 @@
 
 use jetwake::config::GroupKind;
 use jetwake::event::{ConsumerAction, Request};
-use jetwake::ids::{GroupId, Sequence};
-use jetwake::time::Duration;
+use jetwake::ids::Sequence;
 use jetwake::wire::{AckPolicy, ConsumerConfig};
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Cluster, Setup};
 
-const GROUP: GroupId = GroupId(0);
+use crate::common::{GROUP, milliseconds, seconds};
 
 /// Seed 1064 of three machines, before: a leader that was cut off said that a message was acknowledged of whose
 /// delivery it did not know. The message waited for ever.
@@ -19,14 +18,12 @@ fn who_leads_no_longer_acknowledges_nothing() {
     (setup.groups, setup.timers) = (vec![GroupKind::Consumer(config)], quick_timers());
     let mut cluster = Cluster::new(1, setup);
     let old = cluster.wait_for_leader(GROUP);
-    let (one, moment) = (Sequence::new(1), Duration::from_millis(100));
+    let (one, moment) = (Sequence::new(1), milliseconds(100));
     cluster.run_for(moment);
     // Its clock stands still: it does not notice for how long it has heard nobody.
     cluster.drift_clock(old, -1_000_000);
     cluster.isolate(old);
-    cluster.wait("another leads", Duration::from_secs(5), |cluster| {
-        cluster.leader(GROUP) != Some(old)
-    });
+    cluster.wait("another leads", seconds(5), |cluster| cluster.leader(GROUP) != Some(old));
     let new = cluster.leader(GROUP).expect("another leads");
     let delivery =
         cluster.ask(new, GROUP, Request::Consumer(ConsumerAction::Deliver { sequence: one }));

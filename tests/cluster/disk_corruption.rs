@@ -6,34 +6,20 @@ use jetwake::config::{GroupKind, MetaConfig};
 use jetwake::event::RecoveryStatus;
 use jetwake::ids::{ByteCount, GroupId, Index};
 use jetwake::raft::Status;
-use jetwake::time::Duration;
 use jetwake_sim::administration::AdministrationPlan;
 use jetwake_sim::disk::Rot;
 use jetwake_sim::process::{ChangeDoom, RareChange};
-use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
+use crate::common::{
+    GROUP, acknowledged, acknowledged_in, busy_client, milliseconds, quick, seconds, snapshot_all,
+    status, with_client,
+};
 
 fn busy(seed: u64, setup: Setup) -> Cluster {
-    let mut cluster = Cluster::new(seed, Setup { timers: quick_timers(), ..setup });
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(5), ..ClientPlan::default() });
+    let mut cluster = with_client(seed, quick(setup), busy_client());
     cluster.run_for(seconds(2));
     cluster
-}
-
-fn standing(cluster: &Cluster, machine: Machine) -> RecoveryStatus {
-    let node = cluster.process(machine).node.as_ref().expect("its process runs");
-    node.status(GROUP).expect("it has the group").standing
-}
-
-fn acknowledged(cluster: &Cluster) -> usize {
-    cluster.history(GROUP).acknowledged_count()
 }
 
 /// What a damaged follower goes through, and that the others go on meanwhile.
@@ -47,7 +33,7 @@ fn follower_is_repaired(cluster: &mut Cluster, rot: Rot) {
     cluster.isolate(follower);
     cluster.restart(follower);
     cluster.run_for(seconds(2));
-    assert_ne!(standing(cluster, follower), RecoveryStatus::Whole, "{rot:?}");
+    assert_ne!(status(cluster, follower).standing, RecoveryStatus::Whole, "{rot:?}");
     assert!(acknowledged(cluster) > before, "the others go on");
     cluster.mend();
     cluster.wait("the follower is whole again", seconds(5), |cluster| {
@@ -57,9 +43,7 @@ fn follower_is_repaired(cluster: &mut Cluster, rot: Rot) {
     let leader = cluster.wait_for_leader(GROUP);
     let third = cluster.followers(GROUP).into_iter().find(|other| *other != follower).unwrap();
     cluster.crash(third);
-    let before = acknowledged(cluster);
-    cluster.run_for(seconds(2));
-    assert!(acknowledged(cluster) > before, "{leader} and {follower} are a quorum");
+    assert!(acknowledged_in(cluster, seconds(2)) > 0, "{leader} and {follower} are a quorum");
     cluster.settle_soundly();
 }
 
@@ -77,10 +61,7 @@ fn plain_groups_repair_what_goes_bad_on_a_follower() {
 /// A group whose followers have compacted logs, so that their snapshots are needed.
 fn compacted(seed: u64, setup: Setup) -> Cluster {
     let mut cluster = busy(seed, setup);
-    for machine in cluster.machines() {
-        cluster.snapshot(machine, GROUP);
-    }
-    cluster.run_for(seconds(2));
+    snapshot_all(&mut cluster, seconds(2));
     cluster
 }
 
@@ -106,11 +87,11 @@ fn report_4410_a_snapshot_is_too_short() {
 fn assigned(seed: u64) -> Cluster {
     let meta = MetaConfig { cluster: "C".into(), ..MetaConfig::default() };
     let setup = Setup::of(3, vec![GroupKind::Meta(meta)]);
-    let mut cluster = Cluster::new(seed, Setup { timers: quick_timers(), ..setup });
+    let mut cluster = Cluster::new(seed, quick(setup));
     cluster.wait_for_leader(GROUP);
     // Nothing is removed, and nobody let go: whatever is erased is lost by mistake.
     let plan = AdministrationPlan { machines: 3, removes: 0, consumers: 0, resizes: false };
-    let interval = Duration::from_millis(100);
+    let interval = milliseconds(100);
     cluster.add_client(ClientPlan { interval, administers: Some(plan), ..ClientPlan::default() });
     cluster.run_for(seconds(5));
     cluster
@@ -135,7 +116,7 @@ fn assigned_streams_stay(cluster: &mut Cluster, rot: Rot, leads: bool) {
     cluster.isolate(machine);
     cluster.restart(machine);
     cluster.run_for(seconds(5));
-    assert_ne!(standing(cluster, machine), RecoveryStatus::Whole, "{rot:?}");
+    assert_ne!(status(cluster, machine).standing, RecoveryStatus::Whole, "{rot:?}");
     assert_eq!(streams_held(cluster, machine), before, "{rot:?}: alone it erases nothing");
     cluster.mend();
     cluster.settle_soundly();
@@ -149,8 +130,7 @@ fn assigned_streams_stay(cluster: &mut Cluster, rot: Rot, leads: bool) {
 fn reports_7556_and_4410_streams_outlast_a_bad_snapshot_of_the_meta_group() {
     for (seed, rot) in (350..).zip([Rot::Snapshot, Rot::SnapshotShort, Rot::SnapshotMissing]) {
         let mut cluster = assigned(seed);
-        cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, GROUP));
-        cluster.run_for(seconds(1));
+        snapshot_all(&mut cluster, seconds(1));
         assigned_streams_stay(&mut cluster, rot, seed % 2 == 0);
     }
 }
@@ -191,8 +171,7 @@ fn messages_are_mended(cluster: &mut Cluster, rot: Rot) {
     cluster.isolate(follower);
     cluster.restart(follower);
     cluster.run_for(seconds(2));
-    let node = cluster.process(follower).node.as_ref().expect("its process runs");
-    let status = node.status(GROUP).expect("it has the group");
+    let status = status(cluster, follower);
     assert_eq!(status.standing, RecoveryStatus::Whole, "no promise rests on a store");
     assert!(!status.found.is_empty(), "{rot:?}: it says what it found");
     assert!(!cluster.is_healthy(GROUP));
@@ -298,27 +277,22 @@ fn a_log_outlasts_a_newer_snapshot_while_its_member_catches_up() {
     let mut setup = Setup::stream(3);
     setup.limits.stream_catchup_messages = 1;
     setup.limits.read_messages = 1;
-    setup.disk.sync = Duration::from_millis(10)..Duration::from_millis(12);
+    setup.disk.sync = milliseconds(10)..milliseconds(12);
     let mut cluster = busy(902, setup);
     let follower = cluster.followers(GROUP)[0];
     let snapshots = |cluster: &mut Cluster| {
         cluster.run_for(seconds(2));
-        cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, GROUP));
-        cluster.run_for(Duration::from_millis(100));
-    };
-    let status = |cluster: &Cluster| {
-        let node = cluster.process(follower).node.as_ref();
-        node.and_then(|node| node.status(GROUP)).expect("its process runs")
+        snapshot_all(cluster, milliseconds(100));
     };
     cluster.crash(follower);
     snapshots(&mut cluster);
     cluster.restart(follower);
     cluster.wait("its log goes on behind the snapshot", seconds(3), |cluster| {
-        let Status { first, commit, machine_applied, .. } = status(cluster);
+        let Status { first, commit, machine_applied, .. } = status(cluster, follower);
         machine_applied < first && commit.since(first) > 20
     });
     cluster.isolate(follower);
-    let committed = status(&cluster).commit;
+    let committed = status(&cluster, follower).commit;
     snapshots(&mut cluster);
     let (change, downtime) = (RareChange::Reset, seconds(1));
     cluster.crash_at_change(follower, ChangeDoom { change, before: false, downtime });

@@ -1,35 +1,28 @@
 //! Replicas of running clusters that differ, though no checksum says so: they find it out, and mend it.
 
-use core::time::Duration;
-
-use jetwake::command::Answer;
-use jetwake::event::Request;
-use jetwake::ids::{GroupId, Index};
-use jetwake_sim::workload::quick_timers;
+use jetwake::time::Duration;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
-use serde_json::{Value, json};
+use serde_json::json;
 
-const GROUP: GroupId = GroupId(0);
+use crate::common::{
+    GROUP, busy_client, info, milliseconds, quick, seconds, snapshot_all, status, with_client,
+};
+
 /// How long after a leader's last comparison its next one begins.
 const REST: Duration = Duration::from_secs(2);
 
 fn busy_cluster(seed: u64, machines: usize) -> Cluster {
-    let mut setup = Setup { timers: quick_timers(), ..Setup::stream(machines) };
+    let mut setup = quick(Setup::stream(machines));
     setup.timers.comparison_rest = REST;
-    let mut cluster = Cluster::new(seed, setup);
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan {
-        interval: Duration::from_millis(5),
-        deletes: 50_000,
-        purges: 2_000,
-        ..ClientPlan::default()
-    });
-    cluster.run_for(Duration::from_secs(3));
+    let mut cluster =
+        with_client(seed, setup, ClientPlan { deletes: 50_000, purges: 2_000, ..busy_client() });
+    cluster.run_for(seconds(3));
     cluster
 }
 
 fn falsify(cluster: &mut Cluster, machine: Machine) {
-    sync_stores(cluster);
+    // A member syncs its messages before it compacts its log.
+    snapshot_all(cluster, milliseconds(100));
     assert!(falsifies(cluster, machine));
     assert!(!cluster.holds_truth(machine, GROUP));
 }
@@ -38,40 +31,19 @@ fn falsifies(cluster: &mut Cluster, machine: Machine) -> bool {
     (0..100).any(|pick| cluster.falsify(machine, GROUP, pick * 7919))
 }
 
-/// A member syncs its messages before it shortens its log.
-fn sync_stores(cluster: &mut Cluster) {
-    for machine in cluster.machines() {
-        cluster.snapshot(machine, GROUP);
-    }
-    cluster.run_for(Duration::from_millis(100));
-}
-
-fn log_begins(cluster: &Cluster, machine: Machine) -> Index {
-    let node = cluster.process(machine).node.as_ref().expect("it runs");
-    node.status(GROUP).expect("it has the group").first
-}
-
-/// What a member says of its last comparison.
-fn compared(cluster: &mut Cluster, machine: Machine) -> Value {
-    let answer = cluster.call(machine, GROUP, Request::Info, REST);
-    let Some(Answer::Json(info)) = answer else { panic!("{answer:?}") };
-    let info: Value = serde_json::from_slice(&info).expect("JSON");
-    info["jetwake"]["compared"].clone()
-}
-
 #[test]
 fn a_follower_that_differs_mends_itself_with_clients_at_work() {
     for seed in 0..3 {
         let mut cluster = busy_cluster(seed, 3);
         let follower = cluster.followers(GROUP)[0];
         falsify(&mut cluster, follower);
-        let begins = log_begins(&cluster, follower);
+        let begins = status(&cluster, follower).first;
         cluster.wait("it has what the others have", REST * 2, |c| c.holds_truth(follower, GROUP));
-        cluster.run_for(Duration::from_millis(100));
-        assert!(log_begins(&cluster, follower) > begins, "its snapshot was made before");
+        cluster.run_for(milliseconds(100));
+        assert!(status(&cluster, follower).first > begins, "its snapshot was made before");
         assert!(cluster.coverage().get("differences between replicas") > 0);
         let leader = cluster.wait_for_leader(GROUP);
-        let compared = compared(&mut cluster, leader);
+        let compared = &info(&mut cluster, leader)["jetwake"]["compared"];
         assert_eq!(compared["differed"]["wrong"], json!([follower.to_string()]), "{compared}");
         cluster.settle_soundly();
     }
@@ -95,7 +67,7 @@ fn nothing_is_falsified_that_a_crash_takes_from_another_member() {
     let mut cluster = busy_cluster(20, 3);
     let follower = cluster.followers(GROUP)[0];
     assert!(!falsifies(&mut cluster, follower), "the others have their messages in memory alone");
-    sync_stores(&mut cluster);
+    snapshot_all(&mut cluster, milliseconds(100));
     assert!(falsifies(&mut cluster, follower));
 }
 

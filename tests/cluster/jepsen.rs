@@ -4,29 +4,23 @@
 //! Flipped bits and short files (`report_7549_…`, `report_7556_…`, `report_4410_…`) are in
 //! `tests/cluster/disk_corruption.rs`.
 
-use core::time::Duration;
-
-use jetwake::ids::GroupId;
-use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
+use crate::common::{GROUP, busy_client, crash_all_for, crash_for, milliseconds, quick, seconds};
 
 fn cluster(seed: u64) -> Cluster {
     cluster_of(3, seed)
 }
 
 fn cluster_of(machines: usize, seed: u64) -> Cluster {
-    let timers = quick_timers();
-    let mut setup = Setup { timers, ..Setup::stream(machines) };
-    setup.disk.sync = Duration::from_millis(2)..Duration::from_millis(20);
+    let mut setup = quick(Setup::stream(machines));
+    setup.disk.sync = milliseconds(2)..milliseconds(20);
     let mut cluster = Cluster::new(seed, setup);
     cluster.wait_for_leader(GROUP);
     for _ in 0..2 {
-        let interval = Duration::from_millis(5);
-        cluster.add_client(ClientPlan { interval, repeats: 20_000, ..ClientPlan::default() });
+        cluster.add_client(ClientPlan { repeats: 20_000, ..busy_client() });
     }
-    cluster.run_for(Duration::from_millis(500));
+    cluster.run_for(milliseconds(500));
     cluster
 }
 
@@ -37,7 +31,7 @@ fn settle(mut cluster: Cluster, before: u64) {
     assert!(before > 0 && acknowledged > before, "{before} acknowledged, then {acknowledged}");
 }
 
-fn acknowledged(cluster: &Cluster) -> u64 {
+fn acknowledgements(cluster: &Cluster) -> u64 {
     cluster.history(GROUP).acknowledgements()
 }
 
@@ -46,16 +40,10 @@ fn acknowledged(cluster: &Cluster) -> u64 {
 fn report_7564_all_nodes_lose_power() {
     for seed in 1..=5 {
         let mut cluster = cluster(seed);
-        let before = acknowledged(&cluster);
+        let before = acknowledgements(&cluster);
         for _ in 0..5 {
-            for machine in cluster.machines() {
-                cluster.crash(machine);
-            }
-            cluster.run_for(Duration::from_millis(50));
-            for machine in cluster.machines() {
-                cluster.restart(machine);
-            }
-            cluster.run_for(Duration::from_millis(1_500));
+            crash_all_for(&mut cluster, milliseconds(50));
+            cluster.run_for(milliseconds(1_500));
         }
         assert!(cluster.coverage().get("log writes lost") > 0, "a power cut costs something");
         settle(cluster, before);
@@ -68,22 +56,22 @@ fn report_7564_all_nodes_lose_power() {
 fn report_7567_the_one_that_lost_power_forms_the_next_quorum() {
     for seed in 1..=5 {
         let mut cluster = cluster(seed);
-        let before = acknowledged(&cluster);
+        let before = acknowledgements(&cluster);
         for _ in 0..3 {
             let leader = cluster.wait_for_leader(GROUP);
             let followers = cluster.followers(GROUP);
             let (behind, victim) = (followers[0], followers[1]);
             // What is acknowledged now is on the leader and on the victim alone.
             cluster.pause(behind);
-            cluster.run_for(Duration::from_millis(300));
+            cluster.run_for(milliseconds(300));
             cluster.pause(leader);
             cluster.crash(victim);
             cluster.resume(behind);
             cluster.restart(victim);
             // The victim must not help the one that lacks it to lead without it.
-            cluster.run_for(Duration::from_secs(3));
+            cluster.run_for(seconds(3));
             cluster.resume(leader);
-            cluster.run_for(Duration::from_millis(500));
+            cluster.run_for(milliseconds(500));
         }
         settle(cluster, before);
     }
@@ -94,13 +82,11 @@ fn report_7567_the_one_that_lost_power_forms_the_next_quorum() {
 fn report_6888_a_few_kills_do_not_forget_the_stream() {
     for seed in 1..=5 {
         let mut cluster = cluster(seed);
-        let before = acknowledged(&cluster);
+        let before = acknowledgements(&cluster);
         for kill in 0..9 {
             let victim = Machine(kill % 3);
-            cluster.crash(victim);
-            cluster.run_for(Duration::from_millis(37 * (kill as u64 % 4)));
-            cluster.restart(victim);
-            cluster.run_for(Duration::from_millis(13 * (kill as u64 % 5)));
+            crash_for(&mut cluster, victim, milliseconds(37 * (kill as u64 % 4)));
+            cluster.run_for(milliseconds(13 * (kill as u64 % 5)));
         }
         settle(cluster, before);
     }
@@ -111,24 +97,22 @@ fn report_6888_a_few_kills_do_not_forget_the_stream() {
 fn report_7545_changes_of_members_kills_and_partitions_together() {
     for seed in 1..=5 {
         let mut cluster = cluster_of(5, seed);
-        let before = acknowledged(&cluster);
+        let before = acknowledgements(&cluster);
         for round in 0..4 {
             let leader = cluster.wait_for_leader(GROUP);
             let goes = cluster.followers(GROUP)[round % 3];
             cluster.change_membership(GROUP, Change::Remove(goes));
-            cluster.run_for(Duration::from_millis(5 * round as u64));
+            cluster.run_for(milliseconds(5 * round as u64));
             cluster.isolate(Machine(round));
-            cluster.run_for(Duration::from_millis(200));
+            cluster.run_for(milliseconds(200));
             cluster.crash(leader);
-            cluster.run_for(Duration::from_secs(1));
+            cluster.run_for(seconds(1));
             cluster.mend();
             cluster.restart(leader);
             let next = cluster.wait_for_leader(GROUP);
             cluster.change_membership(GROUP, Change::Add(goes));
-            cluster.run_for(Duration::from_millis(40 * round as u64));
-            cluster.crash(next);
-            cluster.run_for(Duration::from_millis(700));
-            cluster.restart(next);
+            cluster.run_for(milliseconds(40 * round as u64));
+            crash_for(&mut cluster, next, milliseconds(700));
             for machine in cluster.machines() {
                 cluster.change_members(GROUP, Change::Add(machine));
             }

@@ -1,5 +1,6 @@
 //! Clusters of real nodes on a simulated network, disk and clock.
 
+mod common;
 mod consumer;
 mod determinism;
 mod disk_corruption;

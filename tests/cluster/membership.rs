@@ -1,10 +1,8 @@
 //! What a group does when its members change, and when leadership changes hands on purpose.
 
-use jetwake::command::{Answer, Role};
+use jetwake::command::Role;
 use jetwake::event::Request;
-use jetwake::ids::{ByteCount, GroupId, Index, PeerId};
-use jetwake::raft::Status;
-use jetwake::time::Duration;
+use jetwake::ids::{ByteCount, Index, PeerId};
 use jetwake_sim::client::Told;
 use jetwake_sim::coverage::Coverage;
 use jetwake_sim::dice::Dice;
@@ -14,42 +12,21 @@ use jetwake_sim::setup::stream;
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
-const N1: Machine = Machine(0);
-const N2: Machine = Machine(1);
-const N3: Machine = Machine(2);
-const N4: Machine = Machine(3);
+use crate::common::{
+    GROUP, N1, N2, N3, N4, acknowledged, acknowledged_in, busy_client, info, led, milliseconds,
+    peer, publish, quick, seconds, snapshot_all, status,
+};
+
 const N5: Machine = Machine(4);
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
-fn milliseconds(milliseconds: u64) -> Duration {
-    Duration::from_millis(milliseconds)
-}
 
 /// A plain group that the first machines found; the others wait to be added.
 fn cluster(seed: u64, machines: usize, founders: usize) -> Cluster {
-    let setup = Setup { timers: quick_timers(), founders, ..Setup::plain(machines) };
+    let setup = Setup { founders, ..quick(Setup::plain(machines)) };
     let mut cluster = Cluster::new(seed, setup);
     cluster.wait_for_leader(GROUP);
     // What the leader begins with is committed, so it takes proposals.
     cluster.run_for(milliseconds(100));
     cluster
-}
-
-fn load(cluster: &mut Cluster) {
-    cluster.add_client(ClientPlan { interval: milliseconds(5), ..ClientPlan::default() });
-}
-
-fn status(cluster: &Cluster, machine: Machine) -> Status {
-    let node = cluster.process(machine).node.as_ref().expect("it runs");
-    node.status(GROUP).expect("it has the group")
-}
-
-fn peer(machine: Machine) -> PeerId {
-    PeerId::from_name(&machine.to_string())
 }
 
 fn peers(machines: &[Machine]) -> Vec<PeerId> {
@@ -78,20 +55,35 @@ fn lead(cluster: &mut Cluster, machine: Machine) {
     cluster.run_for(milliseconds(100));
 }
 
+/// A [`cluster`] that `n1` leads.
+fn under_n1(seed: u64, machines: usize, founders: usize) -> Cluster {
+    let mut cluster = cluster(seed, machines, founders);
+    lead(&mut cluster, N1);
+    cluster
+}
+
+/// Like [`under_n1`], with a client that publishes from the start.
+fn busy_under_n1(seed: u64, machines: usize, founders: usize) -> Cluster {
+    let mut cluster = cluster(seed, machines, founders);
+    cluster.add_client(busy_client());
+    lead(&mut cluster, N1);
+    cluster
+}
+
 fn grow_and_shrink(mut cluster: Cluster) {
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     for machine in [N2, N3, N4, N5] {
         cluster.run_for(milliseconds(300));
         cluster.change_members(GROUP, Change::Add(machine));
     }
     cluster.run_for(seconds(1));
     assert_members(&cluster, &[N1, N2, N3, N4, N5]);
-    let before = cluster.history(GROUP).acknowledged_count();
+    let before = acknowledged(&cluster);
     // Five members bear the loss of two.
     cluster.crash(N1);
     cluster.crash(N2);
     cluster.run_for(seconds(3));
-    assert!(cluster.history(GROUP).acknowledged_count() > before);
+    assert!(acknowledged(&cluster) > before);
     cluster.restart(N1);
     cluster.restart(N2);
     cluster.run_for(seconds(2));
@@ -103,7 +95,7 @@ fn grow_and_shrink(mut cluster: Cluster) {
     assert_eq!(cluster.wait_for_leader(GROUP), N4);
     cluster.run_for(seconds(1));
     cluster.settle_soundly();
-    assert!(cluster.history(GROUP).acknowledged_count() > before + 100);
+    assert!(acknowledged(&cluster) > before + 100);
 }
 
 #[test]
@@ -113,7 +105,7 @@ fn a_plain_group_grows_to_five_and_shrinks_to_one_under_load() {
 
 #[test]
 fn a_stream_grows_to_five_and_shrinks_to_one_under_load() {
-    let setup = Setup { timers: quick_timers(), founders: 1, ..Setup::of(5, vec![stream("S")]) };
+    let setup = Setup { founders: 1, ..quick(Setup::of(5, vec![stream("S")])) };
     let mut cluster = Cluster::new(2, setup);
     cluster.wait_for_leader(GROUP);
     grow_and_shrink(cluster);
@@ -122,11 +114,10 @@ fn a_stream_grows_to_five_and_shrinks_to_one_under_load() {
 #[test]
 fn a_member_joins_from_a_snapshot() {
     let mut cluster = cluster(3, 4, 3);
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     cluster.run_for(seconds(1));
     cluster.change_members(GROUP, Change::Remove(N3));
-    cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, GROUP));
-    cluster.run_for(seconds(1));
+    snapshot_all(&mut cluster, seconds(1));
     cluster.change_members(GROUP, Change::Add(N4));
     assert!(cluster.coverage().get("snapshots installed") > 0);
     cluster.run_for(milliseconds(500));
@@ -146,7 +137,7 @@ fn a_node_that_waits_to_be_added_neither_leads_nor_counts() {
     let other = cluster.followers(GROUP)[0];
     assert_eq!(status(&cluster, N3).members, peers(&[N1, N2]));
     cluster.crash(other);
-    let asked = cluster.ask(leader, GROUP, publish("one of two\n"));
+    let asked = cluster.ask(leader, GROUP, publish("", "", "one of two\n"));
     cluster.run_for(seconds(5));
     assert_ne!(status(&cluster, N3).role, Some(Role::Leader));
     assert!(!matches!(cluster.told(asked), Some(Told::Committed(_))));
@@ -159,10 +150,10 @@ fn play_changes(
     seed: u64,
     groups: Vec<jetwake::config::GroupKind>,
 ) -> Coverage {
-    let setup = Setup { timers: quick_timers(), founders: 3, ..Setup::of(5, groups) };
+    let setup = Setup { founders: 3, ..quick(Setup::of(5, groups)) };
     let mut cluster = create(seed, setup);
     let mut dice = Dice::new(seed);
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     for _ in 0..40 {
         cluster.run_for(dice.duration(&(milliseconds(10)..milliseconds(800))));
         let lasts = dice.duration(&(milliseconds(50)..milliseconds(2000)));
@@ -213,11 +204,6 @@ fn members_change_while_all_else_fails() {
     }
 }
 
-fn publish(text: &'static str) -> Request {
-    let [subject, header, payload] = ["", "", text].map(|text| text.as_bytes().into());
-    Request::Publish { subject, header, payload }
-}
-
 #[test]
 fn a_machine_that_is_dead_is_not_added_and_the_group_stays_as_it_is() {
     let mut cluster = cluster(5, 4, 3);
@@ -239,7 +225,7 @@ fn a_machine_that_is_dead_is_not_added_and_the_group_stays_as_it_is() {
 fn a_new_member_may_die_at_any_moment_of_its_coming() {
     for commands in (0..40).step_by(4) {
         let mut cluster = cluster(600 + u64::from(commands), 4, 3);
-        load(&mut cluster);
+        cluster.add_client(busy_client());
         cluster.run_for(milliseconds(500));
         cluster.crash_after(N4, Doom { commands, downtime: Some(milliseconds(300)) });
         cluster.change_members(GROUP, Change::Add(N4));
@@ -252,15 +238,15 @@ fn a_new_member_may_die_at_any_moment_of_its_coming() {
 #[test]
 fn a_founder_may_die_at_any_moment_of_the_beginning_and_counts_afterwards() {
     for commands in (0..40).step_by(3) {
-        let setup = Setup { timers: quick_timers(), ..Setup::plain(3) };
+        let setup = quick(Setup::plain(3));
         let mut cluster = Cluster::new(800 + u64::from(commands), setup);
-        load(&mut cluster);
+        cluster.add_client(busy_client());
         cluster.crash_after(N1, Doom { commands, downtime: Some(milliseconds(300)) });
         cluster.run_for(seconds(3));
         cluster.crash(N2);
-        let before = cluster.history(GROUP).acknowledged_count();
+        let before = acknowledged(&cluster);
         cluster.run_for(seconds(3));
-        let after = cluster.history(GROUP).acknowledged_count();
+        let after = acknowledged(&cluster);
         assert!(after > before + 100, "{commands} commands: {}", cluster.describe_stand());
         cluster.restart(N2);
         cluster.settle_soundly();
@@ -271,7 +257,7 @@ fn a_founder_may_die_at_any_moment_of_the_beginning_and_counts_afterwards() {
 fn a_leader_may_die_at_any_moment_of_a_change() {
     for commands in (0..60).step_by(6) {
         let mut cluster = cluster(700 + u64::from(commands), 4, 3);
-        load(&mut cluster);
+        cluster.add_client(busy_client());
         cluster.run_for(milliseconds(500));
         let leader = cluster.wait_for_leader(GROUP);
         cluster.crash_after(leader, Doom { commands, downtime: Some(milliseconds(300)) });
@@ -286,8 +272,7 @@ fn a_leader_may_die_at_any_moment_of_a_change() {
 /// Upstream defects 28 and 29.
 #[test]
 fn defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_adds() {
-    let mut cluster = cluster(8, 5, 3);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(8, 5, 3);
     cluster.part(&[N1, N4, N5], &[N2, N3]);
     let first = cluster.ask(N1, GROUP, Request::AddPeer { peer: peer(N4) });
     cluster.run_for(milliseconds(100));
@@ -299,7 +284,7 @@ fn defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_
     for refused in [second, third] {
         assert!(matches!(cluster.told(refused), Some(Told::Refused { code: 10202, .. })));
     }
-    let lost = cluster.ask(N1, GROUP, publish("lost\n"));
+    let lost = cluster.ask(N1, GROUP, publish("", "", "lost\n"));
     cluster.run_for(seconds(4));
     assert!(!matches!(cluster.told(first), Some(Told::Done)));
     assert!(!matches!(cluster.told(lost), Some(Told::Committed(_))));
@@ -314,9 +299,7 @@ fn defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_
 /// Upstream defect 33, and 20: a snapshot of that time has no trace of the change.
 #[test]
 fn defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum() {
-    let mut cluster = cluster(9, 3, 3);
-    load(&mut cluster);
-    lead(&mut cluster, N1);
+    let mut cluster = busy_under_n1(9, 3, 3);
     cluster.run_for(milliseconds(300));
     cluster.isolate(N1);
     cluster.ask(N1, GROUP, Request::RemovePeer { peer: peer(N2) });
@@ -345,9 +328,7 @@ fn defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum() {
 /// Upstream defects 30 and 32.
 #[test]
 fn defect_30_members_are_the_same_after_a_restart() {
-    let mut cluster = cluster(10, 4, 3);
-    load(&mut cluster);
-    lead(&mut cluster, N1);
+    let mut cluster = busy_under_n1(10, 4, 3);
     cluster.change_members(GROUP, Change::Remove(N3));
     cluster.change_members(GROUP, Change::Add(N4));
     cluster.change_members(GROUP, Change::Remove(N2));
@@ -374,7 +355,7 @@ fn defect_30_members_are_the_same_after_a_restart() {
 #[test]
 fn defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again() {
     let mut cluster = cluster(11, 3, 3);
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     cluster.run_for(milliseconds(500));
     for left in [2, 1] {
         let leader = cluster.wait_for_leader(GROUP);
@@ -398,8 +379,7 @@ fn defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again() {
 /// Upstream defect 34.
 #[test]
 fn defect_34_the_vote_of_a_removed_member_elects_nobody() {
-    let mut cluster = cluster(12, 3, 3);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(12, 3, 3);
     cluster.isolate(N3);
     cluster.change_members(GROUP, Change::Remove(N3));
     cluster.crash(N2);
@@ -423,8 +403,7 @@ fn defect_34_the_vote_of_a_removed_member_elects_nobody() {
 
 #[test]
 fn a_removed_member_learns_it_and_asks_for_no_votes() {
-    let mut cluster = cluster(13, 3, 3);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(13, 3, 3);
     cluster.change_members(GROUP, Change::Remove(N3));
     cluster.run_for(seconds(1));
     let candidacies = cluster.coverage().get("candidacies");
@@ -436,8 +415,7 @@ fn a_removed_member_learns_it_and_asks_for_no_votes() {
 
 #[test]
 fn a_member_whose_removal_is_not_committed_may_be_the_one_that_is_needed() {
-    let mut cluster = cluster(14, 4, 4);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(14, 4, 4);
     // Only the one that is to go hears of it, and then the leader dies.
     cluster.part(&[N1], &[N2, N3]);
     cluster.ask(N1, GROUP, Request::RemovePeer { peer: peer(N4) });
@@ -456,9 +434,7 @@ fn a_member_whose_removal_is_not_committed_may_be_the_one_that_is_needed() {
 /// Upstream defect 27.
 #[test]
 fn a_member_that_was_cut_off_deposes_nobody_when_it_returns() {
-    let mut cluster = cluster(15, 3, 3);
-    load(&mut cluster);
-    lead(&mut cluster, N1);
+    let mut cluster = busy_under_n1(15, 3, 3);
     for cut_off in [N2, N3, N2] {
         cluster.run_for(milliseconds(300));
         let (elections, term) =
@@ -476,17 +452,13 @@ fn a_member_that_was_cut_off_deposes_nobody_when_it_returns() {
     }
     // It still takes part: with the other one gone, the leader needs it.
     cluster.crash(N3);
-    let before = cluster.history(GROUP).acknowledged_count();
-    cluster.run_for(seconds(1));
-    assert!(cluster.history(GROUP).acknowledged_count() > before + 100);
+    assert!(acknowledged_in(&mut cluster, seconds(1)) > 100);
     cluster.settle_soundly();
 }
 
 #[test]
 fn leadership_goes_to_who_is_fit_for_it() {
-    let mut cluster = cluster(16, 5, 4);
-    load(&mut cluster);
-    lead(&mut cluster, N1);
+    let mut cluster = busy_under_n1(16, 5, 4);
     cluster.change_members(GROUP, Change::Remove(N4));
     cluster.crash(N2);
     cluster.run_for(seconds(1));
@@ -507,16 +479,12 @@ fn leadership_goes_to_who_is_fit_for_it() {
 
 #[test]
 fn observers_follow_and_count_but_do_not_lead() {
-    let mut cluster = cluster(17, 3, 3);
-    load(&mut cluster);
-    lead(&mut cluster, N1);
+    let mut cluster = busy_under_n1(17, 3, 3);
     for machine in [N2, N3] {
         cluster.ask(machine, GROUP, Request::Observe { observer: true });
         assert_eq!(status(&cluster, machine).role, Some(Role::Observer));
     }
-    let before = cluster.history(GROUP).acknowledged_count();
-    cluster.run_for(seconds(1));
-    assert!(cluster.history(GROUP).acknowledged_count() > before + 100, "they acknowledge");
+    assert!(acknowledged_in(&mut cluster, seconds(1)) > 100, "they acknowledge");
     // Offered leadership is not taken; whoever offered it leads again.
     cluster.step_down(GROUP, Some(N2));
     cluster.run_for(quick_timers().election_max * 2);
@@ -537,8 +505,7 @@ fn observers_follow_and_count_but_do_not_lead() {
 
 #[test]
 fn a_campaign_can_be_asked_for_while_nobody_leads() {
-    let mut cluster = cluster(18, 3, 3);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(18, 3, 3);
     cluster.run_for(milliseconds(300));
     let asked = cluster.ask(N2, GROUP, Request::Campaign);
     assert!(matches!(cluster.told(asked), Some(Told::Refused { .. })), "one leads already");
@@ -553,9 +520,8 @@ fn a_campaign_can_be_asked_for_while_nobody_leads() {
 
 #[test]
 fn entries_and_removals_are_forwarded_to_the_leader() {
-    let mut cluster = cluster(19, 4, 3);
-    lead(&mut cluster, N1);
-    load(&mut cluster);
+    let mut cluster = under_n1(19, 4, 3);
+    cluster.add_client(busy_client());
     let forward = |text: &'static str| Request::Forward { payload: text.as_bytes().into() };
     for (machine, text) in [(N1, "one\n"), (N2, "two\n"), (N3, "three\n")] {
         let asked = cluster.ask(machine, GROUP, forward(text));
@@ -591,17 +557,12 @@ fn entries_and_removals_are_forwarded_to_the_leader() {
 
 #[test]
 fn status_and_info_tell_of_the_members() {
-    let setup = Setup { timers: quick_timers(), founders: 2, ..Setup::stream(3) };
-    let mut cluster = Cluster::new(20, setup);
-    let leader = cluster.wait_for_leader(GROUP);
-    cluster.run_for(seconds(1));
+    let setup = Setup { founders: 2, ..quick(Setup::stream(3)) };
+    let (mut cluster, leader) = led(20, setup);
     let standing = status(&cluster, leader);
     assert!(standing.quorum_heard.is_some() && standing.leader_since.is_some());
     assert_eq!((standing.change, standing.joining), (None, None));
-    let Some(Answer::Json(json)) = cluster.call(leader, GROUP, Request::Info, seconds(1)) else {
-        panic!("a stream tells what it is");
-    };
-    let info: serde_json::Value = serde_json::from_slice(&json).expect("JSON");
+    let info = info(&mut cluster, leader);
     let mut members = [N1, N2];
     members.sort_by_key(|machine| peer(*machine));
     let members: Vec<_> = members.iter().map(Machine::to_string).collect();
@@ -618,9 +579,9 @@ fn status_and_info_tell_of_the_members() {
 /// From then on the group does nothing without it.
 #[test]
 fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
-    let setup = Setup { timers: quick_timers(), founders: 1, ..Setup::stream(2) };
+    let setup = Setup { founders: 1, ..quick(Setup::stream(2)) };
     let mut cluster = Cluster::new(22, setup);
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     cluster.wait_for_leader(GROUP);
     cluster.run_for(seconds(1));
     cluster.snapshot(N1, GROUP);
@@ -632,9 +593,7 @@ fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
     assert!(status(&cluster, N2).last.index > Index::ZERO, "it has the log");
     cluster.crash(N2);
     cluster.network_mut().muted.clear();
-    let before = cluster.history(GROUP).acknowledged_count();
-    cluster.run_for(seconds(5));
-    assert!(cluster.history(GROUP).acknowledged_count() > before + 100);
+    assert!(acknowledged_in(&mut cluster, seconds(5)) > 100);
     cluster.restart(N2);
     cluster.change_members(GROUP, Change::Add(N2));
     assert_members(&cluster, &[N1, N2]);
@@ -645,10 +604,10 @@ fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
 /// the longer log, and lacks what only the one who goes has.
 #[test]
 fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
-    let mut cluster = Cluster::new(21, Setup { timers: quick_timers(), ..Setup::stream(3) });
+    let mut cluster = Cluster::new(21, quick(Setup::stream(3)));
     lead(&mut cluster, N1);
     cluster.crash(N2);
-    load(&mut cluster);
+    cluster.add_client(busy_client());
     cluster.run_for(seconds(1));
     cluster.snapshot(N1, GROUP);
     cluster.run_for(milliseconds(300));
@@ -677,8 +636,7 @@ fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
 
 #[test]
 fn nobody_is_removed_who_would_leave_a_group_without_a_majority() {
-    let mut cluster = cluster(11, 3, 3);
-    lead(&mut cluster, N1);
+    let mut cluster = under_n1(11, 3, 3);
     cluster.crash(N2);
     cluster.run_for(milliseconds(500));
     let refused = cluster.ask(N1, GROUP, Request::RemovePeer { peer: peer(N3) });
@@ -693,28 +651,25 @@ fn nobody_is_removed_who_would_leave_a_group_without_a_majority() {
 
 #[test]
 fn a_leader_whose_disk_hangs_lets_another_lead() {
-    let mut cluster = cluster(12, 3, 3);
-    lead(&mut cluster, N1);
-    load(&mut cluster);
+    let mut cluster = under_n1(12, 3, 3);
+    cluster.add_client(busy_client());
     cluster.run_for(milliseconds(500));
     cluster.disk_mut(N1).slowness = 1_000_000;
     cluster.run_for(seconds(5));
     let next = cluster.leader(GROUP).expect("a majority has disks that write");
     assert_ne!(next, N1);
-    let before = cluster.history(GROUP).acknowledged_count();
-    cluster.run_for(seconds(1));
-    assert!(cluster.history(GROUP).acknowledged_count() > before);
+    assert!(acknowledged_in(&mut cluster, seconds(1)) > 0);
 }
 
 #[test]
 fn an_entry_that_no_peer_takes_is_refused() {
-    let mut setup = Setup { timers: quick_timers(), ..Setup::plain(3) };
+    let mut setup = quick(Setup::plain(3));
     setup.limits.peer_message = ByteCount::new(2_000);
     let mut cluster = Cluster::new(13, setup);
     lead(&mut cluster, N1);
-    let large: &'static str = Box::leak("x".repeat(1_950).into_boxed_str());
-    let (large, small) =
-        (cluster.ask(N1, GROUP, publish(large)), cluster.ask(N1, GROUP, publish("small\n")));
+
+    let large = cluster.ask(N1, GROUP, publish("", "", &"x".repeat(1_950)));
+    let small = cluster.ask(N1, GROUP, publish("", "", "small\n"));
     cluster.run_for(seconds(1));
     assert!(matches!(cluster.told(large), Some(Told::Refused { code: 10054, .. })));
     assert!(matches!(cluster.told(small), Some(Told::Committed(_))));
@@ -723,7 +678,7 @@ fn an_entry_that_no_peer_takes_is_refused() {
 /// Whoever is far away is always behind by what was sent since.
 #[test]
 fn a_distant_machine_is_added_while_much_is_written() {
-    let stream = Setup { timers: quick_timers(), founders: 1, ..Setup::stream(4) };
+    let stream = Setup { founders: 1, ..quick(Setup::stream(4)) };
     for (mut cluster, members) in
         [(cluster(14, 4, 3), vec![N1, N2, N3, N4]), (Cluster::new(15, stream), vec![N1, N4])]
     {

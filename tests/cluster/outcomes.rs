@@ -3,13 +3,12 @@
 use bytes::Bytes;
 use jetwake::command::{Outcome, RequestError, Success};
 use jetwake::event::{Query, Request};
-use jetwake::ids::{GroupId, RequestId, Sequence};
-use jetwake::time::Duration;
+use jetwake::ids::{RequestId, Sequence};
 use jetwake::wire::ApiError;
 use jetwake_sim::dice::Dice;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
+use crate::common::{GROUP, led, seconds};
 
 fn publish(subject: &'static str, id: &str) -> Request {
     let header = format!("NATS/1.0\r\nNats-Msg-Id: {id}\r\n\r\n").into();
@@ -28,9 +27,7 @@ fn call(cluster: &mut Cluster, machine: Machine, request: Request) -> Outcome {
 
 #[test]
 fn a_stream_gives_typed_outcomes() {
-    let mut cluster = Cluster::new(1, Setup::stream(3));
-    let leader = cluster.wait_for_leader(GROUP);
-    cluster.run_for(Duration::from_secs(1));
+    let (mut cluster, leader) = led(1, Setup::stream(3));
     for again in [false, true] {
         let stored = call(&mut cluster, leader, publish("s.a", "1"));
         let Ok(Success::Stored { sequence, duplicate, .. }) = stored else { panic!("{stored:?}") };
@@ -64,12 +61,12 @@ fn reads_stay_linearizable_while_a_deposed_leader_is_asked() {
         let leader = cluster.wait_for_leader(GROUP);
         cluster.add_client(ClientPlan::default());
         cluster.add_reader(Dice::new(1));
-        cluster.run_for(Duration::from_secs(3));
+        cluster.run_for(seconds(3));
         cluster.pause(leader);
         cluster.isolate(leader);
-        cluster.run_for(Duration::from_secs(12));
+        cluster.run_for(seconds(12));
         cluster.resume(leader);
-        cluster.run_for(Duration::from_secs(3));
+        cluster.run_for(seconds(3));
         cluster.settle_soundly();
         let covered = cluster.coverage();
         assert!(

@@ -1,39 +1,23 @@
 //! What a group does when machines, links and disks fail: scenarios with a plain group, whose
 //! entries the core hands out as they are.
 
-use jetwake::event::Request;
-use jetwake::ids::{ByteCount, GroupId, Index};
-use jetwake::time::Duration;
+use jetwake::ids::{ByteCount, Index};
 use jetwake_sim::client::{Told, told};
 use jetwake_sim::process::Doom;
 use jetwake_sim::workload::quick_timers;
-use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
+use jetwake_sim::{Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
+use crate::common::{
+    GROUP, acknowledged, acknowledged_in, busy_client, crash_all_for, crash_for, milliseconds,
+    publish, quick, seconds, snapshot_all, with_client,
+};
 
 fn cluster(seed: u64) -> Cluster {
-    Cluster::new(seed, Setup { timers: quick_timers(), ..Setup::plain(3) })
+    Cluster::new(seed, quick(Setup::plain(3)))
 }
 
 fn busy_cluster(seed: u64) -> Cluster {
-    let mut cluster = cluster(seed);
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(5), ..ClientPlan::default() });
-    cluster
-}
-
-/// How many messages the clients know to be committed.
-fn acknowledged(cluster: &Cluster) -> usize {
-    cluster.history(GROUP).acknowledged_count()
-}
-
-fn publish(text: &'static str) -> Request {
-    let [subject, header, payload] = ["", "", text].map(|text| text.as_bytes().into());
-    Request::Publish { subject, header, payload }
+    with_client(seed, quick(Setup::plain(3)), busy_client())
 }
 
 #[test]
@@ -42,9 +26,7 @@ fn a_killed_follower_is_not_missed_and_catches_up_from_the_log() {
     cluster.run_for(seconds(2));
     let follower = cluster.followers(GROUP)[0];
     cluster.crash(follower);
-    let before = acknowledged(&cluster);
-    cluster.run_for(seconds(5));
-    assert!(acknowledged(&cluster) > before + 500, "two of three go on");
+    assert!(acknowledged_in(&mut cluster, seconds(5)) > 500, "two of three go on");
     cluster.restart(follower);
     cluster.run_for(seconds(3));
     cluster.settle_soundly();
@@ -88,7 +70,7 @@ fn a_leader_in_the_minority_acknowledges_nothing() {
     cluster.run_for(seconds(1));
     let leader = cluster.wait_for_leader(GROUP);
     cluster.isolate(leader);
-    let alone = cluster.ask(leader, GROUP, publish("alone\n"));
+    let alone = cluster.ask(leader, GROUP, publish("", "", "alone\n"));
     cluster.run_for(seconds(4));
     if let Some(answer) = cluster.answer_to(alone) {
         assert!(matches!(told(answer), Told::Refused { .. }), "{answer:?}");
@@ -127,9 +109,7 @@ fn all_lose_power_at_once_and_nothing_acknowledged_is_lost() {
         let mut cluster = busy_cluster(100 + seed);
         for _ in 0..3 {
             cluster.run_for(seconds(2));
-            cluster.machines().into_iter().for_each(|machine| cluster.crash(machine));
-            cluster.run_for(Duration::from_millis(500));
-            cluster.machines().into_iter().for_each(|machine| cluster.restart(machine));
+            crash_all_for(&mut cluster, milliseconds(500));
         }
         cluster.settle_soundly();
         assert!(acknowledged(&cluster) > 100);
@@ -143,10 +123,7 @@ fn a_follower_whose_records_are_compacted_away_gets_a_snapshot() {
     let follower = cluster.followers(GROUP)[0];
     cluster.crash(follower);
     cluster.run_for(seconds(3));
-    for machine in cluster.machines() {
-        cluster.snapshot(machine, GROUP);
-    }
-    cluster.run_for(seconds(3));
+    snapshot_all(&mut cluster, seconds(3));
     assert!(cluster.coverage().get("compactions") > 0);
     cluster.restart(follower);
     cluster.run_for(seconds(3));
@@ -156,11 +133,9 @@ fn a_follower_whose_records_are_compacted_away_gets_a_snapshot() {
 
 #[test]
 fn a_machine_shortens_its_log_when_the_group_says_that_it_has_grown() {
-    let mut setup = Setup { timers: quick_timers(), ..Setup::plain(3) };
+    let mut setup = quick(Setup::plain(3));
     setup.limits.log_before_snapshot = ByteCount::new(20_000);
-    let mut cluster = Cluster::new(13, setup);
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(5), ..ClientPlan::default() });
+    let mut cluster = with_client(13, setup, busy_client());
     cluster.run_for(seconds(10));
     for machine in cluster.machines() {
         let log = cluster.disk(machine).log(GROUP).expect("it has one");
@@ -172,26 +147,22 @@ fn a_machine_shortens_its_log_when_the_group_says_that_it_has_grown() {
 #[test]
 fn a_log_that_is_compacted_in_the_middle_of_a_catchup_is_replaced_by_the_snapshot() {
     // A window of one record, and a cache that holds none: the catchup is slow and reads the disk.
-    let mut setup = Setup { timers: quick_timers(), ..Setup::plain(3) };
+    let mut setup = quick(Setup::plain(3));
     setup.limits.log_catchup_in_flight = ByteCount::new(1);
     setup.limits.log_cache = ByteCount::new(1);
-    let mut cluster = Cluster::new(12, setup);
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(5), ..ClientPlan::default() });
+    let mut cluster = with_client(12, setup, busy_client());
     cluster.run_for(seconds(1));
     let follower = cluster.followers(GROUP)[0];
-    cluster.crash(follower);
-    cluster.run_for(seconds(4));
-    cluster.restart(follower);
+    crash_for(&mut cluster, follower, seconds(4));
     cluster.wait("the catchup is under way", seconds(2), |cluster| {
         let node = cluster.process(follower).node.as_ref();
         node.and_then(|node| node.status(GROUP)).is_some_and(|status| status.catching_up)
     });
-    cluster.run_for(Duration::from_millis(50));
+    cluster.run_for(milliseconds(50));
     let leader = cluster.wait_for_leader(GROUP);
     cluster.snapshot(leader, GROUP);
     cluster.begin_checkpoint(leader, GROUP, false);
-    cluster.run_for(Duration::from_millis(50));
+    cluster.run_for(milliseconds(50));
     let coverage = cluster.coverage();
     assert_eq!((coverage.get("snapshots refused"), coverage.get("compactions")), (2, 0));
     cluster.begin_checkpoint(leader, GROUP, true);
@@ -209,21 +180,15 @@ fn a_follower_with_an_empty_log_may_die_at_any_moment_of_an_install() {
         cluster.client_mut(0).plan.messages = 0;
         cluster.run_for(seconds(1));
         // All that there is stands in snapshots now, and every log is empty.
-        for machine in cluster.machines() {
-            cluster.snapshot(machine, GROUP);
-        }
-        cluster.run_for(Duration::from_millis(100));
+        snapshot_all(&mut cluster, milliseconds(100));
         let follower = cluster.followers(GROUP)[0];
         assert_eq!(cluster.disk(follower).log(GROUP).and_then(|log| log.range()), None);
         cluster.crash(follower);
         cluster.client_mut(0).plan.messages = u64::MAX;
         cluster.run_for(seconds(1));
-        for machine in cluster.machines() {
-            cluster.snapshot(machine, GROUP);
-        }
-        cluster.run_for(Duration::from_millis(100));
+        snapshot_all(&mut cluster, milliseconds(100));
         cluster.restart(follower);
-        let downtime = Some(Duration::from_millis(300));
+        let downtime = Some(milliseconds(300));
         cluster.crash_after(follower, Doom { commands, downtime });
         cluster.run_for(seconds(1));
         cluster.settle_soundly();
@@ -253,7 +218,7 @@ fn a_transfer_goes_to_whom_it_names() {
         let heir = cluster.followers(GROUP)[0];
         let from = cluster.now();
         cluster.step_down(GROUP, Some(heir));
-        cluster.wait("the heir leads", Duration::from_millis(200), |cluster| {
+        cluster.wait("the heir leads", milliseconds(200), |cluster| {
             cluster.leader(GROUP) == Some(heir)
         });
         assert_ne!(heir, leader);
@@ -268,8 +233,8 @@ fn a_failed_write_makes_a_member_stand_aside_until_it_is_restarted() {
     cluster.run_for(seconds(1));
     let leader = cluster.wait_for_leader(GROUP);
     cluster.disk_mut(leader).fail_next_write = true;
-    cluster.run_for(Duration::from_millis(200));
-    assert!(quick_timers().election_min > Duration::from_millis(200));
+    cluster.run_for(milliseconds(200));
+    assert!(quick_timers().election_min > milliseconds(200));
     let heir = cluster.leader(GROUP).expect("it has handed over before anybody missed it");
     assert_ne!(heir, leader);
     cluster.run_for(seconds(4));
@@ -277,9 +242,7 @@ fn a_failed_write_makes_a_member_stand_aside_until_it_is_restarted() {
     assert!(status.aside.unwrap().contains("a write failed"), "and says so");
     let next = cluster.leader(GROUP).expect("the others have elected one of them");
     assert_ne!(next, leader);
-    let before = acknowledged(&cluster);
-    cluster.run_for(seconds(2));
-    assert!(acknowledged(&cluster) > before, "and go on");
+    assert!(acknowledged_in(&mut cluster, seconds(2)) > 0, "and go on");
     cluster.settle_soundly();
 }
 
@@ -297,9 +260,9 @@ fn a_full_disk_is_said_and_survived() {
 
 #[test]
 fn a_single_member_leads_itself_and_survives_its_own_crash() {
-    let mut cluster = Cluster::new(10, Setup { timers: quick_timers(), ..Setup::plain(1) });
+    let mut cluster = Cluster::new(10, quick(Setup::plain(1)));
     assert_eq!(cluster.wait_for_leader(GROUP), Machine(0));
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(5), ..ClientPlan::default() });
+    cluster.add_client(busy_client());
     for _ in 0..5 {
         cluster.run_for(seconds(1));
         cluster.crash(Machine(0));
@@ -315,7 +278,8 @@ fn every_request_is_answered_even_if_leadership_is_lost_meanwhile() {
     let leader = cluster.wait_for_leader(GROUP);
     let followers = cluster.followers(GROUP);
     cluster.part(&[leader], &followers);
-    let asked: Vec<_> = (0..10).map(|_| cluster.ask(leader, GROUP, publish("lost\n"))).collect();
+    let asked: Vec<_> =
+        (0..10).map(|_| cluster.ask(leader, GROUP, publish("", "", "lost\n"))).collect();
     cluster.run_for(seconds(3));
     for id in &asked {
         let answer = cluster.answer_to(*id).expect("a leader that hears nobody gives up");
@@ -328,14 +292,14 @@ fn every_request_is_answered_even_if_leadership_is_lost_meanwhile() {
 fn machines_may_rest_while_others_go_on() {
     let mut cluster = busy_cluster(13);
     for round in 0..12 {
-        cluster.run_for(Duration::from_millis(300));
+        cluster.run_for(milliseconds(300));
         let machine = cluster.machines()[round % 3];
         cluster.snapshot(machine, GROUP);
-        cluster.run_for(Duration::from_millis(50));
+        cluster.run_for(milliseconds(50));
         cluster.begin_checkpoint(machine, GROUP, true);
         let before = acknowledged(&cluster);
         cluster.pause_machine(machine, GROUP);
-        cluster.run_for(Duration::from_millis(700));
+        cluster.run_for(milliseconds(700));
         let leader = cluster.wait_for_leader(GROUP);
         assert_ne!(leader, machine, "who cannot apply does not lead");
         assert!(acknowledged(&cluster) > before, "the others go on");

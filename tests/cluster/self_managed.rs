@@ -4,7 +4,7 @@
 use jetwake::command::Answer;
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
-use jetwake::ids::{ByteCount, GroupId, Sequence};
+use jetwake::ids::{ByteCount, Sequence};
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
 use jetwake_sim::client::Told;
@@ -13,15 +13,12 @@ use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 use serde_json::{Value, json};
 
-const GROUP: GroupId = GroupId(0);
-const N1: Machine = Machine(0);
-const N2: Machine = Machine(1);
-const N3: Machine = Machine(2);
-const N4: Machine = Machine(3);
+use crate::common::{GROUP, N1, N2, N3, N4, acknowledged, info, publish, quick};
+
 const SECOND: Duration = Duration::from_secs(1);
 
 fn setup(machines: usize, founders: usize) -> Setup {
-    Setup { timers: quick_timers(), founders, ..Setup::stream(machines) }
+    Setup { founders, ..quick(Setup::stream(machines)) }
 }
 
 fn settings(change: impl FnOnce(&mut StreamConfig)) -> StreamConfig {
@@ -30,7 +27,7 @@ fn settings(change: impl FnOnce(&mut StreamConfig)) -> StreamConfig {
     config
 }
 
-fn call(cluster: &mut Cluster, machine: Machine, request: Request) -> Value {
+fn answer(cluster: &mut Cluster, machine: Machine, request: Request) -> Value {
     match cluster.call(machine, GROUP, request, SECOND).expect("an answer") {
         Answer::Json(json) => serde_json::from_slice(&json).expect("JSON"),
         Answer::Messages { messages, .. } => json!(messages.len()),
@@ -38,12 +35,8 @@ fn call(cluster: &mut Cluster, machine: Machine, request: Request) -> Value {
     }
 }
 
-fn info(cluster: &mut Cluster, machine: Machine) -> Value {
-    call(cluster, machine, Request::Info)
-}
-
 /// Publishes for a second.
-fn publish(cluster: &mut Cluster) {
+fn publish_for_a_second(cluster: &mut Cluster) {
     cluster.add_client(ClientPlan { interval: Duration::from_millis(20), ..ClientPlan::default() });
     cluster.run_for(SECOND);
     cluster.stop_clients();
@@ -66,12 +59,12 @@ fn the_settings_of_one_member_change_nothing_and_every_member_shows_them() {
         let mut cluster = Cluster::self_managed(1, setup(3, 3));
         if !from_the_start {
             lead(&mut cluster, N1);
-            publish(&mut cluster);
+            publish_for_a_second(&mut cluster);
         }
         cluster.restart_with(N3, settings(|typo| (typo.max_msgs, typo.first_seq) = (2, 900)));
         lead(&mut cluster, N3);
-        publish(&mut cluster);
-        let stored = cluster.history(GROUP).acknowledged_count();
+        publish_for_a_second(&mut cluster);
+        let stored = acknowledged(&cluster);
         assert!(stored > 10);
         for machine in [N1, N2, N3] {
             let info = info(&mut cluster, machine);
@@ -112,7 +105,7 @@ fn a_rolling_restart_changes_the_settings_with_the_second_of_three_members() {
             assert_eq!(first.map(|text| &text[..2]), differing, "{first:?}");
         }
     }
-    publish(&mut cluster);
+    publish_for_a_second(&mut cluster);
     cluster.settle_soundly();
 }
 
@@ -122,9 +115,9 @@ fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
     cluster.restart_with(N2, settings(|other| other.max_age = 5_000_000_000));
     cluster.restart_with(N3, settings(|other| other.max_msgs = 7));
     cluster.run_for(SECOND * 10);
-    let [subject, header, payload] = ["s.a", "", "x"].map(|text| text.as_bytes().into());
+
     let leader = cluster.wait_for_leader(GROUP);
-    let refused = call(&mut cluster, leader, Request::Publish { subject, header, payload });
+    let refused = answer(&mut cluster, leader, publish("s.a", "", "x"));
     assert_eq!(refused["error"]["err_code"], 10023);
     let differ = info(&mut cluster, N1)["jetwake"]["settings_differ"].to_string();
     assert!(differ.contains("n2 has max_age = 5s, but n1 has max_age = 0ns"), "{differ}");
@@ -133,8 +126,8 @@ fn a_new_stream_waits_for_a_majority_unless_the_others_announce_nothing() {
     let mut cluster = Cluster::self_managed(3, setup(3, 3));
     cluster.network_mut().muted.push("$JSC.SETTINGS.".into());
     cluster.run_for(SECOND * 10);
-    publish(&mut cluster);
-    assert!(cluster.history(GROUP).acknowledged_count() > 10);
+    publish_for_a_second(&mut cluster);
+    assert!(acknowledged(&cluster) > 10);
 }
 
 #[test]
@@ -144,7 +137,7 @@ fn a_dead_server_is_replaced_in_either_order() {
         let mut cluster = Cluster::self_managed(4, setup(4, 3));
         cluster.crash(N4);
         lead(&mut cluster, N1);
-        publish(&mut cluster);
+        publish_for_a_second(&mut cluster);
         cluster.snapshot(N1, GROUP);
         cluster.crash(N3);
         cluster.restart(N4);
@@ -154,14 +147,14 @@ fn a_dead_server_is_replaced_in_either_order() {
             assert_eq!(info["config"]["num_replicas"], info["jetwake"]["cluster_size"]);
         }
         lead(&mut cluster, N4);
-        publish(&mut cluster);
+        publish_for_a_second(&mut cluster);
 
         // The dead server returns, and learns that its replica is out of date.
         cluster.restart(N3);
         cluster.run_for(SECOND);
         let read = Request::Read { first: Sequence::new(1), most: 1, bytes: ByteCount::new(99) };
-        assert_eq!(call(&mut cluster, N4, read.clone()), 1);
-        let refused = call(&mut cluster, N3, read).to_string();
+        assert_eq!(answer(&mut cluster, N4, read.clone()), 1);
+        let refused = answer(&mut cluster, N3, read).to_string();
         assert!(refused.contains("not a member of the stream: it was removed"), "{refused}");
         assert_eq!(info(&mut cluster, N3)["jetwake"]["removed"], true);
         cluster.settle_soundly();
@@ -174,7 +167,7 @@ fn a_jetwake_node_is_never_admitted_without_its_messages() {
         [(Cluster::new(5, setup(2, 1)), N2), (Cluster::self_managed(5, setup(4, 3)), N4)];
     for (mut cluster, joiner) in clusters {
         lead(&mut cluster, N1);
-        publish(&mut cluster);
+        publish_for_a_second(&mut cluster);
         cluster.snapshot(N1, GROUP);
         cluster.run_for(SECOND);
         // It receives the log, but none of the messages that the snapshot stands for.

@@ -4,40 +4,44 @@
 use jetwake::command::Answer;
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
-use jetwake::ids::{ByteCount, GroupId, PeerId, Sequence};
+use jetwake::ids::{ByteCount, GroupId, Sequence};
 use jetwake::raft::{Health, Lacking};
-use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
 use jetwake_sim::client::{Told, told};
 use jetwake_sim::process::Doom;
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{Change, ClientPlan, Cluster, Machine, Setup};
 
-const GROUP: GroupId = GroupId(0);
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
+use crate::common::{
+    GROUP, N1, N2, N3, acknowledged, busy_client, call, crash_all_for, crash_for, led,
+    milliseconds, node, peer, publish, quick, seconds, snapshot_all, with_client,
+};
 
 fn setup() -> Setup {
-    Setup { timers: quick_timers(), ..Setup::stream(3) }
+    quick(Setup::stream(3))
+}
+
+/// A setup in which a catchup sends so many messages before it waits for an acknowledgement.
+fn with_window(messages: usize) -> Setup {
+    let mut setup = setup();
+    (setup.limits.stream_catchup_messages, setup.limits.read_messages) = (messages as _, messages);
+    setup
+}
+
+/// Checks that all replicas have the same messages and state, and returns their sequences.
+fn identical_sequences(cluster: &mut Cluster) -> Vec<Sequence> {
+    let [one, two, three] = [N1, N2, N3].map(|machine| {
+        (cluster.read_all(machine, GROUP).unwrap(), cluster.read_state(machine, GROUP).unwrap())
+    });
+    assert_eq!([&one, &one], [&two, &three]);
+    one.0.into_keys().collect()
 }
 
 fn busy_cluster(seed: u64, setup: Setup) -> Cluster {
-    let mut cluster = Cluster::new(seed, setup);
-    cluster.wait_for_leader(GROUP);
-    cluster.add_client(ClientPlan {
-        interval: Duration::from_millis(5),
-        deletes: 10_000,
-        reads: 20_000,
-        ..ClientPlan::default()
-    });
+    let mut cluster =
+        with_client(seed, setup, ClientPlan { deletes: 10_000, reads: 20_000, ..busy_client() });
     cluster.run_for(seconds(1));
     cluster
-}
-
-fn acknowledged(cluster: &Cluster) -> usize {
-    cluster.history(GROUP).acknowledged_count()
 }
 
 /// Asks, until somebody leads who takes it.
@@ -47,7 +51,7 @@ fn have_done(cluster: &mut Cluster, request: &Request) {
         let answer = cluster.call(leader, GROUP, request.clone(), seconds(5));
         match answer.as_ref().map(told) {
             Some(Told::Done) => return,
-            _ => cluster.run_for(Duration::from_millis(500)),
+            _ => cluster.run_for(milliseconds(500)),
         }
     }
     panic!("{request:?} was never done");
@@ -59,10 +63,7 @@ fn leave_behind(cluster: &mut Cluster) -> Machine {
     let follower = cluster.followers(GROUP)[0];
     cluster.crash(follower);
     cluster.run_for(seconds(3));
-    for machine in cluster.followers(GROUP).into_iter().chain(cluster.leader(GROUP)) {
-        cluster.snapshot(machine, GROUP);
-    }
-    cluster.run_for(seconds(1));
+    snapshot_all(cluster, seconds(1));
     assert!(cluster.coverage().get("compactions") >= 2, "{}", cluster.coverage());
     cluster.restart(follower);
     follower
@@ -82,14 +83,11 @@ fn a_follower_behind_a_compacted_log_catches_up_by_snapshot_and_catchup() {
 
 #[test]
 fn defect_53_a_stream_is_healthy_when_group_and_messages_are_there() {
-    let mut setup = setup();
-    setup.limits.stream_catchup_messages = 1;
-    setup.limits.read_messages = 1;
-    let mut cluster = busy_cluster(11, setup);
+    let mut cluster = busy_cluster(11, with_window(1));
     let follower = leave_behind(&mut cluster);
     let mut lacked = 0;
     for _ in 0..60_000 {
-        cluster.run_for(Duration::from_millis(1));
+        cluster.run_for(milliseconds(1));
         let node = cluster.process(follower).node.as_ref();
         match node.and_then(|node| node.health(GROUP, cluster.now())) {
             Some(Health::CatchingUp { what: Lacking::Messages, .. }) => lacked += 1,
@@ -110,18 +108,15 @@ fn lacks_messages(cluster: &Cluster, machine: Machine) -> bool {
 
 #[test]
 fn a_disk_that_is_full_in_a_catchup_frees_what_its_server_holds_at_once() {
-    let mut setup = setup();
-    setup.limits.stream_catchup_messages = 4;
-    setup.limits.read_messages = 4;
-    let mut cluster = busy_cluster(12, setup);
+    let mut cluster = busy_cluster(12, with_window(4));
     let follower = leave_behind(&mut cluster);
-    let step = Duration::from_millis(1);
+    let step = milliseconds(1);
     while !lacks_messages(&cluster, follower) {
         cluster.run_for(step);
     }
     let held = |cluster: &Cluster| {
         let leader = cluster.leader(GROUP).expect("one leads");
-        cluster.process(leader).node.as_ref().expect("it runs").catchup_bytes()
+        node(cluster, leader).catchup_bytes()
     };
     assert!(held(&cluster) > 0);
     cluster.disk_mut(follower).full = true;
@@ -145,7 +140,7 @@ fn a_follower_that_stops_its_server_for_too_many_acks_catches_up_all_the_same() 
     let mut setup = setup();
     setup.limits.read_messages = 1;
     setup.limits.stream_catchup_acks = 64;
-    setup.disk.sync = Duration::from_millis(30)..Duration::from_millis(40);
+    setup.disk.sync = milliseconds(30)..milliseconds(40);
     for seed in 900..905 {
         let mut cluster = busy_cluster(seed, setup.clone());
         leave_behind(&mut cluster);
@@ -168,39 +163,24 @@ fn deletes_and_a_purge_that_a_follower_missed_reach_it_by_the_catchup() {
         &Request::Purge { filter: "s.3".into(), before: Sequence::ZERO, keep: 0 },
     );
     have_done(&mut cluster, &Request::Purge { filter: "".into(), before, keep: 0 });
-    for machine in cluster.followers(GROUP).into_iter().chain(cluster.leader(GROUP)) {
-        cluster.snapshot(machine, GROUP);
-    }
-    cluster.run_for(seconds(1));
+    snapshot_all(&mut cluster, seconds(1));
     // The history knows nothing of these two purges: only the replicas are compared.
     cluster.restart(follower);
     cluster.run_for(seconds(2));
     cluster.stop_clients();
     cluster.run_for(seconds(5));
-    let states: Vec<_> = cluster
-        .machines()
-        .into_iter()
-        .map(|machine| {
-            let contents = cluster.read_all(machine, GROUP).unwrap();
-            assert!(contents.keys().all(|sequence| *sequence >= before));
-            (contents, cluster.read_state(machine, GROUP).unwrap())
-        })
-        .collect();
-    assert_eq!(states[0], states[1]);
-    assert_eq!(states[0], states[2]);
+    assert!(identical_sequences(&mut cluster).iter().all(|sequence| *sequence >= before));
     assert_eq!(cluster.coverage().get("snapshots installed"), 1);
 }
 
 #[test]
 fn a_follower_that_dies_in_the_middle_of_a_catchup_begins_again() {
-    let mut setup = setup();
     // Small steps, so that a crash falls into the middle.
-    setup.limits.stream_catchup_messages = 4;
-    setup.limits.read_messages = 4;
+    let setup = with_window(4);
     for commands in (0..200).step_by(20) {
         let mut cluster = busy_cluster(300 + u64::from(commands), setup.clone());
         let follower = leave_behind(&mut cluster);
-        let doom = Doom { commands, downtime: Some(Duration::from_millis(300)) };
+        let doom = Doom { commands, downtime: Some(milliseconds(300)) };
         cluster.crash_after(follower, doom);
         cluster.run_for(seconds(2));
         cluster.settle_soundly();
@@ -211,16 +191,13 @@ fn a_follower_that_dies_in_the_middle_of_a_catchup_begins_again() {
 /// It takes room of its server's budget for as long, and a run is not over before that is free.
 #[test]
 fn a_member_that_is_removed_in_the_middle_of_a_long_catchup_ends_it() {
-    let mut setup = setup();
-    setup.limits.stream_catchup_messages = 1;
-    setup.limits.read_messages = 1;
-    setup.disk.sync = Duration::from_millis(30)..Duration::from_millis(40);
+    let mut setup = with_window(1);
+    setup.disk.sync = milliseconds(30)..milliseconds(40);
     let mut cluster = busy_cluster(12, setup);
     let removed = cluster.followers(GROUP)[0];
     cluster.crash(removed);
     cluster.run_for(seconds(10));
-    cluster.machines().into_iter().for_each(|machine| cluster.snapshot(machine, GROUP));
-    cluster.run_for(seconds(1));
+    snapshot_all(&mut cluster, seconds(1));
     cluster.restart(removed);
     cluster.wait("it lacks messages", seconds(10), |cluster| lacks_messages(cluster, removed));
     cluster.change_members(GROUP, Change::Remove(removed));
@@ -231,9 +208,7 @@ fn a_member_that_is_removed_in_the_middle_of_a_long_catchup_ends_it() {
 
 #[test]
 fn a_leader_that_dies_in_the_middle_of_serving_a_catchup_is_replaced() {
-    let mut setup = setup();
-    setup.limits.stream_catchup_messages = 4;
-    setup.limits.read_messages = 4;
+    let setup = with_window(4);
     for commands in (0..200).step_by(20) {
         let mut cluster = busy_cluster(600 + u64::from(commands), setup.clone());
         leave_behind(&mut cluster);
@@ -250,16 +225,14 @@ fn a_leader_killed_while_publishing_keeps_each_message_once() {
         let mut cluster = busy_cluster(20 + seed, setup());
         // A second client repeats what it was told is stored.
         cluster.add_client(ClientPlan {
-            interval: Duration::from_millis(7),
+            interval: milliseconds(7),
             repeats: 500_000,
             losses: 50_000,
             ..ClientPlan::default()
         });
         for _ in 0..4 {
             let leader = cluster.wait_for_leader(GROUP);
-            cluster.crash(leader);
-            cluster.run_for(seconds(3));
-            cluster.restart(leader);
+            crash_for(&mut cluster, leader, seconds(3));
             cluster.run_for(seconds(1));
         }
         assert!(cluster.coverage().get("publishes acknowledged as duplicates") > 50);
@@ -273,9 +246,7 @@ fn all_lose_power_at_once_and_every_acknowledged_message_is_there() {
         let mut cluster = busy_cluster(40 + seed, setup());
         for _ in 0..3 {
             cluster.run_for(seconds(2));
-            cluster.machines().into_iter().for_each(|machine| cluster.crash(machine));
-            cluster.run_for(Duration::from_millis(500));
-            cluster.machines().into_iter().for_each(|machine| cluster.restart(machine));
+            crash_all_for(&mut cluster, milliseconds(500));
         }
         cluster.settle_soundly();
         assert!(acknowledged(&cluster) > 100);
@@ -285,15 +256,8 @@ fn all_lose_power_at_once_and_every_acknowledged_message_is_there() {
 
 #[test]
 fn a_republished_message_is_acknowledged_with_its_first_sequence_by_the_next_leader() {
-    let mut cluster = Cluster::new(60, setup());
-    let leader = cluster.wait_for_leader(GROUP);
-    // A new leader takes requests when it has applied what it inherited.
-    cluster.run_for(seconds(1));
-    let publish = Request::Publish {
-        subject: "s.1".into(),
-        header: "NATS/1.0\r\nNats-Msg-Id: once\r\n\r\n".into(),
-        payload: "body".into(),
-    };
+    let (mut cluster, leader) = led(60, setup());
+    let publish = publish("s.1", "NATS/1.0\r\nNats-Msg-Id: once\r\n\r\n", "body");
     let answer = cluster.call(leader, GROUP, publish.clone(), seconds(5)).expect("an answer");
     let sequence = Sequence::new(1);
     assert_eq!(told(&answer), Told::Acknowledged { sequence, duplicate: false });
@@ -310,7 +274,7 @@ fn a_new_member_with_an_empty_disk_gets_everything() {
     cluster.wait_for_leader(GROUP);
     let late = cluster.followers(GROUP)[0];
     cluster.isolate(late);
-    cluster.add_client(ClientPlan { interval: Duration::from_millis(2), ..ClientPlan::default() });
+    cluster.add_client(ClientPlan { interval: milliseconds(2), ..ClientPlan::default() });
     cluster.run_for(seconds(4));
     for machine in cluster.machines().into_iter().filter(|machine| *machine != late) {
         cluster.snapshot(machine, GROUP);
@@ -337,9 +301,7 @@ fn a_catchup_with_a_tiny_budget_ends() {
 
 #[test]
 fn a_server_that_sends_a_message_at_a_time_is_not_kept_waiting_for_each_ack() {
-    let mut setup = setup();
-    (setup.limits.stream_catchup_messages, setup.limits.read_messages) = (1, 1);
-    let mut cluster = busy_cluster(74, setup);
+    let mut cluster = busy_cluster(74, with_window(1));
     let follower = leave_behind(&mut cluster);
     cluster.stop_clients();
     let lacking = |cluster: &Cluster| {
@@ -349,7 +311,7 @@ fn a_server_that_sends_a_message_at_a_time_is_not_kept_waiting_for_each_ack() {
     let messages = lacking(&cluster);
     assert!(messages > 500, "{messages}");
     // To gather acks takes 20 ms.
-    cluster.run_for(Duration::from_millis(10) * messages as u32);
+    cluster.run_for(milliseconds(10) * messages as u32);
     assert_eq!(lacking(&cluster), 0);
 }
 
@@ -395,7 +357,7 @@ fn members_that_lack_messages_get_them_from_a_member_that_cannot_be_elected() {
         cluster.crash(follower);
         cluster.run_for(seconds(1));
         cluster.snapshot(leader, GROUP);
-        cluster.run_for(Duration::from_millis(100));
+        cluster.run_for(milliseconds(100));
         cluster.restart(follower);
         cluster.run_for(seconds(1));
     }
@@ -403,7 +365,7 @@ fn members_that_lack_messages_get_them_from_a_member_that_cannot_be_elected() {
     assert_eq!(cluster.leader(GROUP), Some(leader));
     // The others commit what the leader has not yet on its own disk, and then it dies.
     cluster.disk_mut(leader).slowness = 10_000;
-    cluster.run_for(Duration::from_millis(500));
+    cluster.run_for(milliseconds(500));
     cluster.crash(leader);
     cluster.disk_mut(leader).slowness = 1;
     cluster.run_for(seconds(1));
@@ -427,7 +389,7 @@ fn a_member_that_was_restarted_serves_what_the_asker_knows_to_be_committed() {
     cluster.crash(behind);
     cluster.run_for(seconds(1));
     cluster.snapshot(leader, GROUP);
-    cluster.run_for(Duration::from_millis(100));
+    cluster.run_for(milliseconds(100));
     cluster.network_mut().muted.push("$JSC.".into());
     cluster.restart(behind);
     cluster.run_for(seconds(1));
@@ -453,30 +415,17 @@ fn replicas_of_a_stream_with_bounds_end_the_same_whoever_was_behind() {
             duplicate_window: 3_600_000_000_000,
             ..StreamConfig::new("S", ["s.*".to_string()])
         };
-        let setup =
-            Setup { timers: quick_timers(), ..Setup::of(3, vec![GroupKind::Stream(config)]) };
+        let setup = quick(Setup::of(3, vec![GroupKind::Stream(config)]));
         let mut cluster = busy_cluster(80 + seed, setup);
         leave_behind(&mut cluster);
         cluster.run_for(seconds(2));
         let leader = cluster.wait_for_leader(GROUP);
-        cluster.crash(leader);
-        cluster.run_for(seconds(2));
-        cluster.restart(leader);
+        crash_for(&mut cluster, leader, seconds(2));
         cluster.run_for(seconds(1));
         cluster.stop_clients();
         cluster.run_for(seconds(5));
         assert!(cluster.violations().is_empty(), "{:?}", cluster.violations());
-        let machines = cluster.machines();
-        let states: Vec<_> = machines
-            .into_iter()
-            .map(|machine| {
-                let contents = cluster.read_all(machine, GROUP).unwrap();
-                assert!(contents.len() <= if seed % 2 == 0 { 60 } else { 0 });
-                (contents, cluster.read_state(machine, GROUP).unwrap())
-            })
-            .collect();
-        assert_eq!(states[0], states[1]);
-        assert_eq!(states[0], states[2]);
+        assert!(identical_sequences(&mut cluster).len() <= if seed % 2 == 0 { 60 } else { 0 });
     }
 }
 
@@ -485,14 +434,10 @@ fn replicas_of_a_stream_with_bounds_end_the_same_whoever_was_behind() {
 #[test]
 fn a_message_that_a_stream_has_no_room_for_takes_a_sequence_on_every_replica() {
     let config = StreamConfig { max_bytes: 100, ..StreamConfig::new("S", ["s.*".to_string()]) };
-    let setup = Setup { timers: quick_timers(), ..Setup::of(3, vec![GroupKind::Stream(config)]) };
-    let mut cluster = Cluster::new(62, setup);
-    let leader = cluster.wait_for_leader(GROUP);
-    cluster.run_for(seconds(1));
+    let setup = quick(Setup::of(3, vec![GroupKind::Stream(config)]));
+    let (mut cluster, leader) = led(62, setup);
     for _ in 0..2 {
-        let payload = vec![b'x'; 200].into();
-        let publish = Request::Publish { subject: "s.1".into(), header: "".into(), payload };
-        cluster.call(leader, GROUP, publish, seconds(5)).expect("an answer");
+        call(&mut cluster, leader, GROUP, publish("s.1", "", &"x".repeat(200)));
     }
     cluster.run_for(seconds(1));
     for machine in cluster.machines() {
@@ -508,13 +453,9 @@ fn a_message_that_a_stream_has_no_room_for_takes_a_sequence_on_every_replica() {
 
 #[test]
 fn the_newest_message_of_some_subjects_is_found_on_every_replica() {
-    let mut cluster = Cluster::new(61, setup());
-    let leader = cluster.wait_for_leader(GROUP);
-    cluster.run_for(seconds(1));
+    let (mut cluster, leader) = led(61, setup());
     for subject in ["s.1", "s.2", "s.1", "s.3"] {
-        let (header, payload) = ("".into(), "body".into());
-        let publish = Request::Publish { subject: subject.into(), header, payload };
-        cluster.call(leader, GROUP, publish, seconds(5)).expect("an answer");
+        call(&mut cluster, leader, GROUP, publish(subject, "", "body"));
     }
     let delete = Request::Delete { sequence: Sequence::new(4), no_erase: false };
     cluster.call(leader, GROUP, delete, seconds(5)).expect("an answer");
@@ -548,17 +489,14 @@ fn a_batch_that_is_on_its_way_when_members_change_is_stored_whole() {
         allow_atomic: true,
         ..StreamConfig::new("S", ["s.>".to_string()])
     })];
-    let mut cluster = Cluster::new(73, setup);
-    let leader = cluster.wait_for_leader(GROUP);
-    cluster.run_for(seconds(1));
+    let (mut cluster, leader) = led(73, setup);
     let part = |place: u64| {
         let commit = if place == 9 { "Nats-Batch-Commit: 1\r\n" } else { "" };
         let place = format!("Nats-Batch-Id: b\r\nNats-Batch-Sequence: {place}\r\n");
-        let header = format!("NATS/1.0\r\n{place}{commit}\r\n").into();
-        Request::Publish { subject: "s.1".into(), header, payload: "x".into() }
+        publish("s.1", &format!("NATS/1.0\r\n{place}{commit}\r\n"), "x")
     };
     let last = (1..=9).map(|place| cluster.ask(leader, GROUP, part(place))).last();
-    let follower = PeerId::from_name(&cluster.followers(GROUP)[0].to_string());
+    let follower = peer(cluster.followers(GROUP)[0]);
     let change = cluster.ask(leader, GROUP, Request::RemovePeer { peer: follower });
     cluster.run_for(seconds(1));
     assert_eq!(cluster.told(change), Some(Told::Done));
@@ -580,21 +518,16 @@ fn a_server_has_so_many_batches_open_whichever_streams_they_are_for() {
     let leader = cluster.wait_for_leader(first);
     assert_eq!(cluster.wait_for_leader(second), leader);
     cluster.run_for(seconds(1));
-    let mut publish = |group, subject: &str, header: &str| {
-        let (subject, payload) = (subject.to_owned().into(), "".into());
-        let header = format!("NATS/1.0\r\nNats-Batch-Id: b\r\n{header}\r\n\r\n").into();
-        let publish = Request::Publish { subject, header, payload };
-        match cluster.call(leader, group, publish, seconds(5)) {
-            Some(Answer::Json(json)) => String::from_utf8(json.to_vec()).expect("JSON is text"),
-            other => panic!("{other:?}"),
-        }
+    let mut send = |group, subject: &str, header: &str| {
+        let header = format!("NATS/1.0\r\nNats-Batch-Id: b\r\n{header}\r\n\r\n");
+        call(&mut cluster, leader, group, publish(subject, &header, ""))
     };
     let (begins, ends) =
         ("Nats-Batch-Sequence: 1", "Nats-Batch-Sequence: 2\r\nNats-Batch-Commit: 1");
-    assert_eq!(publish(first, "A.1", begins), "");
-    assert!(publish(second, "B.1", begins).contains("10176"), "the server has one already");
-    assert!(publish(first, "A.1", ends).contains(r#""count":2"#));
-    assert_eq!(publish(second, "B.1", begins), "");
+    assert_eq!(send(first, "A.1", begins), "");
+    assert!(send(second, "B.1", begins).contains("10176"), "the server has one already");
+    assert!(send(first, "A.1", ends).contains(r#""count":2"#));
+    assert_eq!(send(second, "B.1", begins), "");
 }
 
 /// Red when a stream counts for itself alone.
@@ -610,17 +543,12 @@ fn what_an_account_and_a_server_may_store_counts_all_their_streams() {
         let leader = cluster.wait_for_leader(first);
         cluster.wait_for_leader(second);
         cluster.run_for(seconds(1));
-        let mut publish = |group, subject: &str| {
-            let (subject, payload) = (subject.to_owned().into(), vec![b'x'; 600].into());
-            let publish = Request::Publish { subject, header: "".into(), payload };
-            match cluster.call(leader, group, publish, seconds(5)) {
-                Some(Answer::Json(json)) => String::from_utf8(json.to_vec()).expect("JSON is text"),
-                other => panic!("{other:?}"),
-            }
+        let mut send = |group, subject: &str| {
+            call(&mut cluster, leader, group, publish(subject, "", &"x".repeat(600)))
         };
-        assert!(publish(first, "A.1").contains(r#""seq":1"#));
-        publish(second, "B.1");
-        let refused = publish(second, "B.1");
+        assert!(send(first, "A.1").contains(r#""seq":1"#));
+        send(second, "B.1");
+        let refused = send(second, "B.1");
         assert!(refused.contains(refusal), "{refused}");
     }
 }

@@ -30,12 +30,8 @@ fn takes_none<T, E: std::fmt::Debug>(bytes: &[u8], decode: impl Fn(&Bytes) -> Re
     let (bytes, _other_owner) = shared(bytes);
     let mut result = None;
     let taken = measure(|| result = Some(decode(&bytes)));
-    assert_eq!(
-        taken.count_total,
-        0,
-        "{taken:?} for {}",
-        golden::hex(&bytes[..bytes.len().min(40)])
-    );
+    let start = golden::hex(&bytes[..bytes.len().min(40)]);
+    assert_eq!(taken.count_total, 0, "{taken:?} for {start}");
     result.expect("it ran").expect("it decodes");
 }
 
@@ -155,14 +151,8 @@ fn encoding_into_a_buffer_with_room_takes_no_memory() {
                 message.encode(to).expect("it fits");
             }));
         }
-        finished = Some(builder.finish(
-            None,
-            Term::new(1),
-            Index::ZERO,
-            Term::ZERO,
-            Index::ZERO,
-            Term::ZERO,
-        ));
+        let (term, index) = (Term::ZERO, Index::ZERO);
+        finished = Some(builder.finish(None, Term::new(1), index, term, index, term));
     });
     // The memory itself, and the count of its owners.
     assert!(taken.count_total <= 2, "{taken:?}");
@@ -178,7 +168,7 @@ fn tight() -> Limits {
 ///
 /// JSON of ten bytes becomes a structure of a few hundred, and an error of JSON is text; a
 /// consumer's pending message has three bytes on the wire and 64 in memory; compressed bytes
-/// become what they claim, which `limits.decompressed` bounds, and are compressed anew.
+/// become what they claim, which `limits.decompressed` bounds, and are compressed again.
 fn allowed(format: &str, input: usize) -> u64 {
     let input = input as u64;
     let unpacked = 1 << 16;
@@ -392,7 +382,7 @@ fn a_snapshot_of_as_many_streams_as_there_may_be_is_read() {
     }
 }
 
-/// Red when a group could write a snapshot that it refuses to read.
+/// Fails if a group could write a snapshot that it refuses to read.
 #[test]
 fn a_snapshot_of_the_shortest_that_is_written_is_read() {
     let mut listing = MetaStream::default();

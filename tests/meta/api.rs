@@ -16,7 +16,7 @@ fn create(servers: &mut Servers, name: &str) {
     servers.create_stream(name, &stream(name, ""));
 }
 
-/// Red when `Node::follow_assignments` opens nothing, or a removal erases nothing.
+/// Fails if `Node::follow_assignments` opens nothing, or a removal erases nothing.
 #[test]
 fn a_stream_lives_from_its_creation_to_its_removal() {
     let mut servers = Servers::led(3);
@@ -58,7 +58,7 @@ fn a_stream_lives_from_its_creation_to_its_removal() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when an installed snapshot closes or erases nothing, or opens nothing.
+/// Fails if an installed snapshot closes or erases nothing, or opens nothing.
 #[test]
 fn a_server_that_was_away_catches_up_with_what_was_assigned() {
     let mut servers = Servers::led(3);
@@ -102,7 +102,7 @@ fn a_server_that_was_away_catches_up_with_what_was_assigned() {
 /// It stops again when it has the snapshot that does not name the stream any more, in place of the
 /// log that did, and not yet what comes behind it.
 ///
-/// Red when `Meta::install` leaves until later what a snapshot says to be gone.
+/// Fails if `Meta::install` leaves until later what a snapshot says to be gone.
 #[test]
 fn what_is_gone_is_erased_by_a_server_that_starts_twice() {
     let mut servers = Servers::led(3);
@@ -125,7 +125,7 @@ fn what_is_gone_is_erased_by_a_server_that_starts_twice() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when a snapshot that a running server is sent erases nothing, or closes nothing.
+/// Fails if a snapshot that a running server is sent erases nothing, or closes nothing.
 #[test]
 fn a_server_that_was_cut_off_is_told_by_a_snapshot_what_is_gone() {
     let mut servers = Servers::led(3);
@@ -145,7 +145,7 @@ fn a_server_that_was_cut_off_is_told_by_a_snapshot_what_is_gone() {
     assert_eq!(servers.on_disk(away).len(), 2);
 }
 
-/// Red when `Meta::apply` does each step at once during a recovery.
+/// Fails if `Meta::apply` does each step at once during a recovery.
 #[test]
 fn what_was_created_and_removed_again_is_never_opened_by_a_restart() {
     let mut servers = Servers::led(3);
@@ -164,7 +164,7 @@ fn what_was_created_and_removed_again_is_never_opened_by_a_restart() {
     }
 }
 
-/// Red when a removal that was committed and not performed before a crash is forgotten.
+/// Fails if a removal that was committed and not performed before a crash is forgotten.
 #[test]
 fn what_was_removed_while_a_server_was_dying_is_erased_when_it_comes_back() {
     let mut servers = Servers::led(3);
@@ -180,7 +180,7 @@ fn what_was_removed_while_a_server_was_dying_is_erased_when_it_comes_back() {
     assert_eq!((servers.opened(away), servers.on_disk(away)), (vec![], vec![]));
 }
 
-/// Red when the wait for a leader has no end.
+/// Fails if the wait for a leader has no end.
 #[test]
 fn a_server_alone_begins_with_what_its_disk_says() {
     let mut servers = Servers::led(3);
@@ -195,7 +195,7 @@ fn a_server_alone_begins_with_what_its_disk_says() {
     assert!(servers.group(0, "A").is_some());
 }
 
-/// Red when only a snapshot says what is committed: a server alone kept all streams closed that came after it.
+/// Fails if only a snapshot says what is committed: a server alone kept all streams closed that came after it.
 #[test]
 fn a_server_alone_begins_with_what_its_log_says_to_be_committed() {
     let mut servers = Servers::led(3);
@@ -209,7 +209,7 @@ fn a_server_alone_begins_with_what_its_log_says_to_be_committed() {
     assert!(servers.group(0, "A").is_some(), "no later record says so of B");
 }
 
-/// Red when a stream that was changed is not told.
+/// Fails if a stream that was changed is not told.
 #[test]
 fn what_a_leader_checks_is_changed_while_a_stream_runs() {
     let mut servers = Servers::led(3);
@@ -260,7 +260,7 @@ fn the_creation_of_a_mirror_with_a_duplicate_window_can_be_repeated() {
     }
 }
 
-/// Red when the log of a stream that is led does not say at once how the stream is.
+/// Fails if the log of a stream that is led does not say at once how the stream is.
 #[test]
 fn a_new_stream_takes_a_message_as_soon_as_it_is_led() {
     let mut servers = Servers::led(1);
@@ -268,7 +268,7 @@ fn a_new_stream_takes_a_message_as_soon_as_it_is_led() {
     assert_eq!(servers.publish("S", "S", "one")["seq"], 1);
 }
 
-/// Red when decisions do not see what is in flight.
+/// Fails if decisions do not see what is in flight.
 #[test]
 fn two_wishes_that_come_together_do_not_both_come_true() {
     let mut servers = Servers::led(3);
@@ -293,7 +293,7 @@ fn two_wishes_that_come_together_do_not_both_come_true() {
     assert!(servers.group(leader, "A").is_none());
 }
 
-/// Red when a client is told what became of somebody else's entry.
+/// Fails if a client is told what became of somebody else's entry.
 #[test]
 fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
     let mut servers = Servers::led(3);
@@ -302,14 +302,14 @@ fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
     servers.stop_each(others.clone());
     let payload = crate::consumer("ELSEWHERE", "d").encode_remove();
     servers.ask(leader, META, Request::Forward { payload });
-    let wish = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
+    let request = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
     servers.start_each(others);
     servers.wait(Duration::from_secs(5));
-    let told = servers.answer(wish).expect("it is told");
-    assert_eq!(told["did_create"], true, "{told}");
+    let response = servers.answer(request).expect("it is told");
+    assert_eq!(response["did_create"], true, "{response}");
 }
 
-/// Red when a client that waits is not told that leadership ended.
+/// Fails if a client that waits is not told that leadership ended.
 #[test]
 fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
     let mut servers = Servers::led(3);
@@ -317,14 +317,14 @@ fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
     servers.stop_each(servers.others(leader));
     let id = servers.ask(leader, META, api("STREAM.CREATE.A", &stream("A", "")));
     servers.wait(Duration::from_secs(30));
-    let told = servers.answer(id).expect("it is told");
-    assert_eq!(told["error"]["err_code"], 10008, "{told}");
-    assert_eq!(told["type"], "io.nats.jetstream.api.v1.stream_create_response");
+    let response = servers.answer(id).expect("it is told");
+    assert_eq!(response["error"]["err_code"], 10008, "{response}");
+    assert_eq!(response["type"], "io.nats.jetstream.api.v1.stream_create_response");
     let id = servers.ask(leader, META, api("STREAM.INFO.A", ""));
     assert_eq!(servers.answer(id).expect("at once")["error"]["err_code"], 10009);
 }
 
-/// Red when a forwarded entry is not checked before it is proposed.
+/// Fails if a forwarded entry is not checked before it is proposed.
 #[test]
 fn what_no_member_could_apply_is_not_proposed() {
     let mut servers = Servers::led(3);
@@ -364,29 +364,29 @@ fn consumers_are_created_changed_told_of_and_removed() {
     assert_eq!(servers.api("CONSUMER.NAMES.S", "")["consumers"], json!([]));
 }
 
-/// Red when servers are named by their ids, or when what is said of the server that answers is kept.
+/// Fails if servers are named by their ids, or if what is said of the server that answers is kept.
 #[test]
 fn an_answer_names_the_servers_and_the_version_of_the_one_that_answers() {
     let mut servers = Servers::led(3);
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
+    let request = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
     let level = jetwake::wire::api_level::API_LEVEL.to_string();
     for (subject, payload) in [
         ("STREAM.CREATE.S", stream("S", "")),
         ("STREAM.UPDATE.S", stream("S", "")),
-        ("CONSUMER.CREATE.S.d", wish.into()),
+        ("CONSUMER.CREATE.S.d", request.into()),
         ("STREAM.INFO.S", String::new()),
         ("CONSUMER.INFO.S.d", String::new()),
     ] {
-        let told = servers.api(subject, &payload);
-        let metadata = &told["config"]["metadata"];
+        let response = servers.api(subject, &payload);
+        let metadata = &response["config"]["metadata"];
         let version = (&metadata["_nats.ver"], &metadata["_nats.level"]);
-        assert_eq!(version, (&json!(env!("CARGO_PKG_VERSION")), &json!(level)), "{told}");
-        let cluster = &told["cluster"];
+        assert_eq!(version, (&json!(env!("CARGO_PKG_VERSION")), &json!(level)), "{response}");
+        let cluster = &response["cluster"];
         let replicas = cluster["replicas"].as_array().expect("it has replicas").iter();
         let leader = Some(&cluster["leader"]).filter(|leader| !leader.is_null());
         let mut named: Vec<_> = replicas.map(|one| &one["name"]).chain(leader).collect();
         named.sort_by_key(|name| name.to_string());
-        assert_eq!(named, ["n1", "n2", "n3"], "{told}");
+        assert_eq!(named, ["n1", "n2", "n3"], "{response}");
         servers.wait(Duration::from_secs(5));
     }
     let kept = servers.assigned(0, "S").expect("it is assigned").config.metadata;
@@ -410,13 +410,13 @@ fn streams_are_named_and_listed_in_parts() {
     let of = servers.api("STREAM.NAMES", r#"{"subject":"B.x"}"#);
     assert_eq!(of["streams"], json!(["B"]));
     let list = servers.api("STREAM.LIST", r#"{"offset":1}"#);
-    let told: Vec<_> =
+    let response: Vec<_> =
         list["streams"].as_array().expect("a list").iter().map(|s| &s["config"]["name"]).collect();
-    assert_eq!(told, ["B", "C"]);
+    assert_eq!(response, ["B", "C"]);
     assert_eq!(list["missing"], json!(null));
 }
 
-/// Red when a consumer's group is not opened, replicates nothing, or forgets its state.
+/// Fails if a consumer's group is not opened, replicates nothing, or forgets its state.
 #[test]
 fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     let mut servers = Servers::led(3);
@@ -434,7 +434,7 @@ fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     servers.step("S", "d", deliver(2));
     assert_eq!(servers.step("S", "d", deliver(1))["deliveries"], 2);
     assert_eq!(servers.step("S", "d", acknowledge(1, 1))["success"], true);
-    let told = |servers: &mut Servers| {
+    let response = |servers: &mut Servers| {
         let info = servers.api("CONSUMER.INFO.S.d", "");
         let pair = |field: &str| {
             (info[field]["consumer_seq"].as_u64(), info[field]["stream_seq"].as_u64())
@@ -443,19 +443,19 @@ fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     };
     let expected = ((Some(3), Some(2)), (Some(1), Some(1)), Some(1));
     servers.wait(Duration::from_secs(2));
-    assert_eq!(told(&mut servers), expected);
+    assert_eq!(response(&mut servers), expected);
     // From the log, and from a snapshot of it.
     servers.restart_as_they_are();
     servers.await_consumer_leader("S", "d");
     servers.wait(Duration::from_secs(2));
-    assert_eq!(told(&mut servers), expected);
+    assert_eq!(response(&mut servers), expected);
     (0..3).for_each(|at| servers.snapshot_consumer(at, "S", "d"));
     servers.restart();
     assert_eq!(servers.step("S", "d", deliver(2))["deliveries"], 2);
     assert_eq!(servers.step("S", "d", acknowledge(2, 2))["success"], true);
     servers.wait(Duration::from_secs(2));
     let expected = ((Some(4), Some(2)), (Some(4), Some(2)), Some(0));
-    assert_eq!(told(&mut servers), expected);
+    assert_eq!(response(&mut servers), expected);
     assert_eq!(servers.on_disk(0).len(), 2);
     assert_eq!(servers.api("CONSUMER.DELETE.S.d", "")["success"], true);
     servers.wait(Duration::from_secs(2));
@@ -463,7 +463,7 @@ fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when a consumer that delivers once tells of messages that were delivered again.
+/// Fails if a consumer that delivers once tells of messages that were delivered again.
 #[test]
 fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
     let mut servers = Servers::led(3);
@@ -482,7 +482,7 @@ fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
     }
 }
 
-/// Red when a running consumer is not told of its pause.
+/// Fails if a running consumer is not told of its pause.
 #[test]
 fn a_consumer_pauses_until_it_is_told_to_go_on() {
     let mut servers = Servers::led(3);
@@ -491,9 +491,9 @@ fn a_consumer_pauses_until_it_is_told_to_go_on() {
     servers.create_consumer("S", "d", "");
     let deliver = |sequence| ConsumerAction::Deliver { sequence: Sequence::new(sequence) };
     assert_eq!(servers.step("S", "d", deliver(1))["deliveries"], 1);
-    let told = servers.api("CONSUMER.PAUSE.S.d", r#"{"pause_until":"2100-01-01T00:00:00Z"}"#);
+    let response = servers.api("CONSUMER.PAUSE.S.d", r#"{"pause_until":"2100-01-01T00:00:00Z"}"#);
     assert_eq!(
-        (&told["paused"], &told["pause_until"]),
+        (&response["paused"], &response["pause_until"]),
         (&json!(true), &json!("2100-01-01T00:00:00Z"))
     );
     servers.wait(Duration::from_secs(1));
@@ -507,15 +507,22 @@ fn a_consumer_pauses_until_it_is_told_to_go_on() {
     servers.create_consumer("S", "d", "");
     servers.restart();
     assert_eq!(servers.step("S", "d", deliver(2))["error"]["err_code"], 10008);
-    let told = servers.api("CONSUMER.PAUSE.S.d", "");
-    assert_eq!((&told["paused"], &told["error"]), (&json!(false), &json!(null)), "{told}");
+    let response = servers.api("CONSUMER.PAUSE.S.d", "");
+    assert_eq!(
+        (&response["paused"], &response["error"]),
+        (&json!(false), &json!(null)),
+        "{response}"
+    );
     servers.wait(Duration::from_secs(1));
     assert_eq!(servers.step("S", "d", deliver(2))["deliveries"], 1);
-    let told = servers.api("CONSUMER.PAUSE.S.e", "");
-    assert_eq!((&told["error"]["err_code"], &told["paused"]), (&json!(10014), &json!(false)));
+    let response = servers.api("CONSUMER.PAUSE.S.e", "");
+    assert_eq!(
+        (&response["error"]["err_code"], &response["paused"]),
+        (&json!(10014), &json!(false))
+    );
 }
 
-/// Red when the preferred server waits for as long as the others.
+/// Fails if the preferred server waits for as long as the others.
 #[test]
 fn a_new_stream_is_led_by_whom_its_assignment_prefers_and_soon() {
     let mut leaders = std::collections::BTreeSet::new();

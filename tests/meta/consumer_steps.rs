@@ -1,4 +1,4 @@
-//! What each step does to the state of a consumer: situations of upstream's tests of its stores.
+//! What each step does to the state of a consumer: situations of nats-server's tests of its stores.
 
 use jetwake::consumer::Consumer;
 use jetwake::event::ConsumerAction;
@@ -44,7 +44,7 @@ pub(crate) fn standing(consumer: &Consumer) -> ([u64; 4], Vec<u64>) {
 }
 
 /// `TestFileStoreConsumerDeliveredUpdates`: without acknowledgements the floor is what was delivered.
-/// Red when `steps::delivered` leaves the floor where it is.
+/// Fails if `steps::delivered` leaves the floor where it is.
 #[test]
 fn what_needs_no_acknowledgement_has_none_to_wait_for() {
     let mut consumer = of(AckPolicy::None);
@@ -61,7 +61,7 @@ fn what_needs_no_acknowledgement_has_none_to_wait_for() {
 }
 
 /// `TestFileStoreConsumerDeliveredAndAckUpdates`: its deliveries and acknowledgements.
-/// Red when the floor moves by one message instead of up to the next that waits.
+/// Fails if the floor moves by one message instead of up to the next that waits.
 #[test]
 fn a_floor_moves_up_to_the_next_message_that_waits() {
     let mut consumer = of(AckPolicy::Explicit);
@@ -83,7 +83,7 @@ fn a_floor_moves_up_to_the_next_message_that_waits() {
 }
 
 /// `TestFileStoreConsumer`: all before a message goes with it.
-/// Red when `all_acknowledged` takes the one message out.
+/// Fails if `all_acknowledged` takes the one message out.
 #[test]
 fn who_acknowledges_all_acknowledges_what_came_before() {
     let mut consumer = of(AckPolicy::All);
@@ -115,7 +115,7 @@ fn deliveries_are_counted_until_the_message_is_acknowledged() {
     assert!(other.state().redelivered.is_empty());
 }
 
-/// Red when a message that was delivered too often goes on waiting.
+/// Fails if a message that was delivered too often goes on waiting.
 #[test]
 fn a_message_that_was_delivered_as_often_as_it_may_be_waits_no_more() {
     let config =
@@ -142,7 +142,7 @@ fn whether_a_message_waits_does_not_depend_on_a_bound_that_has_changed() {
     }
 }
 
-/// Red when a replay of old records moves anything.
+/// Fails if a replay of old records moves anything.
 #[test]
 fn what_a_replay_brings_again_changes_nothing() {
     let steps =
@@ -207,7 +207,7 @@ fn a_state_that_no_consumer_is_in_is_refused() {
     assert!(unknown.expect_err("it is of a newer server").to_string().contains("200"));
 }
 
-/// A leader that makes and commits one wish after the other.
+/// A leader that makes and commits one request after the other.
 struct Leader(Consumer, u64);
 
 impl Leader {
@@ -217,13 +217,13 @@ impl Leader {
         Self(consumer, 0)
     }
 
-    fn decide(&self, wish: &ConsumerAction) -> Result<Option<ConsumerOp>, ApiError> {
-        self.0.decide(NOW, wish, &Limits::default())
+    fn decide(&self, action: &ConsumerAction) -> Result<Option<ConsumerOp>, ApiError> {
+        self.0.decide(NOW, action, &Limits::default())
     }
 
-    /// Proposes a wish, without committing it.
-    fn propose(&mut self, wish: ConsumerAction) -> ConsumerOp {
-        let step = self.decide(&wish).expect("it may be").expect("it changes something");
+    /// Proposes a request, without committing it.
+    fn propose(&mut self, action: ConsumerAction) -> ConsumerOp {
+        let step = self.decide(&action).expect("it may be").expect("it changes something");
         self.1 += 1;
         self.0.proposed(RequestId::new(self.1), step.clone());
         step
@@ -243,7 +243,7 @@ const fn acknowledge(sequence: u64) -> ConsumerAction {
     ConsumerAction::Acknowledge { sequence: Sequence::new(sequence), delivery: Sequence::ZERO }
 }
 
-/// Red when a leader decides by what is committed, or says that something is done which it has only
+/// Fails if a leader decides by what is committed, or says that something is done which it has only
 /// proposed.
 #[test]
 fn a_leader_decides_by_what_it_has_proposed() {
@@ -274,7 +274,7 @@ fn a_leader_decides_by_what_it_has_proposed() {
     assert_eq!(leader.propose(acknowledge(7)), acks(2, 7));
 }
 
-/// Red when a second wish is told that it is done before the first is committed.
+/// Fails if a second request is told that it is done before the first is committed.
 #[test]
 fn what_is_passed_over_is_done_when_it_is_committed() {
     let mut leader = Leader::of(explicit());
@@ -336,7 +336,7 @@ fn a_reset_goes_where_the_consumer_may_begin() {
     assert_eq!(reset(new, 4).expect_err("no").description, "invalid reset: not allowed");
 }
 
-/// Red when a consumer whose first message is not acknowledged begins with what it never wanted.
+/// Fails if a consumer whose first message is not acknowledged begins with what it never wanted.
 #[test]
 fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
     let policy = DeliverPolicy::ByStartSequence;
@@ -362,22 +362,22 @@ fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
     assert_eq!(leader.decide(&to_floor), Ok(Some(to(50))), "what is before is not wanted");
 }
 
-/// Red when a client can bring a consumer into a state whose snapshots nobody can read.
+/// Fails if a client can bring a consumer into a state whose snapshots nobody can read.
 #[test]
 fn what_no_snapshot_could_say_is_refused() {
     let (last, beyond) = (seq((1 << 63) - 1), seq(1 << 63));
-    let wishes = [
+    let requests = [
         |sequence| ConsumerAction::Deliver { sequence },
         |sequence| ConsumerAction::Skip { sequence },
         |sequence| ConsumerAction::Reset { sequence },
     ];
-    for wish in wishes {
+    for action in requests {
         let mut leader = Leader::of(explicit());
         for sequence in [beyond, Sequence::MAX] {
-            assert_eq!(leader.decide(&wish(sequence)), Err(ApiError::BAD_REQUEST));
+            assert_eq!(leader.decide(&action(sequence)), Err(ApiError::BAD_REQUEST));
         }
         let mut replica = Consumer::new(explicit());
-        apply(&mut replica, &[leader.propose(wish(last))]);
+        apply(&mut replica, &[leader.propose(action(last))]);
         let mut other = Consumer::new(explicit());
         assert_eq!(other.install(Index::new(1), &replica.snapshot()), Ok(()));
     }
@@ -387,13 +387,13 @@ fn what_no_snapshot_could_say_is_refused() {
     assert_eq!(Leader::of(begins).decide(&to_floor), Err(ApiError::BAD_REQUEST));
 }
 
-/// Red when a message that was given up counts as delivered again for ever.
+/// Fails if a message that was given up counts as delivered again forever.
 #[test]
 fn what_was_given_up_is_forgotten_when_it_is_acknowledged_or_passed() {
     let mut leader = Leader::of(explicit());
     let mut replica = Consumer::new(explicit());
-    let mut go = |wish| {
-        let step = leader.propose(wish);
+    let mut go = |action| {
+        let step = leader.propose(action);
         apply(&mut replica, std::slice::from_ref(&step));
         let known = replica.state().redelivered.keys().map(|stream| stream.get());
         (step, known.collect::<Vec<_>>())
@@ -415,7 +415,7 @@ fn what_was_given_up_is_forgotten_when_it_is_acknowledged_or_passed() {
     assert_eq!(go(acknowledge(9)), (acks(7, 9), vec![]), "the floor has passed it");
 }
 
-/// Red when what clients never acknowledge fills the memory, or keeps the consumer from going on.
+/// Fails if what clients never acknowledge fills the memory, or keeps the consumer from going on.
 #[test]
 fn a_consumer_whose_clients_acknowledge_nothing_goes_on_and_remembers_only_so_much() {
     let mut leader = Leader::of(ConsumerConfig { max_deliver: 1, ..explicit() });
@@ -437,15 +437,15 @@ fn a_consumer_whose_clients_acknowledge_nothing_goes_on_and_remembers_only_so_mu
     assert!(replica.state().redelivered.is_empty(), "the floor has passed them");
 }
 
-/// Upstream's stores take the end of its deliveries for an old step then, and let the message wait.
+/// nats-server's stores take the end of its deliveries for an old step then, and let the message wait.
 ///
-/// Red when ours do, whose leaders know nothing else.
+/// Fails if ours do, whose leaders know nothing else.
 #[test]
 fn what_waits_is_given_up_though_a_later_delivery_of_another_message_was_acknowledged() {
     let config = ConsumerConfig { ack_policy: AckPolicy::All, ..explicit() };
     let (mut leader, mut replica) = (Leader::of(config.clone()), Consumer::new(config));
-    let mut go = |wish| {
-        let step = leader.propose(wish);
+    let mut go = |action| {
+        let step = leader.propose(action);
         apply(&mut replica, std::slice::from_ref(&step));
         (step, standing(&replica))
     };
@@ -475,7 +475,7 @@ fn any_step() -> impl Strategy<Value = ConsumerOp> {
 }
 
 proptest! {
-    /// Red when a floor passes what was delivered, moves back without a reset, or when a state is not
+    /// Fails if a floor passes what was delivered, moves back without a reset, or if a state is not
     /// a function of the log.
     #[test]
     fn floors_rise_and_a_snapshot_and_the_rest_give_the_same(
@@ -484,7 +484,7 @@ proptest! {
         all in any::<bool>(),
     ) {
         let policy = if all { AckPolicy::All } else { AckPolicy::Explicit };
-        let mut wishes = Leader::of(ConsumerConfig { ack_policy: policy, ..Default::default() });
+        let mut requests = Leader::of(ConsumerConfig { ack_policy: policy, ..Default::default() });
         let mut whole = of(policy);
         let mut from_snapshot = None;
         for (place, step) in steps.iter().enumerate() {
@@ -494,7 +494,7 @@ proptest! {
                 from_snapshot = Some(other);
             }
             // What a leader makes of it, so that only what a leader proposes is applied.
-            let wish = match step {
+            let action = match step {
                 ConsumerOp::Delivered { stream, .. } => ConsumerAction::Deliver { sequence: *stream },
                 ConsumerOp::Acks { stream, consumer } => {
                     ConsumerAction::Acknowledge { sequence: *stream, delivery: *consumer }
@@ -502,8 +502,8 @@ proptest! {
                 ConsumerOp::Skip { stream } => ConsumerAction::Skip { sequence: *stream },
                 _ => ConsumerAction::Reset { sequence: step_sequence(step) },
             };
-            let Ok(Some(made)) = wishes.decide(&wish) else { continue };
-            wishes.0.proposed(RequestId::new(1), made.clone());
+            let Ok(Some(made)) = requests.decide(&action) else { continue };
+            requests.0.proposed(RequestId::new(1), made.clone());
             let before = whole.state().clone();
             for consumer in [&mut whole].into_iter().chain(&mut from_snapshot) {
                 prop_assert!(consumer.apply(&made.to_bytes(), false).is_ok());

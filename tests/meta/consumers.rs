@@ -1,4 +1,4 @@
-//! What becomes of a wish for a consumer.
+//! What becomes of a request for a consumer.
 
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_check::ConsumerBounds;
@@ -361,7 +361,7 @@ fn what_cannot_be_changed_is_refused() {
     assert!(cluster.ask(Action::Update, false, elsewhere).is_ok());
 }
 
-/// One wish for each refusal, in upstream's words.
+/// One request for each refusal, in nats-server's words.
 #[test]
 fn refusals_are_upstreams() {
     let mut cluster = Cluster::new(|config| {
@@ -432,10 +432,10 @@ fn refusals_are_upstreams() {
     assert_eq!(interest.make(fewer), Err(ApiError::CONSUMER_REPLICAS_SHOULD_MATCH_STREAM));
 }
 
-/// Red when a limit is not written as Go writes a duration.
+/// Fails if a limit is not written as Go writes a duration.
 #[test]
 fn the_limit_of_inactivity_is_told_as_upstream_tells_it() {
-    for (limit, told) in [
+    for (limit, response) in [
         (7, "7ns"),
         (1_050, "1.05µs"),
         (2_000_000, "2ms"),
@@ -447,12 +447,12 @@ fn the_limit_of_inactivity_is_told_as_upstream_tells_it() {
         let mut cluster = Cluster::new(|config| config.consumer_limits.inactive_threshold = limit);
         let longer = ConsumerConfig { inactive_threshold: limit + 1, ..durable("d") };
         let error = cluster.make(longer).expect_err("it is too long");
-        let expected = format!("consumer inactive threshold exceeds system limit of {told}");
+        let expected = format!("consumer inactive threshold exceeds system limit of {response}");
         assert_eq!(error.description, expected);
     }
 }
 
-/// Red when a start that a policy needs is refused, or one that it has no use for is taken.
+/// Fails if a start that a policy needs is refused, or one that it has no use for is taken.
 #[test]
 fn each_policy_has_the_start_that_it_needs() {
     let mut cluster = Cluster::new(|_| {});

@@ -33,7 +33,7 @@ fn wait_for_all(servers: &mut Servers, messages: usize) {
 
 /// Also the one that was down when they began counts as soon as it hears of them: one of the others dies then.
 ///
-/// Red when a new group waits for all of its members.
+/// Fails if a new group waits for all of its members.
 #[test]
 fn two_of_three_begin_and_the_third_counts_when_it_returns() {
     for by_snapshot in [false, true] {
@@ -66,7 +66,7 @@ fn two_of_three_begin_and_the_third_counts_when_it_returns() {
 
 /// A server that has everything cannot read it. Another lost its disk, and the third never had anything.
 ///
-/// Red when the disk that was lost is taken for one on which nothing ever was.
+/// Fails if the disk that was lost is taken for one on which nothing ever was.
 #[test]
 fn a_lost_disk_is_no_new_one_for_a_group_that_had_begun() {
     let mut servers = Servers::led(3);
@@ -91,7 +91,7 @@ fn a_lost_disk_is_no_new_one_for_a_group_that_had_begun() {
 
 /// What the disk has of the meta group names the stream then, so it may have had more of it.
 ///
-/// Red when who has written nothing for a group begins it after another start, or when who has does not.
+/// Fails if who has written nothing for a group begins it after another start, or if who has does not.
 #[test]
 fn who_starts_again_waits_for_all_unless_its_disk_says_that_the_group_was_new() {
     for written in [false, true] {
@@ -147,7 +147,7 @@ fn a_group_is_new_where_the_disk_forgot_nothing_since_before_it_was_made() {
     let entry = [of_consumer.encode_assign()].into_iter();
     meta.apply(Index::new(4), entry, false, &Limits::default()).expect("it can be applied");
     assert_eq!(["c", "d", "e"].map(|group| founders(&meta, group)), [Some(2), None, Some(1)]);
-    // What comes next is another wish for the same group: it may have been here, and moved away.
+    // What comes next is another request for the same group: it may have been here, and moved away.
     assert!(meta.take_changes().is_some());
     assert_eq!(meta.take_changes(), None);
     apply(&mut meta, 5, &[stream("C", group("c", &["n1", "n3"]))]);
@@ -155,7 +155,7 @@ fn a_group_is_new_where_the_disk_forgot_nothing_since_before_it_was_made() {
     assert_eq!(["c", "d", "e"].map(|group| founders(&meta, group)), [None; 3]);
 }
 
-/// Red when a group is taken to begin with those that were wanted later: they would be a majority without the one
+/// Fails if a group is taken to begin with those that were wanted later: they would be a majority without the one
 /// that has everything.
 #[test]
 fn a_group_begins_with_those_that_it_was_made_with() {
@@ -168,7 +168,7 @@ fn a_group_begins_with_those_that_it_was_made_with() {
     assert_eq!(["a", "b"].map(|group| founders(&meta, group)), [Some(1), None]);
 }
 
-/// Red when a snapshot makes a group new that a record of the disk names, or that was made without this server.
+/// Fails if a snapshot makes a group new that a record of the disk names, or that was made without this server.
 #[test]
 fn a_snapshot_tells_of_new_groups_what_the_disk_did_not_name() {
     let mut meta = meta(&[]);

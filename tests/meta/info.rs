@@ -87,13 +87,13 @@ fn the_domain_of_the_server_is_named() {
     let mut alone = Member::of(1);
     alone.wait(Duration::from_secs(1));
     let id = alone.ask(0, GroupId(0), published("s.a", "x"));
-    let told = Bytes::from_static(br#"{"stream":"S","domain":"hub","seq":1}"#);
-    assert_eq!(alone.answers, [(id, Answer::Json(told))].into());
+    let response = Bytes::from_static(br#"{"stream":"S","domain":"hub","seq":1}"#);
+    assert_eq!(alone.answers, [(id, Answer::Json(response))].into());
     alone.request_info();
     assert_eq!(alone.responses[0].1.domain, "hub");
 }
 
-/// Red when `InfoRequests::asked` does not look who leads, or for how long nobody does.
+/// Fails if `InfoRequests::asked` does not look who leads, or for how long nobody does.
 #[test]
 fn others_answer_half_a_second_later_and_only_when_nobody_leads_for_long() {
     let mut member = Member::of(3);
@@ -118,7 +118,7 @@ fn others_answer_half_a_second_later_and_only_when_nobody_leads_for_long() {
     assert_eq!(member.responses.len(), 2, "who follows leaves it to the leader");
 }
 
-/// Red when a leader that is lost is waited for like the first one, or nobody is named.
+/// Fails if a leader that is lost is waited for like the first one, or nobody is named.
 #[test]
 fn who_lost_its_leader_tells_of_all_servers_half_a_second_later() {
     let mut member = Member::of(3);
@@ -129,9 +129,9 @@ fn who_lost_its_leader_tells_of_all_servers_half_a_second_later() {
     member.wait(Duration::from_secs(1));
     assert_eq!(member.answered_at(), [14_500]);
     let cluster = member.responses[0].1.cluster.as_ref().expect("it is in a group");
-    let told: Vec<_> =
+    let response: Vec<_> =
         cluster.replicas.iter().map(|one| (one.name.as_str(), one.current, one.offline)).collect();
-    assert_eq!(told, [("n1", false, false), ("n2", false, true), ("n3", false, true)]);
+    assert_eq!(response, [("n1", false, false), ("n2", false, true), ("n3", false, true)]);
     // Whoever leads by then has been asked as well.
     member.request_info();
     member.receive_heartbeat();

@@ -16,7 +16,7 @@ use jetwake::{Event, Request};
 use crate::cluster::Cluster;
 use crate::rig::{META, Servers, api};
 
-/// Red when each consumer that comes or goes lets all others of its stream be looked at.
+/// Fails if each consumer that comes or goes lets all others of its stream be looked at.
 #[test]
 fn a_consumer_comes_and_goes_whatever_others_there_are() {
     let mut servers = Servers::led(1);
@@ -87,7 +87,7 @@ fn cost_of_following(consumers: usize) -> u64 {
     cost.count_total
 }
 
-/// Red when all consumers are looked at for each that is proposed, or that has its servers.
+/// Fails if all consumers are looked at for each that is proposed, or that has its servers.
 #[test]
 fn consumers_follow_their_stream_at_a_cost_of_their_number() {
     let (few, many) = (cost_of_following(50), cost_of_following(400));
@@ -96,7 +96,7 @@ fn consumers_follow_their_stream_at_a_cost_of_their_number() {
 
 /// A nats-server leaves a stream on fewer servers than it is to have, where one was removed and no other is there.
 ///
-/// Red when its consumers are proposed again and again.
+/// Fails if its consumers are proposed again and again.
 #[test]
 fn a_consumer_that_cannot_follow_is_left_where_it_is() {
     let (limits, mut random) = (Limits::default(), Random::new(1));
@@ -112,7 +112,7 @@ fn a_consumer_that_cannot_follow_is_left_where_it_is() {
     assert_eq!(meta.next_to_follow(&mut random), None);
 }
 
-/// Red when consumers that follow their stream use up what the meta group has for clients.
+/// Fails if consumers that follow their stream use up what the meta group has for clients.
 #[test]
 fn clients_have_room_while_many_consumers_follow_their_stream() {
     let mut servers = Servers::led(2);
@@ -125,22 +125,24 @@ fn clients_have_room_while_many_consumers_follow_their_stream() {
     servers.delay_meta(1 - leader);
     let grown =
         servers.ask(leader, META, api("STREAM.UPDATE.S", r#"{"name":"S","num_replicas":2}"#));
-    let told = loop {
+    let response = loop {
         servers.let_one_of_meta_arrive();
-        if let Some(told) = servers.answer(grown) {
-            break told;
+        if let Some(response) = servers.answer(grown) {
+            break response;
         }
     };
-    assert_eq!(told["config"]["num_replicas"], 2, "{told}");
+    assert_eq!(response["config"]["num_replicas"], 2, "{response}");
     // The consumers are on their way to the other server now.
     let mut remove =
         |name| servers.ask(leader, META, api(&format!("CONSUMER.DELETE.S.{name}"), ""));
-    let wishes = ["c1", "c2", "c3", "c4"].map(&mut remove);
+    let requests = ["c1", "c2", "c3", "c4"].map(&mut remove);
     let more = remove("c5");
-    assert_eq!(wishes.map(|wish| servers.answer(wish)), [const { None }; 4]);
+    assert_eq!(requests.map(|request| servers.answer(request)), [const { None }; 4]);
     assert_eq!(servers.answer(more).expect("it is refused")["error"]["err_code"], 10023);
     servers.let_meta_arrive();
-    assert!(wishes.iter().all(|wish| servers.answer(*wish).expect("done")["success"] == true));
+    assert!(
+        requests.iter().all(|request| servers.answer(*request).expect("done")["success"] == true)
+    );
 }
 
 /// Passes a request to the meta group of a single node, which must grant it without a delay.

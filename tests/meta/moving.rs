@@ -46,8 +46,8 @@ pub(super) fn stream(replicas: usize, more: &str) -> String {
 
 /// Wants so many replicas.
 pub(super) fn want(servers: &mut Servers, replicas: usize) {
-    let told = servers.api("STREAM.UPDATE.S", &stream(replicas, ""));
-    assert_eq!(told["config"]["num_replicas"], replicas, "{told}");
+    let response = servers.api("STREAM.UPDATE.S", &stream(replicas, ""));
+    assert_eq!(response["config"]["num_replicas"], replicas, "{response}");
 }
 
 /// Wants the replicas on servers with this tag.
@@ -66,7 +66,7 @@ pub(super) fn wait_for_places(servers: &mut Servers, count: usize, messages: usi
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when nobody is added, when nobody is removed, or when the meta group is not told of it.
+/// Fails if nobody is added, when nobody is removed, or if the meta group is not told of it.
 #[test]
 fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
     for shorten in [false, true] {
@@ -88,7 +88,7 @@ fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
     }
 }
 
-/// Red when who stays needs no more than the log (upstream's defect 43).
+/// Fails if who stays needs no more than the log (nats-server's defect 43).
 #[test]
 fn nobody_goes_before_those_that_stay_have_the_messages() {
     for replicas in [1, 3] {
@@ -172,7 +172,7 @@ fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
     assert_eq!(servers.members_of_stream("S"), Some(3));
 }
 
-/// Red when a snapshot of the meta group, which has only the end of it, is taken for somebody else's doing.
+/// Fails if a snapshot of the meta group, which has only the end of it, is taken for somebody else's doing.
 #[test]
 fn who_was_away_when_it_was_let_go_erases_its_copy() {
     for by_snapshot in [false, true] {
@@ -191,7 +191,7 @@ fn who_was_away_when_it_was_let_go_erases_its_copy() {
     }
 }
 
-/// Red when a move that is under way takes another, or when servers are replaced and more are wanted at once.
+/// Fails if a move that is under way takes another, or if servers are replaced and more are wanted at once.
 #[test]
 fn a_stream_is_moved_once_at_a_time_and_by_itself() {
     let mut servers = on_low_servers(6, 1);
@@ -230,7 +230,7 @@ fn waiting_for_one_that_is_gone() -> Servers {
     servers
 }
 
-/// Red when such a move can neither be taken back nor go elsewhere, also to some of those that it was meant for.
+/// Fails if such a move can neither be taken back nor go elsewhere, also to some of those that it was meant for.
 #[test]
 fn a_move_to_a_server_that_is_gone_for_good_can_be_changed() {
     for (tag, wanted) in [("low", [0, 1, 2]), ("mixed", [1, 3, 4])] {
@@ -243,7 +243,7 @@ fn a_move_to_a_server_that_is_gone_for_good_can_be_changed() {
     }
 }
 
-/// Red when who takes back a placement has to name another.
+/// Fails if who takes back a placement has to name another.
 #[test]
 fn a_move_to_a_server_that_is_gone_for_good_ends_when_any_will_do() {
     let mut servers = waiting_for_one_that_is_gone();
@@ -253,14 +253,15 @@ fn a_move_to_a_server_that_is_gone_for_good_ends_when_any_will_do() {
     wait_for_places(&mut servers, 3, 6);
 }
 
-/// Red when a consumer stays where its stream is no more, or forgets what it delivered.
+/// Fails if a consumer stays where its stream is no more, or forgets what it delivered.
 #[test]
 fn consumers_follow_their_stream() {
     let mut servers = on_low_servers(6, 0);
     for (name, replicas) in [("all", 0), ("one", 1), ("three", 3)] {
         servers.create_consumer("S", name, &format!(r#","num_replicas":{replicas}"#));
-        let told = servers.step("S", name, ConsumerAction::Deliver { sequence: Sequence::new(1) });
-        assert_eq!(told["stream_seq"], 1, "{told}");
+        let response =
+            servers.step("S", name, ConsumerAction::Deliver { sequence: Sequence::new(1) });
+        assert_eq!(response["stream_seq"], 1, "{response}");
     }
     let wait = |servers: &mut Servers, [all, one, three]: [usize; 3], from: usize| {
         for (name, replicas) in [("all", all), ("one", one), ("three", three)] {
@@ -292,8 +293,8 @@ fn consumers_follow_their_stream() {
 #[test]
 fn each_change_of_servers_has_a_number_and_names_nobody_to_lead() {
     let mut servers = started(3, 3);
-    let wish = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
-    ok(servers.api("CONSUMER.CREATE.S.d", wish));
+    let request = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
+    ok(servers.api("CONSUMER.CREATE.S.d", request));
     let groups = |servers: &Servers| {
         let stream = servers.assigned(0, "S").expect("it is assigned").group;
         let consumer = servers.assigned_consumer(0, "S", "d").expect("it is assigned").group;
@@ -306,7 +307,7 @@ fn each_change_of_servers_has_a_number_and_names_nobody_to_lead() {
     assert_eq!(groups(&servers), [(1, false); 2]);
 }
 
-/// A wish for more replicas overtakes one for fewer, and the other way around.
+/// A request for more replicas overtakes one for fewer, and the other way around.
 #[test]
 fn a_change_of_mind_in_the_middle_is_followed() {
     let mut servers = started(5, 5);
@@ -324,7 +325,7 @@ fn a_change_of_mind_in_the_middle_is_followed() {
     wait_for_places(&mut servers, 5, 17);
 }
 
-/// Red when what the meta group says of the past erases a copy that counts again.
+/// Fails if what the meta group says of the past erases a copy that counts again.
 #[test]
 fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
     let mut servers = filled(3);
@@ -349,7 +350,7 @@ fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
 /// The group counts on what such a server has as soon as it adds it. Of two members both are needed to elect
 /// one, so that a group whose other member comes back empty would have no leader any more.
 ///
-/// Red when what the meta group says of the past erases a copy on which a leader counts.
+/// Fails if what the meta group says of the past erases a copy on which a leader counts.
 #[test]
 fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
     let mut servers = Servers::led(4);
@@ -375,10 +376,10 @@ fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
     assert_eq!(servers.erased(late), 0);
 }
 
-/// A server that starts without a leader of the meta group goes on with what it had, and hears anew what
+/// A server that starts without a leader of the meta group goes on with what it had, and hears again what
 /// it did before.
 ///
-/// Red when it does that again.
+/// Fails if it does that again.
 #[test]
 fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
     let mut servers = filled(3);
@@ -403,7 +404,7 @@ fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
 /// What it knows of the meta group is from a time when it had been let go. It is a member since, and cannot read
 /// how far its copy goes.
 ///
-/// Red when a copy is erased whose log was not read.
+/// Fails if a copy is erased whose log was not read.
 #[test]
 fn who_cannot_read_its_copy_does_not_erase_it() {
     let mut servers = started(3, 3);
@@ -431,7 +432,7 @@ fn who_cannot_read_its_copy_does_not_erase_it() {
 
 /// A member that leads, and has not heard that another was let go, makes it a member again.
 ///
-/// Red when that one's copy is erased, or stays for ever.
+/// Fails if that one's copy is erased, or stays forever.
 #[test]
 fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
     for misses_it in [false, true] {
@@ -481,7 +482,7 @@ fn hand_over(servers: &mut Servers, to: usize) {
 
 /// What a server knows before it hears a leader of the meta group may be old.
 ///
-/// Red when a stream that was removed is led again, with nothing in it.
+/// Fails if a stream that was removed is led again, with nothing in it.
 #[test]
 fn what_was_removed_does_not_begin_anew_where_nobody_leads_the_meta_group() {
     let mut servers = started(3, 1);

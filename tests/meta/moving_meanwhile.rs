@@ -6,7 +6,7 @@ use jetwake::time::Duration;
 use crate::moving::{on_low_servers, place, stream, wait_for_places, want};
 use crate::rig::{Servers, ok};
 
-/// Red when a replica counts that is to go, or when nobody looks whether a consumer is where its stream is once
+/// Fails if a replica counts that is to go, or if nobody looks whether a consumer is where its stream is once
 /// it was changed.
 #[test]
 fn a_consumer_that_is_scaled_while_it_follows_its_stream_ends_where_that_is() {
@@ -30,7 +30,7 @@ fn a_consumer_that_is_scaled_while_it_follows_its_stream_ends_where_that_is() {
     }
 }
 
-/// Red when the group of a stream that is back counts as one of the cluster that it was to go to.
+/// Fails if the group of a stream that is back counts as one of the cluster that it was to go to.
 #[test]
 fn a_move_to_another_cluster_that_is_taken_back_ends_in_the_first() {
     let mut servers = Servers::led(6);
@@ -61,29 +61,29 @@ fn change_leader(servers: &mut Servers, unheard: usize) {
     servers.transfer_meta(next);
 }
 
-/// Red when whoever had no time to answer a new leader counts as lost, or when nobody ever does.
+/// Fails if whoever had no time to answer a new leader counts as lost, or if nobody ever does.
 #[test]
 fn a_server_is_lost_once_it_had_the_time_to_answer_a_new_leader() {
     let mut servers = Servers::led(3);
     let has_it = servers.meta_follower();
     servers.tag(has_it, &["here"]);
-    let wish = stream(1, r#","placement":{"tags":["here"]}"#);
-    servers.create_stream("S", &wish);
+    let request = stream(1, r#","placement":{"tags":["here"]}"#);
+    servers.create_stream("S", &request);
     servers.fill("S", 1);
     change_leader(&mut servers, has_it);
-    assert_eq!(servers.refused("STREAM.UPDATE.S", &wish), None);
+    assert_eq!(servers.refused("STREAM.UPDATE.S", &request), None);
     let consumer = r#"{"stream_name":"S","config":{"durable_name":"d"}}"#;
     assert_eq!(servers.refused("CONSUMER.CREATE.S.d", consumer), None);
-    let again = wish.replace("S", "T");
+    let again = request.replace("S", "T");
     assert_eq!(servers.refused("STREAM.CREATE.T", &again), None);
     assert_eq!(servers.api("STREAM.INFO.S", "")["state"]["messages"], 1);
     servers.wait(Duration::from_millis(2500));
-    assert_eq!(servers.refused("STREAM.UPDATE.S", &wish), Some(10118));
+    assert_eq!(servers.refused("STREAM.UPDATE.S", &request), Some(10118));
     servers.let_meta_arrive();
-    assert_eq!(servers.refused("STREAM.UPDATE.S", &wish), None);
+    assert_eq!(servers.refused("STREAM.UPDATE.S", &request), None);
 }
 
-/// Red when a move is taken back as one of the servers that it goes to was not heard yet.
+/// Fails if a move is taken back as one of the servers that it goes to was not heard yet.
 #[test]
 fn a_move_goes_on_where_another_server_leads_the_meta_group() {
     let mut servers = on_low_servers(6, 5);

@@ -26,7 +26,7 @@ fn compressed(json: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// Red when `api_level::read` passes over unknown fields.
+/// Fails if `api_level::read` passes over unknown fields.
 #[test]
 fn jetstream_cluster_offline_stream_and_consumer_strict_decoding() {
     let limits = Limits::default();
@@ -142,8 +142,8 @@ fn create_supported(servers: &mut Servers) {
     servers.wait(Duration::from_secs(2));
 }
 
-/// Red when an unsupported stream is dropped or started, when what came later does not say why
-/// anew, or when a snapshot loses what was not understood.
+/// Fails if an unsupported stream is dropped or started, when what came later does not say why
+/// again, or if a snapshot loses what was not understood.
 #[test]
 fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() {
     let mut servers = Servers::led(3);
@@ -162,8 +162,8 @@ fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() 
     assert_eq!(servers.meta_snapshot(), MetaSnapshot::default());
 
     create_supported(&mut servers);
-    let wish = format!(r#"{{"stream_name":"{CONSUMER}","config":{{"name":"consumer"}}}}"#);
-    let made = servers.api(&format!("CONSUMER.CREATE.{CONSUMER}.consumer"), &wish);
+    let request = format!(r#"{{"stream_name":"{CONSUMER}","config":{{"name":"consumer"}}}}"#);
+    let made = servers.api(&format!("CONSUMER.CREATE.{CONSUMER}.consumer"), &request);
     assert_eq!(made["name"], "consumer", "{made}");
     servers.propose(consumer_requiring(Some(HIGH)).encode_assign());
     across_restart(&mut servers, |servers| {
@@ -190,7 +190,7 @@ fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() 
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when a stream that runs goes on after it was changed to what is not understood.
+/// Fails if a stream that runs goes on after it was changed to what is not understood.
 #[test]
 fn jetstream_cluster_offline_stream_and_consumer_after_downgrade() {
     let mut servers = Servers::led(3);
@@ -236,7 +236,7 @@ fn expect_online(servers: &mut Servers, stream: &str) {
     servers.wait_for("health", Servers::all_healthy);
 }
 
-/// Red when a stream that ours cannot be is opened, or dropped.
+/// Fails if a stream that ours cannot be is opened, or dropped.
 #[test]
 fn a_stream_of_a_kind_that_ours_cannot_be_is_kept_offline() {
     let mut servers = Servers::led(3);
@@ -256,7 +256,7 @@ fn a_stream_of_a_kind_that_ours_cannot_be_is_kept_offline() {
     expect_online(&mut servers, STREAM);
 }
 
-/// Red when its leader proposes what stops each replica that applies it.
+/// Fails if its leader proposes what stops each replica that applies it.
 #[test]
 fn a_stream_that_its_log_could_not_describe_is_kept_offline() {
     let mut servers = Servers::led(3);
@@ -274,7 +274,7 @@ fn a_stream_that_its_log_could_not_describe_is_kept_offline() {
     expect_online(&mut servers, STREAM);
 }
 
-/// Red when a removal erases by the group's name alone.
+/// Fails if a removal erases by the group's name alone.
 #[test]
 fn what_lies_under_a_name_that_was_given_twice_is_not_erased_with_one_of_them() {
     let mut servers = Servers::led(3);
@@ -290,10 +290,10 @@ fn what_lies_under_a_name_that_was_given_twice_is_not_erased_with_one_of_them() 
     assert!((0..3).all(|at| servers.on_disk(at) == ["S-R3F-x"]));
 }
 
-/// Upstream gives a group another name where it replaces its servers, and leaves some out at once where there
+/// nats-server gives a group another name where it replaces its servers, and leaves some out at once where there
 /// are to be fewer; who holds messages that others lack is not asked.
 ///
-/// Red when that erases what the stream has, on servers that hear of it by the log or by a snapshot.
+/// Fails if that erases what the stream has, on servers that hear of it by the log or by a snapshot.
 #[test]
 fn a_stream_whose_servers_are_replaced_at_once_is_kept_offline() {
     let changes: [fn(&mut RaftGroup); 2] =
@@ -317,7 +317,7 @@ fn a_stream_whose_servers_are_replaced_at_once_is_kept_offline() {
     }
 }
 
-/// Red when what the one before had stays on disks for ever, since the other is on the same servers.
+/// Fails if what the one before had stays on disks forever, since the other is on the same servers.
 #[test]
 fn what_a_stream_had_goes_when_another_takes_its_name() {
     let mut servers = Servers::led(3);
@@ -332,7 +332,7 @@ fn what_a_stream_had_goes_when_another_takes_its_name() {
     assert!((0..3).all(|at| servers.on_disk(at) == ["S-R3F-y"]));
 }
 
-/// Red when a server that hears of both by a snapshot takes the new stream for the one that it had.
+/// Fails if a server that hears of both by a snapshot takes the new stream for the one that it had.
 #[test]
 fn a_stream_that_has_the_name_of_one_that_was_offline_runs_on_all_its_servers() {
     let mut servers = Servers::led(3);
@@ -352,16 +352,16 @@ fn a_stream_that_has_the_name_of_one_that_was_offline_runs_on_all_its_servers() 
     assert!((0..3).all(|at| servers.group(at, STREAM).is_some()));
 }
 
-/// Red when a client can say which level its consumer requires: one that is unsupported takes its stream offline.
+/// Fails if a client can say which level its consumer requires: one that is unsupported takes its stream offline.
 #[test]
 fn no_client_says_which_level_its_consumer_requires() {
     let mut servers = Servers::led(3);
     create_supported(&mut servers);
     for action in ["", "create"] {
         let config = r#"{"metadata":{"_nats.req.level":"99"}}"#;
-        let wish =
+        let request =
             format!(r#"{{"stream_name":"{CONSUMER}","config":{config},"action":"{action}"}}"#);
-        let made = servers.api(&format!("CONSUMER.CREATE.{CONSUMER}"), &wish);
+        let made = servers.api(&format!("CONSUMER.CREATE.{CONSUMER}"), &request);
         assert_eq!(made["config"]["metadata"]["_nats.req.level"], "0", "{action:?}: {made}");
         assert_eq!(servers.refused(&format!("STREAM.INFO.{CONSUMER}"), ""), None);
     }
@@ -369,13 +369,13 @@ fn no_client_says_which_level_its_consumer_requires() {
 
 /// What is on the disk is what was written, and only this start may not read it.
 ///
-/// Red when it is taken for damage: all servers lose what is assigned, and none of them may vote any more.
+/// Fails if it is taken for damage: all servers lose what is assigned, and none of them may vote any more.
 #[test]
 fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
     let mut servers = Servers::led(3);
     let metadata = "x".repeat(100_000);
-    let wish = format!(r#"{{"name":"S","num_replicas":3,"metadata":{{"m":"{metadata}"}}}}"#);
-    servers.create_stream("S", &wish);
+    let request = format!(r#"{{"name":"S","num_replicas":3,"metadata":{{"m":"{metadata}"}}}}"#);
+    servers.create_stream("S", &request);
     assert_eq!(servers.publish("S", "S", "kept")["seq"], 1);
     servers.snapshot_meta(0..3);
     servers.wait(Duration::from_secs(2));
@@ -383,7 +383,7 @@ fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
     let (message, decompressed) = (ByteCount::new(1_000), ByteCount::new(80_000));
     servers.restart_in_vain(&Limits { message, decompressed, ..Limits::default() });
     assert!((0..3).all(|at| servers.on_disk(at).len() == 1), "{:?}", servers.complaints);
-    let aside = servers.complaints.iter().find(|told| told.contains("StoodAside"));
+    let aside = servers.complaints.iter().find(|response| response.contains("StoodAside"));
     assert!(aside.expect("somebody to say so").contains("80000 allowed"), "{aside:?}");
 
     servers.restart_within(&Limits::default());
@@ -393,21 +393,21 @@ fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
 
 /// What an entry did that cannot be read is not known, so that those behind it may seem to speak of nothing.
 ///
-/// Red when servers go on behind it: they take the stream for gone, and erase it, all of them.
+/// Fails if servers go on behind it: they take the stream for gone, and erase it, all of them.
 #[test]
 fn what_an_unreadable_entry_assigned_is_kept() {
     let mut servers = Servers::led(3);
-    let wish = |metadata: usize| {
+    let request = |metadata: usize| {
         let metadata = "x".repeat(metadata);
         format!(r#"{{"name":"S","num_replicas":3,"metadata":{{"m":"{metadata}"}}}}"#)
     };
-    servers.create_stream("S", &wish(20_000));
+    servers.create_stream("S", &request(20_000));
     assert_eq!(servers.publish("S", "S", "kept")["seq"], 1);
-    assert_eq!(servers.refused("STREAM.UPDATE.S", &wish(1)), None);
+    assert_eq!(servers.refused("STREAM.UPDATE.S", &request(1)), None);
     servers.wait(Duration::from_secs(2));
     servers.restart_in_vain(&Limits { json: ByteCount::new(10_000), ..Limits::default() });
     assert!((0..3).all(|at| servers.on_disk(at).len() == 1), "{:?}", servers.complaints);
-    assert!(servers.complaints.iter().any(|told| told.contains("StoodAside")));
+    assert!(servers.complaints.iter().any(|response| response.contains("StoodAside")));
 
     // Once it can be read, nothing is lacking.
     servers.restart_within(&Limits::default());

@@ -27,7 +27,7 @@ fn counts(recovery: &Recovery) -> [usize; 4] {
     ]
 }
 
-/// Red when `Recovery::remove_stream` keeps the consumers that were staged.
+/// Fails if `Recovery::remove_stream` keeps the consumers that were staged.
 #[test]
 fn jetstream_cluster_meta_recovery_updates_deletes_consumers() {
     let mut recovery = Recovery::default();
@@ -41,7 +41,7 @@ fn jetstream_cluster_meta_recovery_updates_deletes_consumers() {
     assert_eq!(assignments, Assignments::default());
 }
 
-/// Red when `Recovery::remove_stream` keeps the stream that was staged, or when
+/// Fails if `Recovery::remove_stream` keeps the stream that was staged, or if
 /// `Recovery::finish` makes streams before it removes them.
 #[test]
 fn jetstream_cluster_meta_recovery_recreate_file_stream_as_memory() {
@@ -72,7 +72,7 @@ fn jetstream_cluster_meta_recovery_recreate_file_stream_as_memory() {
     assert!(there.consumer("consumer").is_some());
 }
 
-/// Red when a stream that is made twice anew keeps anything of those before it.
+/// Fails if a stream that is made twice again keeps anything of those before it.
 #[test]
 fn a_stream_goes_from_file_to_memory_and_back_within_one_recovery() {
     let in_group = |storage, name: &str| StreamAssignment {
@@ -111,7 +111,7 @@ fn a_stream_goes_from_file_to_memory_and_back_within_one_recovery() {
     assert_eq!(there.consumers().count(), 1);
 }
 
-/// Red when a removal leaves the consumer among those to be made, or when making it anew forgets
+/// Fails if a removal leaves the consumer among those to be made, or if making it again forgets
 /// the removal.
 #[test]
 fn jetstream_cluster_meta_recovery_consumer_create_and_remove() {

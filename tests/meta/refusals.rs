@@ -1,4 +1,4 @@
-//! What is wrong with a wish is said by upstream's numbers and texts.
+//! What is wrong with a request is said by nats-server's numbers and texts.
 
 use bytes::Bytes;
 use jetwake::cluster::api::ApiRequest;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::rig::{META, Servers, api, consumer_request};
 
-/// Red when a client gets a stream that lacks what it asked for.
+/// Fails if a client gets a stream that lacks what it asked for.
 #[test]
 fn a_request_that_asks_for_what_nobody_knows_is_refused() {
     let mut servers = Servers::led(1);
@@ -62,7 +62,7 @@ const OF_A_CONSUMER: &str = "\
 
 /// What a Go server takes for absent: clients write `null` for lists and the like that they have not.
 ///
-/// Red when a field is refused that has it, or when one is taken that a nats-server refuses.
+/// Fails if a field is refused that has it, or if one is taken that a nats-server refuses.
 #[test]
 fn what_is_null_in_a_request_is_not_said() {
     let asked = |subject: &str, payload: String| {
@@ -79,8 +79,8 @@ fn what_is_null_in_a_request_is_not_said() {
     let policies = ["deliver_policy", "ack_policy", "replay_policy", "priority_policy"];
     let nothing = asked(subject, r#"{"stream_name":"S"}"#.into());
     for field in OF_A_CONSUMER.split(' ') {
-        let wish = format!(r#"{{"stream_name":"S","config":{{"{field}":null}}}}"#);
-        let request = asked(subject, wish);
+        let body = format!(r#"{{"stream_name":"S","config":{{"{field}":null}}}}"#);
+        let request = asked(subject, body);
         assert_eq!(request == nothing, !policies.contains(&field), "{field}: {request:?}");
     }
     let beside = r#"{"stream_name":"S","config":null,"pedantic":null}"#;
@@ -89,24 +89,24 @@ fn what_is_null_in_a_request_is_not_said() {
     assert_eq!(pause, asked("$JS.API.CONSUMER.PAUSE.S.c", String::new()));
 }
 
-/// Red when the bounds of the servers' configuration count for nothing.
+/// Fails if the bounds of the servers' configuration count for nothing.
 #[test]
 fn servers_bound_their_consumers() {
     let consumers = ConsumerBounds { max_ack_pending: 50, max_request_batch: 20, max_consumers: 2 };
     let mut servers = Servers::led_with(1, MetaConfig { consumers, ..MetaConfig::default() });
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
-    let mut wish = |name: &str, more: &str| {
+    let mut request = |name: &str, more: &str| {
         servers.api(&format!("CONSUMER.CREATE.S.{name}"), &consumer_request("S", name, more))
     };
-    assert_eq!(wish("a", r#","max_ack_pending":51"#)["error"]["err_code"], 10121);
-    assert_eq!(wish("a", r#","max_batch":21"#)["error"]["err_code"], 10125);
-    let config = &wish("a", "")["config"];
+    assert_eq!(request("a", r#","max_ack_pending":51"#)["error"]["err_code"], 10121);
+    assert_eq!(request("a", r#","max_batch":21"#)["error"]["err_code"], 10125);
+    let config = &request("a", "")["config"];
     assert_eq!((&config["max_ack_pending"], &config["max_batch"]), (&50.into(), &20.into()));
-    assert_eq!(wish("b", "")["name"], "b");
-    assert_eq!(wish("c", "")["error"]["err_code"], 10026);
+    assert_eq!(request("b", "")["name"], "b");
+    assert_eq!(request("c", "")["error"]["err_code"], 10026);
 }
 
-/// Red when a stream's consumers have more than their stream allows.
+/// Fails if a stream's consumers have more than their stream allows.
 #[test]
 fn a_stream_allows_its_consumers_what_they_have() {
     let mut servers = Servers::led(1);
@@ -116,8 +116,8 @@ fn a_stream_allows_its_consumers_what_they_have() {
         assert_eq!(servers.create_consumer("S", name, &more)["name"], name);
     }
     let mut limit = |limits: &str| {
-        let wish = format!(r#"{{"name":"S","consumer_limits":{{{limits}}}}}"#);
-        servers.api("STREAM.UPDATE.S", &wish)["error"].clone()
+        let request = format!(r#"{{"name":"S","consumer_limits":{{{limits}}}}}"#);
+        servers.api("STREAM.UPDATE.S", &request)["error"].clone()
     };
     let error = limit(r#""max_ack_pending":10"#);
     let why = "change to limits violates consumers: a, b";
@@ -128,7 +128,7 @@ fn a_stream_allows_its_consumers_what_they_have() {
     assert_eq!(limit(""), Value::Null, "no limit is exceeded by nobody");
 }
 
-/// Each wish, and the code of its refusal; none where it comes true.
+/// Each request, and the code of its refusal; none where it comes true.
 #[test]
 fn wishes_for_streams_are_refused_by_upstreams_numbers() {
     let mut servers = Servers::led(3);
@@ -203,21 +203,21 @@ fn wishes_for_streams_are_refused_by_upstreams_numbers() {
 #[test]
 fn a_refusal_has_the_type_of_its_answer_and_says_why() {
     let mut servers = Servers::led(3);
-    let told = servers.api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":5}"#);
-    assert_eq!(told["type"], "io.nats.jetstream.api.v1.stream_create_response");
-    assert_eq!(told["error"]["code"], 400);
-    let why = told["error"]["description"].as_str().expect("a text");
+    let response = servers.api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":5}"#);
+    assert_eq!(response["type"], "io.nats.jetstream.api.v1.stream_create_response");
+    assert_eq!(response["error"]["code"], 400);
+    let why = response["error"]["description"].as_str().expect("a text");
     assert!(why.starts_with("no suitable peers for placement"), "{why}");
-    let told = servers.api("STREAM.INFO.S", "");
-    assert_eq!((&told["total"], &told["limit"]), (&0.into(), &0.into()), "{told}");
-    let told = servers.api("STREAM.DELETE.S", "");
-    assert_eq!(told["type"], "io.nats.jetstream.api.v1.stream_delete_response");
+    let response = servers.api("STREAM.INFO.S", "");
+    assert_eq!((&response["total"], &response["limit"]), (&0.into(), &0.into()), "{response}");
+    let response = servers.api("STREAM.DELETE.S", "");
+    assert_eq!(response["type"], "io.nats.jetstream.api.v1.stream_delete_response");
 }
 
 /// Some characters take six times as many bytes in an entry as a client sent, and a name stands there more than
 /// once.
 ///
-/// Red when something is proposed that nobody can read: every member stands aside then, and again after each
+/// Fails if something is proposed that nobody can read: every member halts then, and again after each
 /// start.
 #[test]
 fn a_wish_that_nobody_could_read_is_refused() {
@@ -225,33 +225,33 @@ fn a_wish_that_nobody_could_read_is_refused() {
     servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     for (field, length, code) in [("name", 700_000, 10102), ("filter_subject", 1_500_000, 10025)] {
         let text = "&".repeat(length);
-        let wish = format!(r#"{{"stream_name":"S","config":{{"{field}":"{text}"}}}}"#);
-        assert_eq!(servers.refused("CONSUMER.CREATE.S", &wish), Some(code), "{field}");
+        let request = format!(r#"{{"stream_name":"S","config":{{"{field}":"{text}"}}}}"#);
+        assert_eq!(servers.refused("CONSUMER.CREATE.S", &request), Some(code), "{field}");
     }
-    let wish = r#"{"stream_name":"S","config":{"name":"d"}}"#;
-    assert_eq!(servers.refused("CONSUMER.CREATE.S", wish), None);
+    let request = r#"{"stream_name":"S","config":{"name":"d"}}"#;
+    assert_eq!(servers.refused("CONSUMER.CREATE.S", request), None);
     servers.restart();
     assert_eq!(servers.complaints, [""; 0]);
 }
 
 /// Whoever follows its stream, or is removed, is named once more, with more said of it.
 ///
-/// Red when a client fills an entry up to the last byte: its consumer could not follow, nor those of other streams.
+/// Fails if a client fills an entry up to the last byte: its consumer could not follow, nor those of other streams.
 #[test]
 fn a_wish_leaves_room_for_what_is_said_of_it_later() {
     let mut servers = Servers::led(3);
     servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
-    let wish = |length: usize| {
+    let request = |length: usize| {
         let filter = "a".repeat(length);
         format!(r#"{{"stream_name":"S","config":{{"name":"d","filter_subject":"{filter}"}}}}"#)
     };
-    assert_eq!(servers.refused("CONSUMER.CREATE.S", &wish(1)), None);
+    assert_eq!(servers.refused("CONSUMER.CREATE.S", &request(1)), None);
     let there = servers.assigned_consumer(0, "S", "d").expect("it is assigned");
     let longest = Limits::default().json.get() as usize - there.encoded_len(ConsumerChange::Assign);
-    assert_eq!(servers.refused("CONSUMER.CREATE.S", &wish(longest)), Some(10025));
+    assert_eq!(servers.refused("CONSUMER.CREATE.S", &request(longest)), Some(10025));
 }
 
-/// Red when a name is checked only where the subject says it.
+/// Fails if a name is checked only where the subject says it.
 #[test]
 fn a_consumer_is_not_called_what_no_subject_could_say() {
     let mut servers = Servers::led(1);
@@ -266,11 +266,11 @@ fn a_consumer_is_not_called_what_no_subject_could_say() {
         (&long, Some(10102)),
         (&longest, None),
     ] {
-        let wish = format!(r#"{{"stream_name":"S","config":{{"name":"{name}"}}}}"#);
-        assert_eq!(servers.refused("CONSUMER.CREATE.S", &wish), code, "{name}");
+        let request = format!(r#"{{"stream_name":"S","config":{{"name":"{name}"}}}}"#);
+        assert_eq!(servers.refused("CONSUMER.CREATE.S", &request), code, "{name}");
     }
-    let wish = format!(r#"{{"stream_name":"S","config":{{"durable_name":"{long}"}}}}"#);
-    assert_eq!(servers.refused(&format!("CONSUMER.CREATE.S.{long}"), &wish), Some(10102));
+    let request = format!(r#"{{"stream_name":"S","config":{{"durable_name":"{long}"}}}}"#);
+    assert_eq!(servers.refused(&format!("CONSUMER.CREATE.S.{long}"), &request), Some(10102));
 }
 
 /// A request that may be meant well.
@@ -315,7 +315,7 @@ fn any_request() -> impl Strategy<Value = (String, String)> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Red when a number of a client's leaves its range, or when something that is proposed cannot be
+    /// Fails if a number of a client's leaves its range, or if something that is proposed cannot be
     /// applied.
     #[test]
     fn whatever_clients_ask_is_answered_and_no_group_stands_aside(

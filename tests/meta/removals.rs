@@ -20,7 +20,7 @@ fn started(count: usize) -> Servers {
     servers
 }
 
-/// Red when a snapshot takes the place of what names a copy before the copy is erased.
+/// Fails if a snapshot takes the place of what names a copy before the copy is erased.
 #[test]
 fn a_server_that_dies_while_it_hears_of_a_removal_by_a_snapshot_keeps_nothing() {
     for runs in [false, true] {
@@ -60,7 +60,7 @@ fn a_server_that_dies_while_it_hears_of_a_removal_by_a_snapshot_keeps_nothing() 
 
 /// It loses its leader before it has all that others have, goes on with what it knows, and shortens its log.
 ///
-/// Red when nothing is gone before all is known that the leader has, and the log is shortened all the same.
+/// Fails if nothing is gone before all is known that the leader has, and the log is shortened all the same.
 #[test]
 fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
     for commands in 0.. {
@@ -92,7 +92,7 @@ fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
     }
 }
 
-/// Red when it is said to be gone before all was applied that the disk had, or when a snapshot does not wait for that.
+/// Fails if it is said to be gone before all was applied that the disk had, or if a snapshot does not wait for that.
 #[test]
 fn what_is_gone_is_known_once_all_was_applied_that_the_disk_had() {
     let me = PeerId::from_name("n1");

@@ -48,7 +48,7 @@ fn let_another_lead(servers: &mut Servers, but: usize) {
     }
 }
 
-/// Red when nobody is added, when nobody is removed, or when the meta group is not told of it.
+/// Fails if nobody is added, when nobody is removed, or if the meta group is not told of it.
 #[test]
 fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
     let mut servers = started(5, 1);
@@ -74,7 +74,7 @@ fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
 /// The one that is to stay alone lacks what the others have: they keep it until it has it, although
 /// they are started again meanwhile. It is chosen by a server that has no replica, and does not know who leads.
 ///
-/// Red when the assignment leaves out at once who is to go.
+/// Fails if the assignment leaves out at once who is to go.
 #[test]
 fn nobody_goes_before_those_that_stay_have_everything() {
     let mut servers = started(4, 3);
@@ -105,7 +105,7 @@ fn nobody_goes_before_those_that_stay_have_everything() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when a server that is new to a group counts as a member of it before it is one.
+/// Fails if a server that is new to a group counts as a member of it before it is one.
 #[test]
 fn servers_that_come_decide_nothing_without_the_one_that_has_the_state() {
     let mut servers = started(3, 1);
@@ -130,7 +130,7 @@ fn servers_that_come_decide_nothing_without_the_one_that_has_the_state() {
     assert!(servers.all_healthy());
 }
 
-/// Red when the first server that does not answer is tried again and again.
+/// Fails if the first server that does not answer is tried again and again.
 #[test]
 fn who_does_not_answer_keeps_nobody_else_from_coming() {
     let mut servers = started(5, 1);
@@ -155,7 +155,7 @@ fn who_does_not_answer_keeps_nobody_else_from_coming() {
     }
 }
 
-/// Red when somebody who answers is let go first: those who are left would be no quorum.
+/// Fails if somebody who answers is let go first: those who are left would be no quorum.
 #[test]
 fn who_is_down_and_to_go_is_let_go_first() {
     for down in 0..2 {
@@ -178,7 +178,7 @@ fn who_is_down_and_to_go_is_let_go_first() {
     }
 }
 
-/// A wish for more replicas overtakes one for fewer, and the other way around.
+/// A request for more replicas overtakes one for fewer, and the other way around.
 #[test]
 fn a_change_of_mind_in_the_middle_is_followed() {
     let mut servers = started(5, 5);
@@ -200,7 +200,7 @@ fn a_change_of_mind_in_the_middle_is_followed() {
 
 /// Another leader would have to be elected.
 ///
-/// Red when whoever decides does not ask its own replica of the consumer who leads.
+/// Fails if whoever decides does not ask its own replica of the consumer who leads.
 #[test]
 fn who_leads_stays_when_there_are_to_be_fewer() {
     let mut servers = started(3, 3);

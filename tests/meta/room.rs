@@ -24,11 +24,11 @@ fn unpacking_little() -> Limits {
 fn consumer(name: &str, metadata: usize) -> (String, String) {
     let metadata = "x".repeat(metadata);
     let config = format!(r#"{{"durable_name":"{name}","metadata":{{"m":"{metadata}"}}}}"#);
-    let wish = format!(r#"{{"stream_name":"S","config":{config}}}"#);
-    (format!("CONSUMER.CREATE.S.{name}"), wish)
+    let request = format!(r#"{{"stream_name":"S","config":{config}}}"#);
+    (format!("CONSUMER.CREATE.S.{name}"), request)
 }
 
-/// Red when only what is committed counts, or nothing does.
+/// Fails if only what is committed counts, or nothing does.
 #[test]
 fn no_more_is_assigned_than_a_snapshot_can_have() {
     let mut servers = Servers::led(2);
@@ -38,8 +38,8 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
     let leader = servers.meta_leader();
     servers.delay_meta(1 - leader);
     let ask = |number: usize| {
-        let (subject, wish) = consumer(&format!("c{number}"), 1_000);
-        servers.ask(leader, META, api(&subject, &wish))
+        let (subject, request) = consumer(&format!("c{number}"), 1_000);
+        servers.ask(leader, META, api(&subject, &request))
     };
     let asked: Vec<RequestId> = (0..100).map(ask).collect();
     servers.let_meta_arrive();
@@ -51,34 +51,34 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
     assert!(servers.has_meta_snapshot(leader) && servers.refused_snapshots == 0);
 
     // What takes no more than before is taken, and what goes makes room.
-    let mut wish = |name: &str, metadata: usize| {
-        let (subject, wish) = consumer(name, metadata);
-        code(&servers.api(&subject, &wish))
+    let mut request = |name: &str, metadata: usize| {
+        let (subject, request) = consumer(name, metadata);
+        code(&servers.api(&subject, &request))
     };
-    assert_eq!(wish("c0", 5_000), Some(NO_ROOM));
-    assert_eq!(wish("more", 1_000), Some(NO_ROOM));
-    assert_eq!([wish("c0", 1_000), wish("c0", 0), wish("c1", 0)], [None; 3]);
-    assert_eq!(wish("more", 1_000), None);
-    assert_eq!(wish("larger", 3_000), Some(NO_ROOM));
+    assert_eq!(request("c0", 5_000), Some(NO_ROOM));
+    assert_eq!(request("more", 1_000), Some(NO_ROOM));
+    assert_eq!([request("c0", 1_000), request("c0", 0), request("c1", 0)], [None; 3]);
+    assert_eq!(request("more", 1_000), None);
+    assert_eq!(request("larger", 3_000), Some(NO_ROOM));
     for name in ["c2", "c3", "c4"] {
         assert_eq!(servers.api(&format!("CONSUMER.DELETE.S.{name}"), "")["success"], true);
     }
-    let (subject, wish) = consumer("larger", 3_000);
-    assert_eq!(code(&servers.api(&subject, &wish)), None);
+    let (subject, request) = consumer("larger", 3_000);
+    assert_eq!(code(&servers.api(&subject, &request)), None);
     assert_eq!(servers.api("STREAM.DELETE.S", "")["success"], true);
     servers.api("STREAM.CREATE.S", r#"{"name":"S"}"#);
-    let (subject, wish) = consumer("largest", 50_000);
-    assert_eq!(code(&servers.api(&subject, &wish)), None, "all of its room is free again");
+    let (subject, request) = consumer("largest", 50_000);
+    assert_eq!(code(&servers.api(&subject, &request)), None, "all of its room is free again");
 }
 
-/// Red when all that is assigned is written out at every event, to be refused each time.
+/// Fails if all that is assigned is written out at every event, to be refused each time.
 #[test]
 fn a_snapshot_that_was_refused_is_made_again_when_the_log_has_grown() {
     let mut servers = Servers::led(3);
     for number in 0..20 {
         let metadata = "x".repeat(4_000);
-        let wish = format!(r#"{{"name":"S{number}","metadata":{{"m":"{metadata}"}}}}"#);
-        servers.create_stream(&format!("S{number}"), &wish);
+        let request = format!(r#"{{"name":"S{number}","metadata":{{"m":"{metadata}"}}}}"#);
+        servers.create_stream(&format!("S{number}"), &request);
     }
     let log_before_snapshot = ByteCount::new(4 << 10);
     servers.restart_within(&Limits { log_before_snapshot, ..unpacking_little() });

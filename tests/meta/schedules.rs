@@ -17,7 +17,7 @@ const NAMES: [&str; 4] = ["A", "B", "C", "D"];
 /// What was asked of one stream, in order, and what is known of it.
 #[derive(Debug, Default)]
 struct History {
-    /// The last wish that came true, and whether it was a creation.
+    /// The last request that came true, and whether it was a creation.
     last: Option<bool>,
     /// Wishes whose end nobody knows.
     open: Vec<(RequestId, bool)>,
@@ -72,16 +72,16 @@ impl Play {
         match self.random.below(20) {
             0..=3 => {
                 let replicas = [1, 3][self.random.below(2)];
-                let wish = stream_config(name, replicas, "");
-                self.ask(name, true, &format!("STREAM.CREATE.{name}"), &wish);
+                let body = stream_config(name, replicas, "");
+                self.ask(name, true, &format!("STREAM.CREATE.{name}"), &body);
             }
             4 | 5 => self.ask(name, false, &format!("STREAM.DELETE.{name}"), ""),
             6 => {
                 let replicas = [0, 1, 3][self.random.below(3)];
-                let wish = format!(
+                let body = format!(
                     r#"{{"stream_name":"{name}","config":{{"durable_name":"d","num_replicas":{replicas}}}}}"#
                 );
-                self.request(&format!("CONSUMER.CREATE.{name}.d"), &wish);
+                self.request(&format!("CONSUMER.CREATE.{name}.d"), &body);
             }
             7 => {
                 self.request(&format!("CONSUMER.DELETE.{name}.d"), "");
@@ -242,7 +242,7 @@ impl Play {
         }
     }
 
-    /// What clients were told meanwhile; wishes of one stream end in the order in which they were made.
+    /// What clients were told meanwhile; requests of one stream end in the order in which they were made.
     fn hear(&mut self) {
         for history in self.histories.values_mut() {
             for (id, creates) in std::mem::take(&mut history.open) {
@@ -311,7 +311,7 @@ impl Play {
     }
 }
 
-/// Red when a removal is forgotten, when something is erased that is assigned, or when what a client
+/// Fails if a removal is forgotten, when something is erased that is assigned, or if what a client
 /// was told does not hold.
 #[test]
 fn all_servers_end_with_what_is_assigned_and_nothing_else() {

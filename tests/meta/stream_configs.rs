@@ -1,4 +1,4 @@
-//! What a stream may be like: what is filled in, and what is refused, in upstream's words.
+//! What a stream may be like: what is filled in, and what is refused, in nats-server's words.
 
 use jetwake::cluster::levels::note_stream_level;
 use jetwake::cluster::stream_check::check;
@@ -22,7 +22,7 @@ fn refused(pedantic: bool, change: Change) -> String {
     checked(pedantic, change).expect_err("it is refused").description.into_owned()
 }
 
-/// Red when a name may be what no subject could have in it, or longer than a file's.
+/// Fails if a name may be what no subject could have in it, or longer than a file's.
 #[test]
 fn names_are_bounded() {
     let check = |name: &str| {
@@ -158,7 +158,7 @@ fn what_is_left_out_is_filled_in() {
     assert_eq!(old.duplicate_window, 120 * SECOND);
 }
 
-/// Red when a pedantic client gets something else than it asked for, or others are refused it.
+/// Fails if a pedantic client gets something else than it asked for, or others are refused it.
 #[test]
 fn what_a_feature_needs_is_switched_on_but_for_pedantic_clients() {
     let marks: Change = |config| config.subject_delete_marker_ttl = SECOND;
@@ -174,8 +174,8 @@ fn what_a_feature_needs_is_switched_on_but_for_pedantic_clients() {
         (|config| config.max_age = SECOND, "duplicate window cannot be bigger than max age"),
         (|config| config.max_msg_size = -2, "max_msg_size must be set to -1"),
     ] {
-        let told = refused(true, change);
-        assert!(told.ends_with(why), "{told}");
+        let response = refused(true, change);
+        assert!(response.ends_with(why), "{response}");
         assert!(checked(false, change).is_ok());
     }
 }

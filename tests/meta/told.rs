@@ -26,36 +26,40 @@ fn name(at: Option<usize>) -> Value {
     at.map_or(Value::Null, |at| server_name(at).into())
 }
 
-/// Red when the leader of the meta group answers with what it does not have.
+/// Fails if the leader of the meta group answers with what it does not have.
 #[test]
 fn what_is_elsewhere_is_told_of_by_who_has_it() {
     for replicas in [1, 3] {
         let mut servers = elsewhere(replicas);
-        let told = servers.api("STREAM.INFO.S", "");
-        assert_eq!(told["type"], "io.nats.jetstream.api.v1.stream_info_response");
+        let response = servers.api("STREAM.INFO.S", "");
+        assert_eq!(response["type"], "io.nats.jetstream.api.v1.stream_info_response");
         let listed = servers.api("STREAM.LIST", "");
         assert_eq!((&listed["total"], &listed["missing"]), (&json!(1), &Value::Null), "{listed}");
-        for told in [&told, &listed["streams"][0]] {
-            let state = &told["state"];
+        for response in [&response, &listed["streams"][0]] {
+            let state = &response["state"];
             assert_eq!((&state["messages"], &state["consumer_count"]), (&json!(10), &json!(1)));
-            assert_eq!(told["cluster"]["leader"], name(servers.stream_leader("S")), "{told}");
-            let others = told["cluster"]["replicas"].as_array().map_or(0, Vec::len);
-            assert_eq!(others, replicas - 1, "{told}");
-            assert_ne!(told["created"], "0001-01-01T00:00:00Z");
+            assert_eq!(
+                response["cluster"]["leader"],
+                name(servers.stream_leader("S")),
+                "{response}"
+            );
+            let others = response["cluster"]["replicas"].as_array().map_or(0, Vec::len);
+            assert_eq!(others, replicas - 1, "{response}");
+            assert_ne!(response["created"], "0001-01-01T00:00:00Z");
         }
-        let told = servers.api("CONSUMER.INFO.S.d", "");
-        assert_eq!(told["type"], "io.nats.jetstream.api.v1.consumer_info_response");
+        let response = servers.api("CONSUMER.INFO.S.d", "");
+        assert_eq!(response["type"], "io.nats.jetstream.api.v1.consumer_info_response");
         let listed = servers.api("CONSUMER.LIST.S", "");
-        for told in [&told, &listed["consumers"][0]] {
-            assert_eq!((&told["stream_name"], &told["name"]), (&json!("S"), &json!("d")));
-            assert_eq!(told["delivered"]["stream_seq"], 1, "{told}");
-            assert_eq!(told["cluster"]["leader"], name(servers.consumer_leader("S", "d")));
-            assert_ne!(told["created"], "0001-01-01T00:00:00Z");
+        for response in [&response, &listed["consumers"][0]] {
+            assert_eq!((&response["stream_name"], &response["name"]), (&json!("S"), &json!("d")));
+            assert_eq!(response["delivered"]["stream_seq"], 1, "{response}");
+            assert_eq!(response["cluster"]["leader"], name(servers.consumer_leader("S", "d")));
+            assert_ne!(response["created"], "0001-01-01T00:00:00Z");
         }
     }
 }
 
-/// Red when a member that only follows is asked.
+/// Fails if a member that only follows is asked.
 #[test]
 fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
     let mut servers = Servers::led(3);
@@ -76,7 +80,7 @@ fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
     assert!(replicas.iter().all(|one| one["current"] == true), "{cluster}");
 }
 
-/// Red when a stream is told of without its messages, or a client waits for ever.
+/// Fails if a stream is told of without its messages, or a client waits forever.
 #[test]
 fn what_nobody_tells_of_is_not_made_up() {
     let mut servers = elsewhere(1);
@@ -99,8 +103,8 @@ fn what_nobody_tells_of_is_not_made_up() {
     servers.wait(Duration::from_secs(1));
     servers.cut_off(has, false);
     servers.wait(Duration::from_secs(2));
-    let told = servers.answer(asked).expect("it is told");
-    assert_eq!(told["state"]["messages"], 10, "{told}");
+    let response = servers.answer(asked).expect("it is told");
+    assert_eq!(response["state"]["messages"], 10, "{response}");
     // Known to be gone.
     servers.stop(has);
     servers.wait(Duration::from_secs(12));
@@ -109,7 +113,7 @@ fn what_nobody_tells_of_is_not_made_up() {
     assert_eq!(servers.refused("STREAM.INFO.S", ""), Some(10118));
 }
 
-/// Red when a list only names what is on servers that are lost.
+/// Fails if a list only names what is on servers that are lost.
 #[test]
 fn what_is_on_lost_servers_is_listed_as_it_is_assigned() {
     let mut servers = elsewhere(1);
@@ -123,16 +127,16 @@ fn what_is_on_lost_servers_is_listed_as_it_is_assigned() {
     assert_eq!(stream["config"]["subjects"], json!(["S.>"]), "{streams}");
     assert_eq!(consumer["config"]["ack_policy"], "explicit", "{consumers}");
     assert_eq!((&consumer["stream_name"], &consumer["name"]), (&json!("S"), &json!("d")));
-    for told in [stream, consumer] {
-        let cluster = &told["cluster"];
+    for response in [stream, consumer] {
+        let cluster = &response["cluster"];
         assert_eq!((&cluster["name"], &cluster["leader"]), (&json!("C"), &Value::Null));
         let replica = &cluster["replicas"][0];
         assert_eq!((&replica["name"], &replica["offline"]), (&name(Some(has)), &json!(true)));
-        assert_ne!(told["created"], "0001-01-01T00:00:00Z");
+        assert_ne!(response["created"], "0001-01-01T00:00:00Z");
     }
 }
 
-/// Red when the account is left out of where a server is asked about a stream.
+/// Fails if the account is left out of where a server is asked about a stream.
 #[test]
 fn streams_of_one_name_in_two_accounts_are_told_apart() {
     let mut servers = Servers::led(1);
@@ -144,8 +148,8 @@ fn streams_of_one_name_in_two_accounts_are_told_apart() {
     assert_eq!(servers.publish("S", "S", "one")["seq"], 1);
     servers.wait(Duration::from_secs(2));
     for (account, messages) in [("$G", 1), ("B", 0)] {
-        let told = servers.api_of(account, "STREAM.INFO.S", "");
-        assert_eq!(told["config"]["description"], format!("of {account}"), "{told}");
-        assert_eq!(told["state"]["messages"], messages, "{told}");
+        let response = servers.api_of(account, "STREAM.INFO.S", "");
+        assert_eq!(response["config"]["description"], format!("of {account}"), "{response}");
+        assert_eq!(response["state"]["messages"], messages, "{response}");
     }
 }

@@ -1,33 +1,24 @@
 //! How a follower of a log catches up, and how its state shows.
 
-use jetwake::config::GroupKind;
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
 use jetwake::raft::{Cancelled, Catchup, Gap};
 use jetwake::subject::{self, Subject};
-use jetwake::time::Duration;
-use jetwake::wire::{AppendResponse, EntryKind, SnapshotRequest, StreamConfig, StreamState};
-use jetwake_sim::lone::{self, Append, Lone, LoneDisk, Message, Sent};
+use jetwake::wire::{AppendEntry, AppendResponse, EntryKind, SnapshotRequest, StreamState};
+use jetwake_sim::lone::{Append, Lone, Message, Sent};
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Setup};
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+use crate::common::{fed, last, 
+    MEMBERS, after, lead, leader, member, member_of, member_that_holds_nothing, member_with,
+    member_without_cache, millis, record, record_bytes, seconds, stream,
+};
+
 /// Ten thousand letters.
 const LONG: &str = match str::from_utf8(&[b'd'; 10_000]) {
     Ok(text) => text,
     Err(_) => panic!("letters are text"),
 };
-
-/// A follower of `n2` that keeps no live entry from beyond a gap.
-fn follower() -> Lone {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    config.limits.follower_held = ByteCount::ZERO;
-    Lone::start(config, LoneDisk::default())
-}
-
-fn record(index: u64) -> Append {
-    Append::by("n2", 1).after(u64::from(index > 1), index - 1).entry("record")
-}
 
 fn gap(node: &Lone, from: u64, have: u64, want: u64) -> Gap {
     let leader = PeerId::from_name("n2");
@@ -37,7 +28,7 @@ fn gap(node: &Lone, from: u64, have: u64, want: u64) -> Gap {
 
 #[test]
 fn each_step_of_a_catchup_can_be_seen() {
-    let mut node = follower();
+    let mut node = member_that_holds_nothing();
     assert_eq!(node.status().catchup, Catchup::None);
     node.hear(&record(9));
     assert_eq!(node.status().catchup, Catchup::Waiting(gap(&node, 0, 0, 9)));
@@ -47,10 +38,10 @@ fn each_step_of_a_catchup_can_be_seen() {
     // The answer does not come, twice.
     for times in 1..=2 {
         node.wait(node.config().timers.log_catchup_stall);
-        node.hear(&Append::by("n2", 1).after(1, 9));
+        node.hear(&after(9));
         assert_eq!(node.status().catchup, Catchup::Stalled { gap: gap(&node, 0), times });
     }
-    node.feed(&Append::by("n2", 1).after(1, 4).commit(4).snapshot("state", &MEMBERS));
+    node.feed(&after(4).commit(4).snapshot("state", &MEMBERS));
     let covers = Index::new(4);
     assert_eq!(node.status().catchup, Catchup::Snapshot { gap: gap(&node, 4), covers });
     node.feed(&record(5));
@@ -75,7 +66,7 @@ fn each_step_of_a_catchup_can_be_seen() {
 
 #[test]
 fn a_catchup_ends_with_its_leader_and_with_its_disk() {
-    let mut node = follower();
+    let mut node = member_that_holds_nothing();
     node.hear(&record(3));
     let found = gap(&node, 0, 0, 3);
     node.wait_until("it asks for votes", |node| node.status().term == Term::new(2));
@@ -84,7 +75,7 @@ fn a_catchup_ends_with_its_leader_and_with_its_disk() {
     node.elect(&["n3"]);
     assert_eq!(node.status().catchup, Catchup::None, "a leader has all that there is");
 
-    let mut node = follower();
+    let mut node = member_that_holds_nothing();
     node.hear(&record(3));
     let (found, inbox) = (gap(&node, 0, 0, 3), node.inbox().expect("it asks"));
     node.disk.fail_writes = true;
@@ -93,11 +84,6 @@ fn a_catchup_ends_with_its_leader_and_with_its_disk() {
     let (found, why) = (Gap { have: Index::new(1), ..found }, Cancelled::Aside);
     assert_eq!(node.status().catchup, Catchup::Cancelled { gap: found, why });
     assert!(!node.listens(&inbox));
-}
-
-/// Bytes of a record of these tests.
-fn record_bytes() -> u64 {
-    record(2).to_bytes().len() as u64
 }
 
 /// Four records may wait for the disk, and two of a catchup are on their way at a time.
@@ -112,29 +98,29 @@ fn room_for_four(limits: &mut Limits) {
 /// Red when the catchup lasts until that record comes.
 #[test]
 fn a_catchup_ends_where_its_leader_says_that_the_log_does() {
-    let mut node = follower();
+    let mut node = member_that_holds_nothing();
     (1..=3).for_each(|index| node.hear(&record(index)));
     node.hear(&Append::by("n2", 1).after(1, u64::MAX));
     assert_eq!(node.status().catchup, Catchup::Waiting(gap(&node, 3, 3, u64::MAX)));
-    node.feed(&Append::by("n2", 1).after(1, 3).led_in(1));
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    node.feed(&after(3).led_in(1));
+    node.hear(&after(3).commit(3));
     assert_eq!(node.status().catchup, Catchup::None);
 }
 
 #[test]
 fn a_follower_takes_no_more_than_its_disk_keeps_up_with() {
     for held in [0, 3] {
-        let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-        room_for_four(&mut config.limits);
-        config.limits.follower_held = ByteCount::new(held * record_bytes());
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = member_with(|limits| {
+            room_for_four(limits);
+            limits.follower_held = ByteCount::new(held * record_bytes());
+        });
         node.hear(&record(1));
         node.hold_writes();
         node.sent();
         // The disk stands still, and the leader goes on: heartbeats are heard, records are not taken.
         for index in 2..=40 {
             node.hear(&record(index));
-            node.wait(Duration::from_millis(300));
+            node.wait(millis(300));
         }
         let status = node.status();
         assert_eq!(status.last.index, Index::new(5), "four records wait for the disk");
@@ -144,13 +130,13 @@ fn a_follower_takes_no_more_than_its_disk_keeps_up_with() {
 
         // It goes on: what was held is taken, and the rest asked for.
         node.release_writes();
-        node.hear(&Append::by("n2", 1).after(1, 40).commit(40));
+        node.hear(&after(40).commit(40));
         let known = 5 + held;
-        assert_eq!(node.status().last.index, Index::new(known));
+        assert_eq!(last(&node), known);
         assert!(matches!(node.status().catchup, Catchup::Waiting(gap) if gap.have.get() == known));
         assert!(node.inbox().is_some());
         (known + 1..=40).for_each(|index| node.feed(&record(index)));
-        node.hear(&Append::by("n2", 1).after(1, 40).commit(40));
+        node.hear(&after(40).commit(40));
         assert_eq!((node.status().catchup, node.status().commit), (Catchup::None, Index::new(40)));
         assert_eq!(node.acks().last(), Some(&(1, 40)));
     }
@@ -159,9 +145,7 @@ fn a_follower_takes_no_more_than_its_disk_keeps_up_with() {
 /// Found by random seeds: it waited for ever for what nobody sends twice.
 #[test]
 fn a_follower_whose_disk_was_behind_asks_for_what_was_lost_meanwhile() {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    room_for_four(&mut config.limits);
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = member_with(room_for_four);
     node.hear(&record(1));
     node.hold_writes();
     (2..=5).for_each(|index| node.hear(&record(index)));
@@ -177,10 +161,10 @@ fn a_follower_whose_disk_was_behind_asks_for_what_was_lost_meanwhile() {
 /// each silence.
 #[test]
 fn what_a_catchup_brings_too_fast_is_asked_for_again_as_soon_as_there_is_room() {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    room_for_four(&mut config.limits);
-    config.limits.follower_held = ByteCount::ZERO;
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = member_with(|limits| {
+        room_for_four(limits);
+        limits.follower_held = ByteCount::ZERO;
+    });
     node.hear(&record(20));
     let first = node.inbox().expect("it asks");
     node.hold_writes();
@@ -196,27 +180,21 @@ fn what_a_catchup_brings_too_fast_is_asked_for_again_as_soon_as_there_is_room() 
 
 #[test]
 fn a_leader_feeds_a_follower_within_its_window_and_keeps_nobody_waiting() {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    config.limits.log_catchup_in_flight = ByteCount::new(5 * record_bytes());
-    config.limits.append_entries_in_flight = 1;
-    // Most records must be read from disk.
-    config.limits.log_cache = ByteCount::new(1);
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = member_with(|limits| {
+        limits.log_catchup_in_flight = ByteCount::new(5 * record_bytes());
+        limits.append_entries_in_flight = 1;
+        // Most records must be read from disk.
+        limits.log_cache = ByteCount::new(1);
+    });
     (1..=30).for_each(|index| node.hear(&record(index)));
-    node.elect(&["n3"]);
-    let term = node.status().term.get();
-    node.acknowledge("n3", term, 31);
+    let term = lead(&mut node, "n3");
     node.sent();
 
     let inbox = Subject::from_static("$NRG.CR.laggards");
     node.ask_catchup("n2", (0, 0), &inbox);
-    let fed = |node: &mut Lone| {
-        let sent = node.sent().into_iter().filter(|sent| sent.subject == inbox);
-        sent.map(|sent| match sent.message {
-            Message::Append(entry) => (entry.previous_index.next(), entry.encoded_len() as u64),
-            other => panic!("it feeds {other:?}"),
-        })
-        .collect::<Vec<_>>()
+    let fed = |node: &mut Lone| -> Vec<_> {
+        let place = |entry: &AppendEntry| (entry.previous_index.next(), entry.encoded_len() as u64);
+        fed(node, &inbox).iter().map(place).collect()
     };
     let (mut on_disk, mut flying) = (Index::ZERO, fed(&mut node));
     while on_disk < Index::new(31) {
@@ -242,11 +220,9 @@ fn a_leader_feeds_a_follower_within_its_window_and_keeps_nobody_waiting() {
 /// load lasted, and no snapshot could be taken.
 #[test]
 fn who_has_joined_the_live_entries_is_fed_no_longer() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     (1..=5).for_each(|index| node.hear(&record(index)));
-    node.elect(&["n3"]);
-    let (term, inbox) = (node.status().term.get(), Subject::from_static("$NRG.CR.lostone0"));
-    node.acknowledge("n3", term, 6);
+    let (term, inbox) = (lead(&mut node, "n3"), Subject::from_static("$NRG.CR.lostone0"));
     node.ask_catchup("n2", (1, 3), &inbox);
     node.propose("ahead");
     node.sent();
@@ -255,8 +231,7 @@ fn who_has_joined_the_live_entries_is_fed_no_longer() {
         node.propose("new");
         node.acknowledge("n3", term, index);
         node.acknowledge("n2", term, index);
-        let fed = node.sent().into_iter().filter(|sent| sent.subject == inbox).count();
-        assert_eq!(fed, 0, "record {} came as a live entry", index + 1);
+        assert_eq!(fed(&mut node, &inbox), [], "record {} came as a live entry", index + 1);
     }
 }
 
@@ -265,14 +240,12 @@ fn who_has_joined_the_live_entries_is_fed_no_longer() {
 /// Red when its acknowledgement of those ends the feed.
 #[test]
 fn who_acknowledges_and_still_lacks_records_is_fed_on() {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    room_for_four(&mut config.limits);
-    config.limits.append_entries_in_flight = 4;
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = member_with(|limits| {
+        room_for_four(limits);
+        limits.append_entries_in_flight = 4;
+    });
     (1..=5).for_each(|index| node.hear(&record(index)));
-    node.elect(&["n3"]);
-    let (term, inbox) = (node.status().term.get(), Subject::from_static("$NRG.CR.lostsome"));
-    node.acknowledge("n3", term, 6);
+    let (term, inbox) = (lead(&mut node, "n3"), Subject::from_static("$NRG.CR.lostsome"));
     node.ask_catchup("n2", (1, 3), &inbox);
     for index in 7..=20 {
         node.propose("new");
@@ -282,17 +255,10 @@ fn who_acknowledges_and_still_lacks_records_is_fed_on() {
     // It had kept 7 to 9, and nothing behind them.
     node.respond("n2", (term, 9, false), None);
     node.acknowledge("n2", term, 9);
-    let fed = |node: &mut Lone| {
-        let sent = node.sent().into_iter().filter(|sent| sent.subject == inbox);
-        sent.map(|sent| match sent.message {
-            Message::Append(entry) => entry.previous_index.next().get(),
-            other => panic!("it feeds {other:?}"),
-        })
-        .collect::<Vec<_>>()
-    };
-    assert_eq!(fed(&mut node).first(), Some(&10));
+    let first_fed = |node: &mut Lone| fed(node, &inbox)[0].previous_index.next().get();
+    assert_eq!(first_fed(&mut node), 10);
     node.respond("n2", (term, 17, false), None);
-    assert_eq!(fed(&mut node).first(), Some(&18), "and so on");
+    assert_eq!(first_fed(&mut node), 18, "and so on");
 }
 
 /// Red when each wait is as long as the first: what takes longer to arrive came where nobody listened any more.
@@ -301,7 +267,7 @@ fn who_acknowledges_and_still_lacks_records_is_fed_on() {
 /// that heard it all the time, and stepped down.
 #[test]
 fn who_is_not_answered_waits_longer_each_time() {
-    let mut node = follower();
+    let mut node = member_that_holds_nothing();
     node.hear(&record(9));
     let timers = node.config().timers.clone();
     let (stall, longest) = (timers.log_catchup_stall, timers.lost_quorum / 4 * 3);
@@ -310,15 +276,15 @@ fn who_is_not_answered_waits_longer_each_time() {
         while node.now() < end {
             assert!(node.listens(&inbox), "it waits for {waits:?}");
             // Its leader lives.
-            node.hear(&Append::by("n2", 1).after(1, 9));
-            node.wait(Duration::from_millis(500));
+            node.hear(&after(9));
+            node.wait(millis(500));
         }
         assert!(!node.listens(&inbox), "it waits for {waits:?}");
     }
 }
 
 fn long_record(index: u64) -> Append {
-    Append::by("n2", 1).after(u64::from(index > 1), index - 1).entry(LONG)
+    after(index - 1).entry(LONG)
 }
 
 /// NATS servers tell no progress: what they were sent they have, or ask for again two seconds later.
@@ -326,26 +292,26 @@ fn long_record(index: u64) -> Append {
 /// Red when each feed begins as small as the first: a log that grew faster than that was never caught up with.
 #[test]
 fn who_asks_anew_and_has_all_that_it_was_sent_is_sent_twice_as_much() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     (1..=800).for_each(|index| node.hear(&long_record(index)));
     node.elect(&["n3"]);
     let (term, mut has) = (node.status().term.get(), 0);
-    let mut sent_to_who_has = |has: u64| {
-        node.wait(Duration::from_millis(2_500));
+    let mut sent_after = |has: u64| {
+        node.wait(millis(2_500));
         node.acknowledge("n3", term, 801);
         node.sent();
         let inbox = Subject::from(format!("$NRG.CR.{has:08}"));
         node.ask_catchup("n2", (u64::from(has > 0), has), &inbox);
-        node.sent().into_iter().filter(|sent| sent.subject == inbox).count() as u64
+        fed(&mut node, &inbox).len() as u64
     };
     // Ten thousand bytes each: from 32 KiB to the 2 MiB that may be in flight.
     for records in [4, 7, 14, 27, 53, 105, 209, 209] {
-        assert_eq!(sent_to_who_has(has), records, "behind record {has}");
+        assert_eq!(sent_after(has), records, "behind record {has}");
         has += records;
     }
     // Not all of it arrived.
-    assert_eq!(sent_to_who_has(has - 100), 105);
-    assert_eq!(sent_to_who_has(has - 100), 53);
+    assert_eq!(sent_after(has - 100), 105);
+    assert_eq!(sent_after(has - 100), 53);
 }
 
 /// Red when a feed is given up while the leader's own disk reads for it, or when who asks anew meanwhile has it
@@ -353,20 +319,16 @@ fn who_asks_anew_and_has_all_that_it_was_sent_is_sent_twice_as_much() {
 #[test]
 fn a_follower_is_sent_what_the_leaders_disk_reads_slowly() {
     for asks_again in [false, true] {
-        let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-        config.limits.log_cache = ByteCount::new(1);
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = member_without_cache();
         // Applied one by one, so that none is in memory.
         (1..=5).for_each(|index| node.hear(&record(index).commit(index)));
-        node.elect(&["n3"]);
-        let term = node.status().term.get();
-        node.acknowledge("n3", term, 6);
+        let term = lead(&mut node, "n3");
         node.disk.hold_loads = true;
         let mut inbox = Subject::from_static("$NRG.CR.atfirst0");
         node.ask_catchup("n2", (0, 0), &inbox);
         assert!(node.sent().iter().all(|sent| sent.subject != inbox));
         for second in 1..=9 {
-            node.wait(Duration::from_secs(1));
+            node.wait(seconds(1));
             node.acknowledge("n3", term, 6);
             if asks_again && second % 2 == 0 {
                 inbox = Subject::from(format!("$NRG.CR.{second:08}"));
@@ -388,26 +350,17 @@ fn a_follower_is_sent_what_the_leaders_disk_reads_slowly() {
 /// asked.
 #[test]
 fn a_feed_that_begins_again_and_again_sends_little_in_vain() {
-    let config = lone::config(&MEMBERS, GroupKind::Plain);
-    let whole = config.limits.log_catchup_in_flight.get();
-    let mut node = Lone::start(config, LoneDisk::default());
+    let mut node = member();
+    let whole = node.config().limits.log_catchup_in_flight.get();
     (1..=400).for_each(|index| node.hear(&long_record(index)));
     node.elect(&["n3"]);
     node.sent();
-    let fed = |node: &mut Lone, inbox: &Subject| {
-        let sent = node.sent().into_iter().filter(|sent| sent.subject == *inbox);
-        sent.map(|sent| match sent.message {
-            Message::Append(entry) => entry.encoded_len() as u64,
-            other => panic!("it feeds {other:?}"),
-        })
-        .collect::<Vec<_>>()
-    };
 
     let mut on_disk = 0;
     for (number, inbox) in ["first000", "second00", "third000"].into_iter().enumerate() {
         let inbox = Subject::from(format!("$NRG.CR.{inbox}"));
         node.ask_catchup("n2", (1, number as u64), &inbox);
-        let bytes: u64 = fed(&mut node, &inbox).iter().sum();
+        let bytes: usize = fed(&mut node, &inbox).iter().map(AppendEntry::encoded_len).sum();
         assert!((10_000..50_000).contains(&bytes), "{bytes} are sent to who has asked anew");
         on_disk = number as u64;
     }
@@ -426,12 +379,11 @@ fn a_feed_that_begins_again_and_again_sends_little_in_vain() {
 /// at which the rest of the stream's had been over.
 #[test]
 fn two_deadlines_of_one_moment_are_both_handled() {
-    let stream = GroupKind::Stream(StreamConfig::new("S", ["s.*".to_string()]));
-    let mut node = Lone::start(lone::config(&MEMBERS, stream), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, stream());
     node.hear(&record(9));
     let (first, last) = (Sequence::new(1), Sequence::new(5));
     let state = StreamState { first, last, messages: 5, ..StreamState::default() };
-    node.feed(&Append::by("n2", 1).after(1, 4).commit(4).snapshot(state.to_bytes(), &MEMBERS));
+    node.feed(&after(4).commit(4).snapshot(state.to_bytes(), &MEMBERS));
     let timers = node.config().timers.clone();
     assert_eq!(timers.log_catchup_stall, timers.catchup_retry, "they fall on one moment");
     node.oversleep(timers.catchup_start + timers.catchup_retry);
@@ -441,7 +393,7 @@ fn two_deadlines_of_one_moment_are_both_handled() {
 #[test]
 fn progress_is_success_only_where_nothing_else_is_told() {
     for (inbox, success) in [("$NRG.R.abcdefgh", false), ("$NRG.CP.abcdefgh", true)] {
-        let mut node = follower();
+        let mut node = member_that_holds_nothing();
         node.hear(&record(9));
         let (to, reply) = (node.inbox().expect("it asks"), Subject::from_static(inbox));
         node.sent();
@@ -455,7 +407,7 @@ fn progress_is_success_only_where_nothing_else_is_told() {
 
 #[test]
 fn progress_brings_more_and_counts_towards_no_quorum() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.elect(&["n2"]);
     let term = node.status().term;
     for n in 0..8 {
@@ -487,10 +439,8 @@ fn progress_brings_more_and_counts_towards_no_quorum() {
 
 #[test]
 fn who_wants_a_newer_snapshot_gets_that_and_counts_for_nothing() {
-    let mut node = Lone::plain(&MEMBERS);
-    node.elect(&["n2"]);
+    let (mut node, _) = leader();
     let term = node.status().term;
-    node.acknowledge("n2", term.get(), 1);
     node.propose("kept");
     node.acknowledge("n2", term.get(), 2);
     node.take_snapshot(2, "state");
@@ -534,18 +484,18 @@ fn a_follower_that_is_behind_is_not_slower_than_one_that_is_not() {
     setup.limits.follower_unwritten = ByteCount::new(5_000);
     setup.limits.follower_held = ByteCount::new(1_000);
     setup.limits.log_catchup_in_flight = ByteCount::new(10_000);
-    setup.network.delay = Duration::from_millis(5)..Duration::from_millis(10);
+    setup.network.delay = millis(5)..millis(10);
     let mut cluster = Cluster::new(3739, setup);
     let group = GroupId(0);
     cluster.wait_for_leader(group);
-    let interval = Duration::from_millis(4);
+    let interval = millis(4);
     cluster.add_client(ClientPlan { interval, payload: 15_000..20_000, ..ClientPlan::default() });
-    cluster.run_for(Duration::from_secs(1));
+    cluster.run_for(seconds(1));
     let follower = cluster.followers(group)[0];
     cluster.crash(follower);
-    cluster.run_for(Duration::from_secs(5));
+    cluster.run_for(seconds(5));
     cluster.restart(follower);
-    cluster.wait("the catchup ends", Duration::from_secs(20), |cluster| {
+    cluster.wait("the catchup ends", seconds(20), |cluster| {
         let last = |machine| {
             let node = cluster.process(machine).node.as_ref()?;
             node.status(group).map(|status| status.last.index.get())

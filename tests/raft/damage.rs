@@ -6,27 +6,23 @@ use jetwake::command::Report;
 use jetwake::event::{Loss, RecoveryStatus, Request};
 use jetwake::ids::Term;
 use jetwake::wire::{EntryKind, PeerState};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
+use jetwake_sim::lone::{Append, Lone, LoneDisk, Message};
 use jetwake_sim::setup::stream;
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+use crate::common::{lost, member, member_of, wait_out_elections};
 
-/// A member that has acknowledged three records of term 4, in which it voted for `n2`.
-fn member() -> Lone {
-    let mut node = Lone::plain(&MEMBERS);
-    node.ask_vote("n2", 4, 0, 0);
-    node.hear(&Append::by("n2", 4).entry("one"));
-    node.hear(&Append::by("n2", 4).after(4, 1).entry("two"));
-    node.hear(&Append::by("n2", 4).after(4, 2).entry("three"));
-    assert_eq!(node.acks().last(), Some(&(4, 3)));
-    node
+pub(crate) fn record_of_term_4(index: u64) -> Append {
+    let append = Append::by("n2", 4).after(if index > 1 { 4 } else { 0 }, index - 1);
+    append.entry(["one", "two", "three"][index as usize - 1])
 }
 
-fn lost(node: &Lone) -> Option<Loss> {
-    match node.status().standing {
-        RecoveryStatus::Impaired(impairment) => Some(impairment.lost),
-        _ => None,
-    }
+/// A member that has acknowledged three records of term 4, in which it voted for `n2`.
+fn voter() -> Lone {
+    let mut node = member();
+    node.ask_vote("n2", 4, 0, 0);
+    (1..=3).for_each(|index| node.hear(&record_of_term_4(index)));
+    assert_eq!(node.acks().last(), Some(&(4, 3)));
+    node
 }
 
 /// Who is asked for its term by what the node sent.
@@ -40,28 +36,25 @@ fn asks(node: &mut Lone) -> usize {
 
 #[test]
 fn an_old_heartbeat_of_the_leader_proves_nothing() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| disk.spoil_record(2));
     // It is from before the third record: the log that it describes is not all that was promised.
     node.hear(&Append::by("n2", 4).after(4, 1).commit(1));
-    node.feed(&Append::by("n2", 4).after(4, 1).entry("two").led_in(4));
+    node.feed(&record_of_term_4(2).led_in(4));
     node.hear(&Append::by("n2", 4).after(4, 2).commit(2));
     assert!(lost(&node).is_some() && node.acks().is_empty());
-    node.feed(&Append::by("n2", 4).after(4, 2).entry("three").led_in(4));
+    node.feed(&record_of_term_4(3).led_in(4));
     node.feed(&Append::by("n2", 4).after(4, 3).led_in(4));
     assert_eq!(lost(&node), None);
 }
 
 #[test]
 fn a_record_of_a_newer_term_proves_that_nothing_committed_is_missing() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| disk.spoil_record(1));
     node.hear(&Append::by("n3", 5).after(4, 3).commit(3));
-    for (index, text) in [(0, "one"), (1, "two"), (2, "three")] {
-        let before = if index > 0 { 4 } else { 0 };
-        let mut append = Append::by("n2", 4).after(before, index).entry(text);
-        append = append.led_in(5);
-        node.feed(&append);
+    for index in 1..=3 {
+        node.feed(&record_of_term_4(index).led_in(5));
         assert!(lost(&node).is_some());
     }
     node.hear(&Append::by("n3", 5).after(4, 3).commit(3).entry("four"));
@@ -72,10 +65,10 @@ fn a_record_of_a_newer_term_proves_that_nothing_committed_is_missing() {
 
 #[test]
 fn a_crash_in_the_middle_of_a_repair_begins_it_anew() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| disk.spoil_record(2));
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
-    node.feed(&Append::by("n2", 4).after(4, 1).entry("two").led_in(4));
+    node.feed(&record_of_term_4(2).led_in(4));
     // Nothing that can be seen is wrong with the disk now, but the third record is not there.
     node.restart();
     assert_eq!(lost(&node), Some(Loss::Records { promised: Term::new(4) }));
@@ -83,14 +76,14 @@ fn a_crash_in_the_middle_of_a_repair_begins_it_anew() {
     node.ask_vote("n3", 5, 4, 2);
     assert!(node.votes().iter().all(|vote| !vote.granted));
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
-    node.feed(&Append::by("n2", 4).after(4, 2).entry("three").led_in(4));
+    node.feed(&record_of_term_4(3).led_in(4));
     node.feed(&Append::by("n2", 4).after(4, 3).led_in(4));
     assert_eq!(lost(&node), None);
 }
 
 #[test]
 fn what_is_lost_is_on_disk_before_anything_is_discarded() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| {
         disk.spoil_record(2);
         disk.hold_writes = true;
@@ -103,7 +96,7 @@ fn what_is_lost_is_on_disk_before_anything_is_discarded() {
 
 #[test]
 fn without_its_votes_it_hears_every_other_member_before_it_listens() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| disk.lose_votes());
     assert_eq!(lost(&node), Some(Loss::Votes));
     assert_eq!(asks(&mut node), 1);
@@ -135,7 +128,7 @@ fn without_its_votes_it_hears_every_other_member_before_it_listens() {
 
 #[test]
 fn an_empty_disk_in_an_old_group_lost_everything() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(LoneDisk::wipe);
     assert_eq!(node.status().standing, RecoveryStatus::Unknown);
     assert_eq!(asks(&mut node), 1);
@@ -150,10 +143,7 @@ fn an_empty_disk_in_an_old_group_lost_everything() {
     node.ask_vote("n3", 4, 4, 3);
     assert!(node.votes().iter().all(|vote| !vote.granted && !vote.empty));
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
-    for (index, text) in [(0, "one"), (1, "two"), (2, "three")] {
-        let before = if index > 0 { 4 } else { 0 };
-        node.feed(&Append::by("n2", 4).after(before, index).entry(text).led_in(4));
-    }
+    (1..=3).for_each(|index| node.feed(&record_of_term_4(index).led_in(4)));
     assert!(lost(&node).is_some() && node.acks().is_empty());
     node.feed(&Append::by("n2", 4).after(4, 3).led_in(4));
     assert_eq!(lost(&node), None);
@@ -165,7 +155,7 @@ fn an_empty_disk_in_an_old_group_lost_everything() {
 /// Red when only what others tell says up to which term it may have promised something.
 #[test]
 fn who_lost_everything_is_not_whole_by_records_of_terms_that_it_knows() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(LoneDisk::wipe);
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
     assert_eq!(lost(&node), Some(Loss::Everything));
@@ -179,7 +169,7 @@ fn who_lost_everything_is_not_whole_by_records_of_terms_that_it_knows() {
 
 #[test]
 fn empty_disks_of_all_members_begin_a_group() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.restart_after(LoneDisk::wipe);
     node.sent();
     node.ask_vote("n2", 1, 0, 0);
@@ -199,7 +189,7 @@ fn empty_disks_of_all_members_begin_a_group() {
 /// Who stopped in between voted on a disk that did not say so.
 #[test]
 fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_next() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.restart_after(LoneDisk::wipe);
     node.hold_writes();
     node.answer_vote("n2", (1, false, true));
@@ -220,7 +210,7 @@ fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_n
 
 #[test]
 fn a_snapshot_that_cannot_be_read_is_not_missed_by_a_log_that_reaches_back() {
-    let mut node = member();
+    let mut node = voter();
     node.restart_after(|disk| disk.lose_snapshot());
     assert_eq!(node.status().standing, RecoveryStatus::Whole);
     assert!(node.reports().iter().any(|report| matches!(report, Report::Damaged(_))));
@@ -231,7 +221,7 @@ fn a_member_that_is_alone_says_that_nobody_has_its_records() {
     let mut node = Lone::plain(&["n1"]);
     node.elect(&[]);
     node.restart_after(|disk| disk.spoil_record(1));
-    node.wait(node.config().timers.election_max * 3);
+    wait_out_elections(&mut node);
     let status = node.status();
     assert!(matches!(status.standing, RecoveryStatus::Impaired(_)));
     assert!(status.repair.is_some_and(|waits| waits.contains("no other member")));
@@ -240,11 +230,11 @@ fn a_member_that_is_alone_says_that_nobody_has_its_records() {
 /// Red when the end of the store's reading has a member campaign at once that may promise nothing.
 #[test]
 fn a_damaged_stream_that_is_alone_waits_in_peace() {
-    let mut node = Lone::start(config(&["n1"], stream("S")), LoneDisk::default());
+    let mut node = member_of(&["n1"], stream("S"));
     node.elect(&[]);
     let (subject, header) = (Bytes::from_static(b"s.a"), Bytes::new());
     node.request(Request::Publish { subject, header, payload: Bytes::from_static(b"x") });
     node.restart_after(|disk| disk.spoil_record(1));
-    node.wait(node.config().timers.election_max * 3);
+    wait_out_elections(&mut node);
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
 }

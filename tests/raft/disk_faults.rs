@@ -2,32 +2,25 @@
 
 use bytes::Bytes;
 use jetwake::command::{Answer, CheckpointUpdate, Role};
-use jetwake::config::GroupKind;
 use jetwake::event::{Damage, Damaged, Event, RecoveryStatus, Request};
-use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Term};
-use jetwake::options::Options;
+use jetwake::ids::{GroupId, Index, PeerId, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{EntryKind, StreamMessageView, VoteRequest};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, config};
+use jetwake_sim::lone::{Append, Lone};
 use jetwake_sim::setup::stream;
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+use crate::common::{MEMBERS, member, member_of, member_without_cache, set_options};
+use crate::damage::record_of_term_4;
+
 const TEXTS: [&str; 3] = ["one", "two", "three"];
 
 /// A follower with three uncommitted records, of which it caches only the last.
 fn follower() -> Lone {
-    let mut config = config(&MEMBERS, GroupKind::Plain);
-    config.limits.log_cache = ByteCount::new(1);
-    let (mut node, mut options) = (Lone::start(config, LoneDisk::default()), Options::default());
-    options.repair_logs = true;
-    node.handle(Event::Options(Box::new(options)));
-    (0..3).for_each(|at| node.hear(&record(at)));
+    let mut node = member_without_cache();
+    set_options(&mut node, |options| options.repair_logs = true);
+    (1..=3).for_each(|index| node.hear(&record_of_term_4(index)));
     assert_eq!(node.acks().last(), Some(&(4, 3)));
     node
-}
-
-fn record(at: u64) -> Append {
-    Append::by("n2", 4).after(if at > 0 { 4 } else { 0 }, at).entry(TEXTS[at as usize])
 }
 
 fn heartbeat(last: u64, commit: u64) -> Append {
@@ -52,10 +45,10 @@ fn a_corrupt_unapplied_record_is_recovered_from_the_leader() {
     assert_eq!(node.applied_texts(), ["one"]);
     node.sent();
     node.hear(&heartbeat(3, 3));
-    node.feed(&record(1).led_in(4));
+    node.feed(&record_of_term_4(2).led_in(4));
     node.hear(&heartbeat(2, 2));
     assert_eq!(node.acks(), [], "it acknowledged more than it has now");
-    node.feed(&record(2).led_in(4));
+    node.feed(&record_of_term_4(3).led_in(4));
     node.feed(&heartbeat(3, 3).led_in(4));
     node.hear(&heartbeat(3, 3));
     assert_eq!(node.status().standing, RecoveryStatus::Whole);
@@ -127,7 +120,7 @@ fn await_request(node: &mut Lone, heartbeat: &Append) {
 
 #[test]
 fn a_follower_without_room_takes_only_the_messages_that_the_group_needs_it_for() {
-    let mut node = Lone::start(config(&MEMBERS, stream("S")), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, stream("S"));
     node.hear(&message(0));
     node.handle(Event::DiskFull(true));
     node.handle(Event::DiskExhausted(true));
@@ -153,12 +146,12 @@ fn a_follower_without_room_takes_only_the_messages_that_the_group_needs_it_for()
 
 #[test]
 fn a_leader_refuses_publishes_while_no_quorum_has_room() {
-    let mut full = Lone::start(config(&MEMBERS, stream("S")), LoneDisk::default());
+    let mut full = member_of(&MEMBERS, stream("S"));
     full.handle(Event::DiskFull(true));
     full.hear(&message(0));
     let mark = full.sent().pop().unwrap().reply;
 
-    let mut node = Lone::start(config(&MEMBERS, stream("S")), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, stream("S"));
     node.elect(&["n2"]);
     let mut refuses = |marks: [&Option<Subject>; 2]| {
         let (term, last) = (node.status().term.get(), node.status().last.index.get());
@@ -178,9 +171,8 @@ fn a_leader_refuses_publishes_while_no_quorum_has_room() {
 
 #[test]
 fn a_leader_greets_a_member_that_connects_or_announces_itself() {
-    let (mut node, mut options) = (Lone::plain(&MEMBERS), Options::default());
-    options.quick_rejoin = true;
-    node.handle(Event::Options(Box::new(options)));
+    let mut node = member();
+    set_options(&mut node, |options| options.quick_rejoin = true);
     node.elect(&["n2"]);
     node.sent();
     let [n3, other] = ["n3", "n9"].map(PeerId::from_name);

@@ -3,9 +3,7 @@
 //! are the test's.
 
 use bytes::Bytes;
-use jetwake::command::{
-    Answer, CheckpointUpdate, Command, LogChange, Report, Role, SnapshotRefusal,
-};
+use jetwake::command::{CheckpointUpdate, Command, LogChange, Report, Role, SnapshotRefusal};
 use jetwake::config::GroupKind;
 use jetwake::event::{CheckpointStep, Event, Opened, Request, StateMachineEvent};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId};
@@ -14,20 +12,17 @@ use jetwake::raft::Health;
 use jetwake::stream::sync_subject;
 use jetwake::subject::Subject;
 use jetwake::time::{Duration, Time};
-use jetwake::wire::{EntryKind, PeerState, StreamConfig};
-use jetwake_sim::lone::{Append, Lone, LoneDisk, config};
+use jetwake::wire::{EntryKind, PeerState};
+use jetwake_sim::lone::{Lone, LoneDisk, config};
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
+use crate::common::{
+    MEMBERS, after, commit, configured_with, json, leader, member, member_with, millis, seconds,
+    stream,
+};
 
 /// A leader whose followers `n2` and `n3` have one record and none.
-fn leader() -> Lone {
-    let mut node = Lone::plain(&MEMBERS);
-    node.elect(&["n2"]);
-    node.acknowledge("n2", node.status().term.get(), 1);
+fn healthy_leader() -> Lone {
+    let (mut node, _) = leader();
     node.acknowledge("n3", 0, 0);
     assert_eq!(node.health(), Health::Healthy);
     node
@@ -46,7 +41,7 @@ fn heir(node: &mut Lone) -> Option<PeerId> {
 
 #[test]
 fn a_leader_whose_disk_fails_acknowledges_nothing_and_hands_over_at_once() {
-    let mut node = leader();
+    let mut node = healthy_leader();
     node.sent();
     node.disk.fail_writes = true;
     let asked = node.propose("lost or not");
@@ -54,13 +49,12 @@ fn a_leader_whose_disk_fails_acknowledges_nothing_and_hands_over_at_once() {
     let handed_over = Report::HandedOver { to: PeerId::from_name("n2") };
     let told = node.reports();
     assert!(told.contains(&handed_over), "{told:?}");
-    let Some(Answer::Json(json)) = node.answer_to(asked) else { panic!("the client hears of it") };
-    let json = std::str::from_utf8(json).unwrap();
+    let json = json(&node, asked).expect("the client is answered");
     assert!(json.contains("\"error\""), "nobody knows whether it is committed: {json}");
     // The record reaches a quorum all the same; that is another leader's to say.
     node.acknowledge("n2", node.status().term.get(), 2);
     node.acknowledge("n3", node.status().term.get(), 2);
-    assert_eq!(node.status().commit, Index::new(1));
+    assert_eq!(commit(&node), 1);
     node.wait(seconds(60));
     assert_eq!(node.sent(), [], "it neither leads, votes nor asks for votes");
     assert!(node.health().to_string().contains("the lone disk does not write"));
@@ -68,7 +62,7 @@ fn a_leader_whose_disk_fails_acknowledges_nothing_and_hands_over_at_once() {
 
 #[test]
 fn a_leader_whose_machine_pauses_hands_over_and_does_not_lead_before_it_goes_on() {
-    let mut node = leader();
+    let mut node = healthy_leader();
     node.sent();
     node.machine_says(StateMachineEvent::Paused);
     assert_eq!(heir(&mut node), Some(PeerId::from_name("n2")));
@@ -95,15 +89,13 @@ fn who_is_no_member_any_more_says_so_when_nobody_leads() {
     let names = ["n2", "n3"].map(PeerId::from_name);
     let state = PeerState { cluster_size: 2, peers: names.to_vec(), domain: Default::default() };
     let told = |members: &[&str], observes: bool| {
-        let mut config = config(&MEMBERS, GroupKind::Plain);
-        config.groups[0].members = members.iter().map(ToString::to_string).collect();
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = configured_with(members);
         if observes {
             node.request(Request::Observe { observer: true });
         }
-        let others = Append::by("n2", 1).part(EntryKind::PeerState, state.to_bytes());
+        let others = after(0).part(EntryKind::PeerState, state.to_bytes());
         node.hear(&others);
-        node.hear(&Append::by("n2", 1).after(1, 1).commit(1));
+        node.hear(&after(1).commit(1));
         assert!(!matches!(node.health(), Health::NotAMember), "somebody leads");
         node.wait(seconds(60));
         node.health()
@@ -117,11 +109,9 @@ fn who_is_no_member_any_more_says_so_when_nobody_leads() {
 #[test]
 fn who_waits_to_be_added_has_lost_nothing() {
     let told = |members: &[&str]| {
-        let mut config = config(&MEMBERS, GroupKind::Plain);
-        config.groups[0].members = members.iter().map(ToString::to_string).collect();
-        let mut node = Lone::start(config, LoneDisk::default());
+        let mut node = configured_with(members);
         node.restart_after(LoneDisk::wipe);
-        node.hear(&Append::by("n2", 1).entry("a"));
+        node.hear(&after(0).entry("a"));
         (node.health(), node.status().found.len())
     };
     let (new, member) = (told(&["n2", "n3"]), told(&MEMBERS));
@@ -149,28 +139,27 @@ fn a_lost_quorum_takes_some_time() {
 
 #[test]
 fn health_names_what_is_wrong() {
-    let mut node = leader();
+    let mut node = healthy_leader();
     node.wait(seconds(3));
     assert!(matches!(node.health(), Health::NoQuorum { silent } if silent >= seconds(2)));
     node.wait(seconds(9));
     assert!(matches!(node.health(), Health::NoLeader { .. }));
 
-    let mut node = Lone::plain(&MEMBERS);
-    node.hear(&Append::by("n2", 1).commit(1).entry("a"));
+    let mut node = member();
+    node.hear(&after(0).commit(1).entry("a"));
     assert_eq!(node.health(), Health::Healthy);
-    node.wait(Duration::from_millis(2_500));
+    node.wait(millis(2_500));
     assert_eq!(node.health().to_string(), "no contact with the leader for 2 s");
     node.wait(seconds(20));
     let Health::NoLeader { silent } = node.health() else { panic!("{}", node.health()) };
-    assert_eq!(silent, Duration::from_millis(22_500), "since it was last heard");
+    assert_eq!(silent, millis(22_500), "since it was last heard");
 }
 
 #[test]
 fn a_plain_group_describes_itself() {
-    let mut node = leader();
+    let mut node = healthy_leader();
     let asked = node.request(Request::Info);
-    let Some(Answer::Json(json)) = node.answer_to(asked) else { panic!("it answers") };
-    let info: serde_json::Value = serde_json::from_slice(json).unwrap();
+    let info: serde_json::Value = serde_json::from_str(json(&node, asked).unwrap()).unwrap();
     let text = |path: &str| info.pointer(path).cloned().unwrap_or_default();
     assert_eq!(text("/cluster/leader"), "n1");
     assert_eq!(text("/cluster/replicas/0/name"), "n2");
@@ -184,13 +173,11 @@ fn a_plain_group_describes_itself() {
 
 #[test]
 fn a_machine_is_asked_for_a_snapshot_once_the_log_has_grown() {
-    let mut config = config(&MEMBERS, GroupKind::Plain);
-    let one = Append::by("n2", 1).commit(1).entry("a").to_bytes().len() as u64;
-    config.limits.log_before_snapshot = ByteCount::new(3 * one);
-    let mut node = Lone::start(config, LoneDisk::default());
+    let one = after(0).commit(1).entry("a").to_bytes().len() as u64;
+    let mut node = member_with(|limits| limits.log_before_snapshot = ByteCount::new(3 * one));
     let mut wanted = Vec::new();
     for index in 0..8 {
-        let append = Append::by("n2", 1).after(u64::from(index > 0), index).commit(index + 1);
+        let append = after(index).commit(index + 1);
         node.hear(&append.entry("a"));
         wanted.extend(node.news().iter().map(|news| match news {
             CheckpointUpdate::Wanted { frees } => (index + 1, frees.records),
@@ -203,7 +190,7 @@ fn a_machine_is_asked_for_a_snapshot_once_the_log_has_grown() {
     node.take_snapshot(8, state);
     let mut wanted = Vec::new();
     for index in 8..18 {
-        node.hear(&Append::by("n2", 1).after(1, index).commit(index + 1).entry("a"));
+        node.hear(&after(index).commit(index + 1).entry("a"));
         wanted.extend(node.news().iter().map(|_| index + 1));
     }
     assert_eq!(wanted, [13, 18]);
@@ -211,11 +198,11 @@ fn a_machine_is_asked_for_a_snapshot_once_the_log_has_grown() {
 
 #[test]
 fn what_could_not_be_read_again_is_not_written() {
-    let mut config = config(&MEMBERS, GroupKind::Plain);
-    config.limits.snapshot = ByteCount::new(100);
-    config.limits.snapshot_file = ByteCount::new(100);
-    let mut node = Lone::start(config, LoneDisk::default());
-    node.hear(&Append::by("n2", 1).commit(1).entry("a"));
+    let mut node = member_with(|limits| {
+        limits.snapshot = ByteCount::new(100);
+        limits.snapshot_file = ByteCount::new(100);
+    });
+    node.hear(&after(0).commit(1).entry("a"));
     let allowed = "0123456789".repeat(10);
     let mut largest = 0;
     for length in 0..=allowed.len() {
@@ -251,8 +238,7 @@ fn what_could_not_be_read_again_is_not_written() {
 
 #[test]
 fn a_stream_that_others_made_is_asked_for_where_they_say() {
-    let stream = StreamConfig::new("S".to_owned(), vec!["s".to_owned()]);
-    let mut node = Node::new(config(&MEMBERS, GroupKind::Stream(stream))).expect("it works");
+    let mut node = Node::new(config(&MEMBERS, stream())).expect("it works");
     let sync = Subject::from_static("$JSC.SYNC.abcdefgh");
     let (group, now) = (GroupId(0), Time::ZERO);
     node.handle(now, Event::Assigned { group, sync: sync.clone() });
@@ -267,8 +253,7 @@ fn a_stream_that_others_made_is_asked_for_where_they_say() {
 #[test]
 fn a_stream_of_the_members_own_is_as_its_log_says() {
     for logged in [true, false] {
-        let stream = StreamConfig::new("S".to_owned(), vec!["s".to_owned()]);
-        let mut node = Node::new(config(&["n1"], GroupKind::Stream(stream))).expect("it works");
+        let mut node = Node::new(config(&["n1"], stream())).expect("it works");
         let (group, mut now, mut found) = (GroupId(0), Time::ZERO, false);
         if logged {
             node.handle(now, Event::ConfigurationLogged { group });
@@ -283,7 +268,7 @@ fn a_stream_of_the_members_own_is_as_its_log_says() {
                     node.handle(now, Event::Written { through: id });
                 }
             }
-            now = node.deadline().map_or(now, |(at, _)| at).max(now + Duration::from_millis(1));
+            now = node.deadline().map_or(now, |(at, _)| at).max(now + millis(1));
             node.handle(now, Event::DeadlineReached);
         }
         assert_eq!(found, logged);

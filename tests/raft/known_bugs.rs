@@ -40,46 +40,17 @@
 //! | 34 | a removed member's vote elects a leader | #8353 | `defect_34_the_vote_of_a_removed_member_elects_nobody` |
 
 use jetwake::command::{Answer, Role};
-use jetwake::config::GroupKind;
 use jetwake::event::{Request, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, Index, PeerId, Term};
 use jetwake::subject::Subject;
-use jetwake::time::Duration;
-use jetwake_sim::lone::{self, Append, Applied, Lone, LoneDisk, Message};
+use jetwake_sim::lone::{Append, Applied, Lone, LoneDisk, Message};
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Setup};
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-
-fn member() -> Lone {
-    Lone::plain(&MEMBERS)
-}
-
-/// A member that keeps one record in memory, and reads all others from disk.
-fn member_without_cache() -> Lone {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    config.limits.log_cache = ByteCount::new(1);
-    Lone::start(config, LoneDisk::default())
-}
-
-/// The record at `index` of a leader's log that is all of one term.
-fn record(term: u64, index: u64) -> Append {
-    Append::by("n2", term).after(if index > 1 { term } else { 0 }, index - 1).entry("record")
-}
-
-/// A follower with so many records of term 1, so many of them committed.
-fn follower(records: u64, commit: u64) -> Lone {
-    let mut node = member();
-    filled(&mut node, records, commit);
-    node
-}
-
-fn filled(node: &mut Lone, records: u64, commit: u64) {
-    (1..=records).for_each(|index| node.hear(&record(1, index)));
-    node.hear(&Append::by("n2", 1).after(1, records).commit(commit));
-    assert_eq!(node.status().commit, Index::new(commit));
-    node.sent();
-}
+use crate::common::{
+    MEMBERS, after, await_campaign, fill, follower, leader, member, member_with,
+    member_without_cache, millis, record, seconds,
+};
 
 fn texts(node: &Lone) -> Vec<String> {
     node.log().into_iter().map(|(_, text)| text).collect()
@@ -87,7 +58,7 @@ fn texts(node: &Lone) -> Vec<String> {
 
 /// It gives no vote to somebody whose log is shorter than what it once had, and acknowledges nothing.
 fn promises_nothing(node: &mut Lone, term: u64, last: u64) {
-    node.wait(Duration::from_secs(20));
+    node.wait(seconds(20));
     node.sent();
     node.ask_vote("n3", 100, term, last);
     assert!(node.votes().iter().all(|vote| !vote.granted), "it may have promised more");
@@ -144,8 +115,8 @@ fn defect_06_another_term_below_the_commit_index_cuts_nothing() {
 #[test]
 fn defect_07_a_replaced_record_is_not_applied_from_memory() {
     let mut node = follower(1, 1);
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("stale"));
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(1).entry("stale too"));
+    node.hear(&after(1).commit(1).entry("stale"));
+    node.hear(&after(2).commit(1).entry("stale too"));
     node.hear(&Append::by("n3", 2).after(1, 1).commit(1).entry("fresh"));
     node.hear(&Append::by("n3", 2).after(2, 2).commit(2));
     assert_eq!(node.applied_texts(), ["record", "fresh"]);
@@ -155,18 +126,18 @@ fn defect_07_a_replaced_record_is_not_applied_from_memory() {
 fn defect_07_records_that_were_being_read_when_a_snapshot_came_are_not_applied() {
     let mut node = member_without_cache();
     node.disk.hold_loads = true;
-    (1..=3).for_each(|index| node.hear(&record(1, index)));
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    (1..=3).for_each(|index| node.hear(&record(index)));
+    node.hear(&after(3).commit(3));
     assert_eq!(node.applied(), [], "they are being read");
 
-    node.hear(&Append::by("n2", 1).after(1, 12).commit(12));
-    node.feed(&Append::by("n2", 1).after(1, 10).commit(10).snapshot("state", &MEMBERS));
+    node.hear(&after(12).commit(12));
+    node.feed(&after(10).commit(10).snapshot("state", &MEMBERS));
     node.disk.answer_loads();
-    node.feed(&Append::by("n2", 1).after(1, 10).commit(10).entry("eleven"));
-    node.feed(&Append::by("n2", 1).after(1, 11).commit(10).entry("twelve"));
-    node.hear(&Append::by("n2", 1).after(1, 12).commit(12));
+    node.feed(&after(10).commit(10).entry("eleven"));
+    node.feed(&after(11).commit(10).entry("twelve"));
+    node.hear(&after(12).commit(12));
     node.disk.answer_loads();
-    node.hear(&Append::by("n2", 1).after(1, 12).commit(12));
+    node.hear(&after(12).commit(12));
     let Some((Applied::Snapshot { index, .. }, rest)) = node.applied().split_first() else {
         panic!("{:?}", node.applied());
     };
@@ -187,17 +158,17 @@ fn defect_08_a_snapshot_that_ends_with_the_log_leaves_it_as_it_is() {
     node.restart();
     let last = node.status().last;
     assert_eq!((last.index, last.term), (Index::new(5), Term::new(1)));
-    node.hear(&record(1, 6));
-    node.hear(&Append::by("n2", 1).after(1, 6).commit(6));
+    node.hear(&record(6));
+    node.hear(&after(6).commit(6));
     assert_eq!((node.acks().last(), node.inbox()), (Some(&(1, 6)), None));
     assert_eq!(node.applied_texts(), ["record"]);
 
     // A leader's, of records that are all here: none of them goes, and none is applied twice.
     let mut node = follower(5, 3);
-    node.hear(&Append::by("n2", 1).after(1, 9).commit(3));
-    node.feed(&Append::by("n2", 1).after(1, 5).commit(5).snapshot("state", &MEMBERS));
+    node.hear(&after(9).commit(3));
+    node.feed(&after(5).commit(5).snapshot("state", &MEMBERS));
     assert_eq!(texts(&node).len(), 5);
-    node.feed(&Append::by("n2", 1).after(1, 3).commit(5).snapshot("state", &MEMBERS));
+    node.feed(&after(3).commit(5).snapshot("state", &MEMBERS));
     assert_eq!((texts(&node).len(), node.applied_texts().len()), (5, 3));
     assert!(node.applied().iter().all(|applied| matches!(applied, Applied::Entries { .. })));
 }
@@ -223,21 +194,21 @@ fn defect_12_neither_a_mismatch_nor_a_cancelled_catchup_is_a_success() {
 fn defect_15_a_catchup_that_ends_leaves_the_next_alone() {
     // On the follower: the first stalls, the second begins, what is left of the first comes.
     let mut node = member();
-    node.hear(&record(1, 3));
+    node.hear(&record(3));
     let first = node.inbox().expect("it asks");
     node.wait(node.config().timers.log_catchup_stall);
     let second = node.inbox().expect("it asks again");
-    node.feed_at(&first, &record(1, 1));
+    node.feed_at(&first, &record(1));
     assert!(node.listens(&second) && !node.listens(&first));
-    (1..=3).for_each(|index| node.feed(&record(1, index)));
+    (1..=3).for_each(|index| node.feed(&record(index)));
     assert_eq!(texts(&node).len(), 3);
 
     // On the leader: a follower asks at a second inbox while it is fed at the first.
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    config.limits.log_catchup_in_flight = ByteCount::new(1);
-    config.limits.append_entries_in_flight = 1;
-    let mut node = Lone::start(config, LoneDisk::default());
-    filled(&mut node, 5, 5);
+    let mut node = member_with(|limits| {
+        limits.log_catchup_in_flight = ByteCount::new(1);
+        limits.append_entries_in_flight = 1;
+    });
+    fill(&mut node, 5, 5);
     node.elect(&["n3"]);
     let term = node.status().term.get();
     let inboxes =
@@ -277,15 +248,15 @@ fn defect_16_a_catchup_ends_under_steady_writes() {
         let mut cluster = Cluster::new(16, setup);
         let group = GroupId(0);
         cluster.wait_for_leader(group);
-        let interval = Duration::from_millis(4);
+        let interval = millis(4);
         cluster.add_client(ClientPlan { interval, ..ClientPlan::default() });
-        cluster.run_for(Duration::from_secs(1));
+        cluster.run_for(seconds(1));
         let follower = cluster.followers(group)[0];
         cluster.crash(follower);
-        cluster.run_for(Duration::from_secs(2));
+        cluster.run_for(seconds(2));
         cluster.restart(follower);
-        cluster.run_for(Duration::from_millis(500));
-        cluster.wait("the catchup ends", Duration::from_secs(5), |cluster| {
+        cluster.run_for(millis(500));
+        cluster.wait("the catchup ends", seconds(5), |cluster| {
             let node = cluster.process(follower).node.as_ref();
             let status = node.and_then(|node| node.status(group));
             status.is_some_and(|status| !status.catchup.is_under_way() && status.leader.is_some())
@@ -298,8 +269,8 @@ fn defect_16_a_catchup_ends_under_steady_writes() {
 #[test]
 fn defect_19_an_own_snapshot_does_not_replace_the_leaders_newer_one() {
     let mut node = follower(3, 3);
-    node.hear(&record(1, 9));
-    node.feed(&Append::by("n2", 1).after(1, 8).commit(8).snapshot("eight", &MEMBERS));
+    node.hear(&record(9));
+    node.feed(&after(8).commit(8).snapshot("eight", &MEMBERS));
     let covered = |node: &Lone| node.disk.durable_log().snapshot_index();
     assert_eq!(covered(&node), Index::new(8));
     node.take_snapshot(3, "three");
@@ -339,7 +310,7 @@ fn defect_21_a_vote_outlives_the_leadership_that_it_made() {
 fn defect_22_a_new_term_begins_without_a_vote() {
     let candidate = || {
         let mut node = member();
-        node.wait_until("it asks for votes", |node| node.status().role == Some(Role::Candidate));
+        await_campaign(&mut node);
         assert_eq!(kept_vote(&node).and_then(|kept| kept.vote), Some(node.me()));
         node
     };
@@ -375,7 +346,7 @@ fn defect_23_a_vote_leaves_when_it_is_written() {
     node.ask_vote("n2", 5, 1, 1);
     assert_eq!(node.votes(), []);
     assert!(node.status().aside.is_some_and(|why| why.contains("a write failed")));
-    node.wait(Duration::from_secs(60));
+    node.wait(seconds(60));
     assert_eq!(node.sent(), []);
 }
 
@@ -416,7 +387,7 @@ fn defect_24_an_older_terms_entry_is_not_committed_by_counting() {
 #[test]
 fn defect_25_votes_of_empty_logs_elect_nobody_unless_all_are_empty_or_heard() {
     let mut node = member();
-    node.wait_until("it asks for votes", |node| node.status().role == Some(Role::Candidate));
+    await_campaign(&mut node);
     let term = node.status().term.get();
     node.answer_vote("n2", (term, true, true));
     node.answer_vote("n2", (term, true, true));
@@ -433,10 +404,7 @@ fn defect_25_votes_of_empty_logs_elect_nobody_unless_all_are_empty_or_heard() {
 
 #[test]
 fn defect_26_nothing_of_an_old_leadership_is_proposed_in_a_new_one() {
-    let mut node = member();
-    node.elect(&["n2"]);
-    let first = node.status().term.get();
-    node.acknowledge("n2", first, 1);
+    let (mut node, first) = leader();
     let lost = node.propose("lost");
     node.hear(&Append::by("n3", first + 1).after(first, 1).commit(1).entry("theirs"));
     let told = node.answer_to(lost).cloned();
@@ -467,20 +435,17 @@ fn defect_27_who_was_cut_off_does_not_disturb_a_live_leader() {
     // The leader hands over: then its heir is heard.
     let heir = PeerId::from_name("n3");
     let transfer = jetwake::wire::EntryKind::LeaderTransfer;
-    node.hear(&Append::by("n2", 1).after(1, 2).part(transfer, heir.as_bytes().to_vec()));
+    node.hear(&after(2).part(transfer, heir.as_bytes().to_vec()));
     node.sent();
     node.ask_vote("n3", 2, 1, 3);
     assert!(node.votes()[0].granted);
 
     // A leader that a quorum follows ignores the request too, and wins its office back at once if the
     // one who returned makes it hear of a newer term.
-    let mut node = member();
-    node.elect(&["n2"]);
-    let term = node.status().term.get();
-    node.acknowledge("n2", term, 1);
+    let (mut node, term) = leader();
     node.ask_vote("n3", 50, term, 9);
     assert_eq!(node.status().role, Some(Role::Leader));
     node.respond("n3", (50, 1, false), None);
-    node.wait(Duration::from_millis(1));
+    node.wait(millis(1));
     assert_eq!((node.status().role, node.status().term), (Some(Role::Candidate), Term::new(51)));
 }

@@ -1,13 +1,14 @@
 //! Corrupt records that a start finds: repair without a leader, and a group's only member.
 
 use bytes::Bytes;
-use jetwake::command::{Answer, Role};
+use jetwake::command::Role;
 use jetwake::config::{GroupKind, MetaConfig};
-use jetwake::event::{Damage, Damaged, Event, RecoveryStatus, Request};
+use jetwake::event::{Damage, Damaged, RecoveryStatus, Request};
 use jetwake::ids::{ByteCount, Index};
-use jetwake::options::Options;
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 use jetwake_sim::setup::stream;
+
+use crate::common::{json, member_of, release_loads, set_options, wait_out_elections};
 
 const TEXTS: [&str; 6] = ["one", "two", "three", "four", "five", "six"];
 
@@ -17,12 +18,8 @@ fn restart(node: &mut Lone, alter: impl FnOnce(&mut LoneDisk)) {
         alter(disk);
         disk.hold_loads = true;
     });
-    let mut options = Options::default();
-    options.repair_logs = true;
-    node.handle(Event::Options(Box::new(options)));
-    node.disk.hold_loads = false;
-    node.disk.answer_loads();
-    node.settle();
+    set_options(node, |options| options.repair_logs = true);
+    release_loads(node);
 }
 
 fn record(at: u64, term: u64) -> Append {
@@ -107,7 +104,7 @@ fn a_member_with_a_corrupt_record_votes_by_the_end_of_its_log() {
         assert_eq!(node.votes().pop().map(|vote| vote.granted), Some(false));
         node.ask_vote("n2", 6, 4, 6);
         assert_eq!(node.votes().pop().map(|vote| (vote.granted, vote.empty)), Some((true, false)));
-        node.wait(node.config().timers.election_max * 3);
+        wait_out_elections(&mut node);
         assert_eq!(node.status().role, Some(Role::Follower), "it must not campaign");
     }
 }
@@ -140,14 +137,13 @@ fn a_vote_that_waits_for_the_disk_is_dropped_when_the_log_is_truncated() {
 fn publish(node: &mut Lone) -> u64 {
     let [subject, header, payload] = ["s.a", "", "x"].map(Bytes::from);
     let id = node.request(Request::Publish { subject, header, payload });
-    let Some(Answer::Json(ack)) = node.answer_to(id) else { panic!("no ack") };
-    let ack: serde_json::Value = serde_json::from_slice(ack).unwrap();
+    let ack: serde_json::Value = serde_json::from_str(json(node, id).expect("an ack")).unwrap();
     ack["seq"].as_u64().unwrap_or_else(|| panic!("{ack}"))
 }
 
 /// The only member of a stream with five messages.
 fn sole_stream() -> Lone {
-    let mut node = Lone::start(config(&["n1"], stream("S")), LoneDisk::default());
+    let mut node = member_of(&["n1"], stream("S"));
     node.elect(&[]);
     (1..=5).for_each(|sequence| assert_eq!(publish(&mut node), sequence));
     node
@@ -192,13 +188,13 @@ fn a_sole_member_that_may_have_lost_the_end_of_its_log_reuses_no_sequence() {
 #[test]
 fn a_sole_member_of_the_meta_group_skips_no_record() {
     let meta = GroupKind::Meta(MetaConfig { cluster: "C".into(), ..MetaConfig::default() });
-    let mut node = Lone::start(config(&["n1"], meta), LoneDisk::default());
+    let mut node = member_of(&["n1"], meta);
     node.elect(&[]);
     restart(&mut node, lose_changes);
     node.elect(&[]);
     let last = node.disk.durable_log().last();
     restart(&mut node, |disk| disk.spoil_record(1));
-    node.wait(node.config().timers.election_max * 3);
+    wait_out_elections(&mut node);
     assert!(!is_intact(&node));
     assert_eq!(node.disk.durable_log().last(), last);
 }

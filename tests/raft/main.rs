@@ -3,6 +3,7 @@
 mod catchup;
 #[path = "../support/cluster.rs"]
 mod cluster;
+mod common;
 mod damage;
 mod disk_faults;
 #[path = "../golden/mod.rs"]

@@ -2,7 +2,7 @@
 //! it tells. One real node, whose peers, disk and clock are the test's.
 
 use bytes::Bytes;
-use jetwake::command::{Answer, CheckpointUpdate, Destination, Report, Role, SnapshotRefusal};
+use jetwake::command::{CheckpointUpdate, Destination, Role, SnapshotRefusal};
 use jetwake::config::GroupKind;
 use jetwake::event::{CheckpointStep, RecoveryStatus, Request, StateMachineEvent, StoreMark};
 use jetwake::ids::{ByteCount, Index, PeerId, RequestId, Sequence, Term};
@@ -13,41 +13,14 @@ use jetwake::time::Duration;
 use jetwake::wire::{ConsumerConfig, EntryKind, MessageDelete, StreamConfig, SyncRequest};
 use jetwake_sim::lone::{Append, Lone, LoneDisk, Message, config};
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-
-fn seconds(seconds: u64) -> Duration {
-    Duration::from_secs(seconds)
-}
-
-fn record(index: u64) -> Append {
-    Append::by("n2", 1).after(u64::from(index > 1), index - 1).entry("record")
-}
-
-fn bytes_of_a_record() -> u64 {
-    record(2).to_bytes().len() as u64
-}
-
-/// A follower with so many records, all committed.
-fn follower(records: u64) -> Lone {
-    let mut node = Lone::plain(&MEMBERS);
-    (1..=records).for_each(|index| node.hear(&record(index)));
-    node.hear(&Append::by("n2", 1).after(1, records).commit(records));
-    assert_eq!(node.status().commit, Index::new(records));
-    node
-}
-
-fn refused(node: &mut Lone) -> Vec<(Option<PeerId>, String)> {
-    let reports = node.reports();
-    let refused = reports.into_iter().filter_map(|report| match report {
-        Report::Refused { from, why } => Some((from, why)),
-        _ => None,
-    });
-    refused.collect()
-}
+use crate::common::{
+    MEMBERS, after, await_campaign, commit, follower, json, last, lead, leader, member, member_of,
+    member_with, millis, peer, record, record_bytes, refusals, seconds, stream,
+};
 
 #[test]
 fn a_leader_takes_what_members_forward_and_nothing_of_others() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     let name = node.config().groups[0].name.clone();
     let (proposals, removals) = (subject::proposal(&name), subject::remove_peer(&name));
     assert!(!node.listens(&proposals) && !node.listens(&removals), "it does not lead");
@@ -59,13 +32,8 @@ fn a_leader_takes_what_members_forward_and_nothing_of_others() {
     let last = node.status().last.index;
     let stranger = PeerId::from_name("n9");
     node.receive(Some(stranger), proposals.clone(), None, Bytes::from_static(b"no"));
-    node.receive(
-        Some(stranger),
-        removals.clone(),
-        None,
-        Bytes::copy_from_slice(PeerId::from_name("n3").as_bytes()),
-    );
-    let told = refused(&mut node);
+    node.receive(Some(stranger), removals.clone(), None, peer("n3").as_bytes().to_vec().into());
+    let told = refusals(&mut node);
     assert_eq!(told.len(), 2, "{told:?}");
     let not_a_member = format!("{stranger} is not a member");
     assert!(told.iter().all(|(from, why)| *from == Some(stranger) && why.contains(&not_a_member)));
@@ -75,7 +43,7 @@ fn a_leader_takes_what_members_forward_and_nothing_of_others() {
     node.receive(Some(member), proposals.clone(), None, Bytes::from_static(b"yes"));
     assert_eq!(node.status().last.index, last.next());
     assert_eq!(node.log().last().map(|(_, text)| text.as_str()), Some("yes"));
-    assert_eq!(refused(&mut node), []);
+    assert_eq!(refusals(&mut node), []);
 
     node.request(Request::StepDown { to: None });
     assert!(!node.listens(&proposals) && !node.listens(&removals), "it leads no longer");
@@ -90,9 +58,9 @@ fn a_member_that_is_alone_leads_again_as_soon_as_its_disk_is_read() {
     node.wait(Duration::ZERO);
     assert_eq!(node.status().role, Some(Role::Leader), "there is nobody to wait for");
     // One who is not alone waits for others.
-    let mut node = follower(2);
+    let mut node = follower(2, 2);
     node.restart();
-    node.wait(node.config().timers.election_min - Duration::from_millis(1));
+    node.wait(node.config().timers.election_min - millis(1));
     assert_eq!((node.status().role, node.status().term), (Some(Role::Follower), Term::new(1)));
 }
 
@@ -116,12 +84,12 @@ fn an_observer_never_asks_for_votes_and_one_that_led_hands_over() {
 
 #[test]
 fn a_catchup_takes_nothing_that_names_another_leaders_term() {
-    let mut node = follower(1);
+    let mut node = follower(1, 1);
     node.hear(&record(9));
     assert!(matches!(node.status().catchup, Catchup::Waiting(_)));
     for term in [2, 7] {
         node.feed(&record(2).led_in(term));
-        assert_eq!(node.status().last.index, Index::new(1), "fed by a leader of term {term}");
+        assert_eq!(last(&node), 1, "fed by a leader of term {term}");
     }
     // A record of a term that has not begun here is of no leader that is followed, named or not.
     node.feed(&Append::by("n2", 3).after(1, 1).entry("newer"));
@@ -130,23 +98,23 @@ fn a_catchup_takes_nothing_that_names_another_leaders_term() {
     assert!(matches!(node.status().catchup, Catchup::Waiting(_)), "none of it was progress");
     node.feed(&record(2).led_in(1));
     node.feed(&record(3));
-    assert_eq!(node.status().last.index, Index::new(3), "its own leader's, named or not");
+    assert_eq!(last(&node), 3, "its own leader's, named or not");
 }
 
 #[test]
 fn a_follower_goes_on_when_its_disk_has_written_half_of_what_waits() {
-    let mut settings = config(&MEMBERS, GroupKind::Plain);
-    settings.limits.follower_unwritten = ByteCount::new(4 * bytes_of_a_record());
-    settings.limits.log_catchup_in_flight = ByteCount::new(2 * bytes_of_a_record());
-    settings.limits.append_entries_in_flight = 1;
-    let mut node = Lone::start(settings, LoneDisk::default());
+    let mut node = member_with(|limits| {
+        limits.follower_unwritten = ByteCount::new(4 * record_bytes());
+        limits.log_catchup_in_flight = ByteCount::new(2 * record_bytes());
+        limits.append_entries_in_flight = 1;
+    });
     node.hear(&record(1));
     node.hold_writes();
     (2..=8).for_each(|index| node.hear(&record(index)));
-    let mut taken = vec![node.status().last.index.get()];
+    let mut taken = vec![last(&node)];
     for _ in 0..4 {
         node.perform_one_write();
-        taken.push(node.status().last.index.get());
+        taken.push(last(&node));
     }
     assert_eq!(taken, [5, 5, 5, 8, 8], "and then as much as there is room for");
     assert_eq!(node.status().catchup, Catchup::None);
@@ -154,26 +122,26 @@ fn a_follower_goes_on_when_its_disk_has_written_half_of_what_waits() {
 
 #[test]
 fn what_a_follower_has_already_needs_no_room_on_its_disk() {
-    let mut settings = config(&MEMBERS, GroupKind::Plain);
-    settings.limits.follower_unwritten = ByteCount::new(2 * bytes_of_a_record());
-    settings.limits.log_catchup_in_flight = ByteCount::new(bytes_of_a_record());
-    settings.limits.append_entries_in_flight = 1;
-    let mut node = Lone::start(settings, LoneDisk::default());
+    let mut node = member_with(|limits| {
+        limits.follower_unwritten = ByteCount::new(2 * record_bytes());
+        limits.log_catchup_in_flight = ByteCount::new(record_bytes());
+        limits.append_entries_in_flight = 1;
+    });
     node.hear(&record(1));
     node.hold_writes();
     node.hear(&record(2));
     node.hear(&record(3));
     node.hear(&record(2));
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    node.hear(&after(3).commit(3));
     assert_eq!(node.status().catchup, Catchup::None, "neither came anew");
-    assert_eq!(node.status().commit, Index::new(3));
+    assert_eq!(commit(&node), 3);
     node.hear(&record(4));
     assert!(matches!(node.status().catchup, Catchup::OwnDisk(_)));
 }
 
 #[test]
 fn a_member_that_stands_aside_says_so_to_a_machine_that_offers_a_snapshot() {
-    let mut node = follower(2);
+    let mut node = follower(2, 2);
     node.disk.fail_writes = true;
     node.hear(&record(3));
     let aside = node.status().aside.expect("its disk failed");
@@ -188,9 +156,9 @@ fn a_member_that_stands_aside_says_so_to_a_machine_that_offers_a_snapshot() {
 #[test]
 fn nothing_is_applied_behind_a_record_that_cannot_be() {
     let consumer = GroupKind::Consumer(ConsumerConfig::default());
-    let mut node = Lone::start(config(&MEMBERS, consumer), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, consumer);
     (1..=3).for_each(|index| node.hear(&record(index)));
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    node.hear(&after(3).commit(3));
     let status = node.status();
     assert!(status.aside.is_some_and(|why| why.starts_with("record 1:")));
     assert_eq!(status.applied, Index::new(1));
@@ -200,12 +168,11 @@ fn nothing_is_applied_behind_a_record_that_cannot_be() {
 /// committed. It had all messages that the others lacked, and could not tell them how its stream stands.
 #[test]
 fn a_record_that_is_applied_in_part_is_committed() {
-    let stream = StreamConfig::new("S", ["s.*".to_string()]);
-    let mut node = Lone::start(config(&MEMBERS, GroupKind::Stream(stream)), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, stream());
     let delete = MessageDelete { sequence: Sequence::new(1), ..MessageDelete::default() };
     let delete = || delete.to_bytes();
     for index in 1..=3 {
-        let record = Append::by("n2", 1).after(u64::from(index > 1), index - 1);
+        let record = after(index - 1);
         let record = record.part(EntryKind::Normal, delete()).part(EntryKind::Normal, delete());
         node.hear(&record);
     }
@@ -221,9 +188,9 @@ fn a_record_that_is_applied_in_part_is_committed() {
 /// Red when the next term comes first: its vote is one more write for that disk, and the one before counts for nothing.
 #[test]
 fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
-    let mut node = follower(1);
+    let mut node = follower(1, 1);
     node.hold_writes();
-    node.wait_until("it asks for votes", |node| node.status().role == Some(Role::Candidate));
+    await_campaign(&mut node);
     let (term, timers) = (node.status().term, node.config().timers.clone());
     node.sent();
     node.wait(seconds(60));
@@ -232,10 +199,10 @@ fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
 
     // The others have as long as ever to answer, whenever it is done.
     let (due, _) = node.node().deadline().expect("it waits");
-    node.wait(due.since(node.now()) - Duration::from_millis(1));
+    node.wait(due.since(node.now()) - millis(1));
     node.perform_writes();
     assert_eq!(node.sent().len(), 1);
-    node.wait(timers.election_min - Duration::from_millis(1));
+    node.wait(timers.election_min - millis(1));
     assert_eq!(node.status().term, term);
     node.wait(timers.election_max);
     assert_eq!(node.status().term, term.next(), "nobody answered");
@@ -244,10 +211,10 @@ fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
 /// Red when the term is written first, and then the vote in it.
 #[test]
 fn a_vote_in_a_new_term_is_one_write() {
-    let mut node = follower(1);
-    node.wait(node.config().timers.election_min - Duration::from_millis(1));
+    let mut node = follower(1, 1);
+    node.wait(node.config().timers.election_min - millis(1));
     node.hold_writes();
-    node.wait(Duration::from_millis(1));
+    node.wait(millis(1));
     let term = node.status().term.get() + 1;
     node.ask_vote("n3", term, 1, 1);
     assert_eq!((node.votes(), node.disk.waiting()), (vec![], 1));
@@ -258,7 +225,7 @@ fn a_vote_in_a_new_term_is_one_write() {
 /// Red when a candidate of the present term that comes late has a follower campaign.
 #[test]
 fn who_follows_a_leader_is_not_disturbed_by_a_late_candidate_of_its_term() {
-    let mut node = follower(5);
+    let mut node = follower(5, 5);
     node.ask_vote("n3", 1, 1, 2);
     let sent = node.sent();
     node.wait(seconds(1));
@@ -268,7 +235,7 @@ fn who_follows_a_leader_is_not_disturbed_by_a_late_candidate_of_its_term() {
 
 #[test]
 fn what_a_machine_gives_back_counts_as_done_no_longer() {
-    let mut node = follower(5);
+    let mut node = follower(5, 5);
     let done = |node: &Lone| (node.status().processed.get(), node.status().machine_applied.get());
     assert_eq!(done(&node), (5, 5));
     node.take_snapshot(3, "state");
@@ -285,7 +252,7 @@ fn what_a_machine_gives_back_counts_as_done_no_longer() {
 
 #[test]
 fn damage_that_is_found_again_is_listed_once() {
-    let mut node = follower(3);
+    let mut node = follower(3, 3);
     node.restart_after(|disk| disk.spoil_record(2));
     let listed = |node: &Lone| match node.status().standing {
         RecoveryStatus::Impaired(impairment) => (impairment.found.len(), node.status().found.len()),
@@ -293,7 +260,7 @@ fn damage_that_is_found_again_is_listed_once() {
     };
     assert_eq!(listed(&node), (1, 1));
     // The same place of the log goes bad again before anything is repaired.
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    node.hear(&after(3).commit(3));
     node.feed(&record(1).led_in(1));
     node.feed(&record(2).led_in(1));
     node.restart_after(|disk| disk.spoil_record(2));
@@ -302,22 +269,22 @@ fn damage_that_is_found_again_is_listed_once() {
 
 #[test]
 fn a_leader_tells_since_when_it_leads_and_how_far_the_others_are() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.elect(&["n2"]);
     let since = node.now();
-    node.wait(Duration::from_millis(700));
+    node.wait(millis(700));
     node.acknowledge("n2", node.status().term.get(), 1);
     let status = node.status();
     assert_eq!((status.leader_since, status.quorum_heard), (Some(since), Some(node.now())));
-    let told: Vec<_> = status.peers.iter().map(|told| (told.peer, told.last, told.heard)).collect();
+    let mut told: Vec<_> =
+        status.peers.iter().map(|told| (told.peer, told.last, told.heard)).collect();
     let [n2, n3] = ["n2", "n3"].map(PeerId::from_name);
     let mut expected = vec![(n2, Index::new(1), Some(node.now())), (n3, Index::ZERO, None)];
     expected.sort();
-    let mut sorted = told;
-    sorted.sort();
-    assert_eq!(sorted, expected);
+    told.sort();
+    assert_eq!(told, expected);
 
-    let status = follower(1).status();
+    let status = follower(1, 1).status();
     assert_eq!((status.leader_since, status.quorum_heard, status.peers.len()), (None, None, 0));
 }
 
@@ -330,39 +297,36 @@ fn asked_for_votes(node: &mut Lone) -> Vec<PeerId> {
         (Message::VoteRequest(_), Destination::Peers(peers)) => Some(peers.to_vec()),
         _ => None,
     });
-    let mut asked = asked.expect("it has asked");
-    asked.sort();
-    asked
+    sorted(asked.expect("it has asked"))
+}
+
+fn sorted(peers: impl Into<Vec<PeerId>>) -> Vec<PeerId> {
+    let mut peers = peers.into();
+    peers.sort();
+    peers
 }
 
 #[test]
 fn who_was_added_in_vain_is_asked_for_no_vote() {
-    let mut node = follower(1);
+    let mut node = follower(1, 1);
     let [n2, n3, n4] = ["n2", "n3", "n4"].map(PeerId::from_name);
-    let add = Append::by("n2", 1).after(1, 1).commit(1);
+    let add = after(1).commit(1);
     node.hear(&add.part(EntryKind::AddPeer, n4.as_bytes().to_vec()));
-    let sorted = |mut peers: Vec<PeerId>| {
-        peers.sort();
-        peers
-    };
-    assert_eq!(asked_for_votes(&mut node), sorted(vec![n2, n3, n4]));
+    assert_eq!(asked_for_votes(&mut node), sorted([n2, n3, n4]));
     let term = node.status().term.get();
     node.hear(&Append::by("n3", term + 1).after(1, 1).commit(1).entry("instead"));
     assert_eq!(node.status().members.len(), 3);
-    assert_eq!(asked_for_votes(&mut node), sorted(vec![n2, n3]));
+    assert_eq!(asked_for_votes(&mut node), sorted([n2, n3]));
 }
 
 #[test]
 fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     let n1 = PeerId::from_name("n1").as_bytes().to_vec();
-    node.hear(&Append::by("n2", 1).after(1, 5).commit(5));
-    node.feed(
-        &Append::by("n2", 1).after(1, 5).commit(5).led_in(1).snapshot("it left", &["n2", "n3"]),
-    );
-    node.feed(&Append::by("n2", 1).after(1, 5).commit(5).led_in(1));
-    let change =
-        |last, kind| Append::by("n2", 1).after(1, last).commit(last).part(kind, n1.clone());
+    node.hear(&after(5).commit(5));
+    node.feed(&after(5).commit(5).led_in(1).snapshot("it left", &["n2", "n3"]));
+    node.feed(&after(5).commit(5).led_in(1));
+    let change = |last, kind| after(last).commit(last).part(kind, n1.clone());
     node.hear(&change(5, EntryKind::AddPeer));
     node.hear(&change(6, EntryKind::RemovePeer));
     // The last record says that the one before it is committed, and nothing says so of itself: the first change may be
@@ -370,9 +334,12 @@ fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
     node.restart();
     assert_eq!((node.status().commit, node.status().last.index), (Index::new(6), Index::new(7)));
     let [n2, n3] = ["n2", "n3"].map(PeerId::from_name);
-    let mut voters = vec![n2, n3];
-    voters.sort();
-    assert_eq!(asked_for_votes(&mut node), voters, "its log may be the one that is needed");
+
+    assert_eq!(
+        asked_for_votes(&mut node),
+        sorted([n2, n3]),
+        "its log may be the one that is needed"
+    );
     // Once that is committed, it asks nobody any more.
     let term = node.status().term.get();
     node.hear(&Append::by("n2", term + 1).after(1, 7).commit(7));
@@ -385,18 +352,13 @@ fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
 /// Red when who learned of it as a candidate goes on to lead a group that it does not belong to.
 #[test]
 fn a_candidate_that_turns_out_to_be_removed_does_not_stay_leader() {
-    let stream = StreamConfig::new("S", ["s.*".to_string()]);
-    let mut node = Lone::start(config(&MEMBERS, GroupKind::Stream(stream)), LoneDisk::default());
+    let mut node = member_of(&MEMBERS, stream());
     let [n1, n3] = ["n1", "n3"].map(PeerId::from_name);
-    node.hear(&Append::by("n2", 1).part(EntryKind::RemovePeer, n1.as_bytes().to_vec()));
-    node.wait_until("it asks for votes", |node| node.status().role == Some(Role::Candidate));
+    node.hear(&after(0).part(EntryKind::RemovePeer, n1.as_bytes().to_vec()));
+    await_campaign(&mut node);
     assert_eq!(node.status().change, Some(Index::new(1)));
-    let request = SyncRequest {
-        of: Some(n1),
-        min_applied: Index::new(1),
-        term: Term::new(1),
-        ..SyncRequest::default()
-    };
+    let (min_applied, term) = (Index::new(1), Term::new(1));
+    let request = SyncRequest { of: Some(n1), min_applied, term, ..SyncRequest::default() };
     let subject = sync_subject(&node.config().groups[0].name);
     let reply = Some(Subject::from_static("$JSC.R.abcdefgh"));
     node.receive(Some(n3), subject, reply, request.to_bytes());
@@ -411,9 +373,7 @@ fn a_candidate_that_turns_out_to_be_removed_does_not_stay_leader() {
 
 #[test]
 fn a_peer_that_joins_hears_at_once_that_it_has_all() {
-    let mut node = Lone::plain(&MEMBERS);
-    node.elect(&["n2"]);
-    node.acknowledge("n2", node.status().term.get(), 1);
+    let (mut node, _) = leader();
     node.propose("two");
     node.acknowledge("n2", node.status().term.get(), 2);
     let n4 = PeerId::from_name("n4");
@@ -442,43 +402,37 @@ fn a_peer_that_joins_hears_at_once_that_it_has_all() {
 #[test]
 fn a_peer_is_counted_with_once_it_has_the_record_with_which_its_addition_began() {
     let mut node = Lone::plain(&["n1", "n2"]);
-    node.elect(&["n2"]);
-    let term = node.status().term.get();
-    node.acknowledge("n2", term, 1);
+    let term = lead(&mut node, "n2");
     node.propose("two");
     node.request(Request::AddPeer { peer: PeerId::from_name("n4") });
-    assert_eq!(node.status().last.index, Index::new(3));
+    assert_eq!(last(&node), 3);
     node.acknowledge("n4", term, 2);
     assert_eq!((node.status().members.len(), node.status().commit), (2, Index::new(1)));
     node.acknowledge("n4", term, 3);
     assert_eq!((node.status().members.len(), node.status().last.index), (3, Index::new(4)));
     node.acknowledge("n4", term, 3);
-    assert_eq!(node.status().commit, Index::new(3));
+    assert_eq!(commit(&node), 3);
 }
 
 #[test]
 fn only_success_in_the_leaders_own_term_counts_towards_a_commit() {
-    let mut node = Lone::plain(&MEMBERS);
-    node.elect(&["n2"]);
-    let term = node.status().term.get();
-    node.acknowledge("n2", term, 1);
+    let (mut node, term) = leader();
     node.propose("two");
     node.respond("n2", (term, 2, false), None);
-    assert_eq!(node.status().commit, Index::new(1), "what a catchup brought is no promise");
+    assert_eq!(commit(&node), 1, "what a catchup brought is no promise");
     node.acknowledge("n2", term - 1, 2);
-    assert_eq!(node.status().commit, Index::new(1), "another leader's record stood there");
+    assert_eq!(commit(&node), 1, "another leader's record stood there");
     node.acknowledge("n2", term, 2);
-    assert_eq!(node.status().commit, Index::new(2));
+    assert_eq!(commit(&node), 2);
 }
 
 /// A leader that sends an entry only when the one before it is committed.
 fn one_by_one(kind: GroupKind, proposals_waiting: u64) -> Lone {
-    let mut settings = config(&MEMBERS, kind);
-    settings.limits.append_entries_in_flight = 1;
-    settings.limits.proposals_waiting = ByteCount::new(proposals_waiting);
-    let mut node = Lone::start(settings, LoneDisk::default());
-    node.elect(&["n2"]);
-    node.acknowledge("n2", node.status().term.get(), 1);
+    let mut config = config(&MEMBERS, kind);
+    config.limits.append_entries_in_flight = 1;
+    config.limits.proposals_waiting = ByteCount::new(proposals_waiting);
+    let mut node = Lone::start(config, LoneDisk::default());
+    lead(&mut node, "n2");
     node
 }
 
@@ -491,10 +445,7 @@ fn publish(node: &mut Lone, fields: &str) -> RequestId {
 }
 
 fn is_refused(node: &Lone, asked: RequestId) -> bool {
-    match node.answer_to(asked) {
-        Some(Answer::Json(json)) => json.windows(5).any(|text| text == b"10023"),
-        _ => false,
-    }
+    json(node, asked).is_some_and(|json| json.contains("10023"))
 }
 
 #[test]
@@ -526,22 +477,19 @@ fn a_batch_that_is_larger_than_what_may_wait_is_proposed_whole() {
     let term = node.status().term.get();
     node.acknowledge("n2", term, 2);
     node.acknowledge("n2", term, 3);
-    let Some(Answer::Json(json)) = node.answer_to(whole) else { panic!("it is stored") };
-    assert_eq!(&json[..], br#"{"stream":"S","seq":4,"batch":"b","count":3}"#);
+    assert_eq!(json(&node, whole), Some(r#"{"stream":"S","seq":4,"batch":"b","count":3}"#));
 }
 
 #[test]
 fn what_waits_leaves_in_append_entries_of_the_size_that_is_allowed() {
     // As many entries as are allowed, or as many bytes: the head has 42, and five stand before each.
     for (entries, bytes, sizes) in [(2, 100_000, [2, 2, 1]), (100, 42 + 2 * (5 + 8), [2, 2, 1])] {
-        let mut settings = config(&MEMBERS, GroupKind::Plain);
-        settings.limits.append_entries_in_flight = 1;
-        settings.limits.append_entry_entries = entries;
-        settings.limits.append_entry_bytes = ByteCount::new(bytes);
-        let mut node = Lone::start(settings, LoneDisk::default());
-        node.elect(&["n2"]);
-        let term = node.status().term.get();
-        node.acknowledge("n2", term, 1);
+        let mut node = member_with(|limits| {
+            limits.append_entries_in_flight = 1;
+            limits.append_entry_entries = entries;
+            limits.append_entry_bytes = ByteCount::new(bytes);
+        });
+        let term = lead(&mut node, "n2");
         node.propose("at once");
         for text in ["aaaaaaaa", "bbbbbbbb", "cccccccc", "dddddddd", "eeeeeeee"] {
             node.propose(text);
@@ -560,15 +508,15 @@ fn what_waits_leaves_in_append_entries_of_the_size_that_is_allowed() {
 
 #[test]
 fn a_member_is_whole_only_when_the_snapshot_that_heals_it_is_on_disk() {
-    let mut node = follower(3);
+    let mut node = follower(3, 3);
     node.restart_after(|disk| disk.spoil_record(1));
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
-    node.hear(&Append::by("n2", 1).after(1, 5).commit(5));
+    node.hear(&after(5).commit(5));
     node.hold_writes();
-    node.feed(&Append::by("n2", 1).after(1, 5).commit(5).led_in(1).snapshot("state", &MEMBERS));
-    node.feed(&Append::by("n2", 1).after(1, 5).commit(5).led_in(1));
+    node.feed(&after(5).commit(5).led_in(1).snapshot("state", &MEMBERS));
+    node.feed(&after(5).commit(5).led_in(1));
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)), "it may be lost again");
     node.release_writes();
-    node.hear(&Append::by("n2", 1).after(1, 5).commit(5));
+    node.hear(&after(5).commit(5));
     assert_eq!(node.status().standing, RecoveryStatus::Whole);
 }

@@ -1,40 +1,22 @@
 //! Terms that a group cannot have come to, and logs that no leader can have had: made up bytes, or bytes that rotted on
 //! their way. One real node, whose peers, disk and clock are the test's.
 
-use jetwake::command::{Report, Role};
+use jetwake::command::Role;
 use jetwake::event::{RecoveryStatus, TermAndVote};
-use jetwake::ids::{Index, PeerId, Term};
-use jetwake_sim::lone::{Append, Lone, LoneDisk};
+use jetwake::ids::{PeerId, Term};
+use jetwake_sim::lone::{Append, LoneDisk};
 
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+use crate::common::{MEMBERS, after, follower, last, lead, member, refusals};
+
 /// How far a member goes towards a term that is too far ahead.
 const STEP: u64 = 1 << 31;
-
-/// A follower of `n2` with two committed records of term 1.
-fn follower() -> Lone {
-    let mut node = Lone::plain(&MEMBERS);
-    node.hear(&Append::by("n2", 1).entry("one"));
-    node.hear(&Append::by("n2", 1).after(1, 1).entry("two"));
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(2));
-    assert_eq!(node.status().commit, Index::new(2));
-    node
-}
-
-fn refusals(node: &mut Lone) -> Vec<String> {
-    let reports = node.reports();
-    let refused = reports.into_iter().filter_map(|report| match report {
-        Report::Refused { why, .. } => Some(why),
-        _ => None,
-    });
-    refused.collect()
-}
 
 /// One such message would else leave the group without a term to elect in.
 #[test]
 fn a_term_that_cannot_be_is_not_believed() {
     let far = (1 << 32) + 2;
     for term in [far, u64::MAX] {
-        let mut node = follower();
+        let mut node = follower(2, 2);
         node.ask_vote("n3", term, 1, 2);
         assert_eq!(
             node.status().term,
@@ -43,17 +25,17 @@ fn a_term_that_cannot_be_is_not_believed() {
         );
         node.hear(&Append::by("n3", term).after(1, 2));
         let told = refusals(&mut node);
-        assert!(told.len() == 1 && told[0].contains("implausibly far ahead"), "{told:?}");
+        assert!(told.len() == 1 && told[0].1.contains("implausibly far ahead"), "{told:?}");
         let status = node.status();
         // Nobody is reached who is as far ahead as that: it is as if nothing had been heard.
         let (term, leader) =
             if term == u64::MAX { (1, Some(PeerId::from_name("n2"))) } else { (1 + STEP, None) };
         assert_eq!((status.term, status.leader), (Term::new(term), leader));
     }
-    let mut node = follower();
+    let mut node = follower(2, 2);
     node.hear(&Append::by("n3", far - 1).after(1, 2));
     assert_eq!(node.status().term, Term::new(far - 1));
-    assert_eq!(refusals(&mut node), [""; 0]);
+    assert_eq!(refusals(&mut node), []);
 }
 
 /// Two bad messages put as much between members, or one and an empty disk.
@@ -63,7 +45,7 @@ fn a_term_that_cannot_be_is_not_believed() {
 fn members_whose_terms_are_far_apart_find_together_again() {
     let (term, n3) = (Term::new(1 << 34), Some(PeerId::from_name("n3")));
     for wiped in [false, true] {
-        let mut node = follower();
+        let mut node = follower(2, 2);
         if wiped {
             node.restart_after(LoneDisk::wipe);
         }
@@ -72,7 +54,7 @@ fn members_whose_terms_are_far_apart_find_together_again() {
     }
 
     // Who does not know whether the group is new is told how far the others are.
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.restart_after(LoneDisk::wipe);
     for _ in 0..10 {
         node.answer_vote("n2", (term.get(), false, true));
@@ -84,10 +66,8 @@ fn members_whose_terms_are_far_apart_find_together_again() {
 /// Red when the leader waits for its silence to be noticed.
 #[test]
 fn a_leader_that_hears_of_a_far_term_asks_for_votes_at_once() {
-    let mut node = Lone::plain(&MEMBERS);
-    node.elect(&["n2"]);
-    let term = node.status().term;
-    node.acknowledge("n2", term.get(), 1);
+    let mut node = member();
+    let term = Term::new(lead(&mut node, "n2"));
     node.respond("n3", (1 << 34, 1, false), None);
     let status = node.status();
     assert_eq!((status.role, status.term), (Some(Role::Candidate), term.plus(STEP + 1)));
@@ -103,7 +83,7 @@ fn a_leader_that_hears_of_a_far_term_asks_for_votes_at_once() {
 /// Red when either is not so.
 #[test]
 fn what_an_empty_disk_came_to_is_written_when_the_group_is_known_to_be_new() {
-    let mut node = Lone::plain(&MEMBERS);
+    let mut node = member();
     node.restart_after(LoneDisk::wipe);
     node.answer_vote("n2", (1 << 34, false, true));
     assert_eq!(node.disk.durable_log().vote(), None);
@@ -119,21 +99,21 @@ fn what_an_empty_disk_came_to_is_written_when_the_group_is_known_to_be_new() {
 /// Red when a follower takes it on.
 #[test]
 fn a_snapshot_of_a_term_that_its_leader_has_not_come_to_is_refused() {
-    let mut node = follower();
-    let (beat, rotten) = (Append::by("n2", 1).after(1, 5), Append::by("n2", 1).after(1 << 20, 5));
+    let mut node = follower(2, 2);
+    let (beat, rotten) = (after(5), Append::by("n2", 1).after(1 << 20, 5));
     node.hear(&beat);
     node.feed(&rotten.snapshot("state", &MEMBERS));
-    assert_eq!(node.status().last.index, Index::new(2));
+    assert_eq!(last(&node), 2);
     let told = refusals(&mut node);
-    assert!(told.len() == 1 && told[0].contains("the log term 1048576"), "{told:?}");
+    assert!(told.len() == 1 && told[0].1.contains("the log term 1048576"), "{told:?}");
     node.feed(&beat.snapshot("state", &MEMBERS));
-    assert_eq!(node.status().last.index, Index::new(5));
+    assert_eq!(last(&node), 5);
 }
 
 /// Red when such a log counts as newer than that of the voter.
 #[test]
 fn a_candidate_whose_log_is_of_the_term_that_it_asks_in_gets_no_vote() {
-    let mut node = follower();
+    let mut node = follower(2, 2);
     node.wait(node.config().timers.election_min);
     let term = node.status().term.get() + 1;
     for last_term in [term, u64::MAX] {

@@ -95,7 +95,7 @@ fn a_purge_that_leaves_no_sequences_is_refused() {
     assert_contains(pair.purge("", u64::MAX, 0).answer(), r#""err_code":10003"#);
 }
 
-/// Red when a leader proposes what its replicas cannot read: all would stop there, and again after each start.
+/// Fails if a leader proposes what its replicas cannot read: all would stop there, and again after each start.
 #[test]
 fn a_purge_that_no_replica_could_read_is_refused() {
     let mut pair = Pair::plain();
@@ -131,7 +131,7 @@ fn a_purge_keeps_a_number_of_messages_and_not_of_sequences() {
     }
 }
 
-/// Its leader knows of no message yet: upstream's file store takes that for no bound, its memory store for one.
+/// Its leader knows of no message yet: nats-server's file store takes that for no bound, its memory store for one.
 #[test]
 fn a_purge_of_an_empty_stream_takes_what_was_in_flight_from_a_file_only() {
     for (storage, messages) in [(StorageType::File, 0), (StorageType::Memory, 3)] {
@@ -151,7 +151,7 @@ pub(crate) fn push_purge(log: &mut Log, filter: &str, before: u64) {
     log.push_raw(EntryKind::Normal, &purge.to_bytes());
 }
 
-/// Red when the store is told to remove what was gone before.
+/// Fails if the store is told to remove what was gone before.
 #[test]
 fn a_purge_up_to_the_first_message_changes_nothing() {
     let mut pair = Pair::plain();
@@ -366,7 +366,7 @@ fn an_emptied_stream_begins_where_it_is_to_begin_after_each_start() {
     assert_eq!(pair.publish("s.a", "x").commit(), ack(100));
 }
 
-/// Red when a replica keeps more of a message than a nats-server does that applies the same log.
+/// Fails if a replica keeps more of a message than a nats-server does that applies the same log.
 #[test]
 fn who_asked_for_a_message_is_not_stored_with_it() {
     let mut pair = Pair::new(&StreamConfig { allow_atomic: true, ..config() });
@@ -400,7 +400,7 @@ fn who_asked_for_a_message_is_not_stored_with_it() {
     pair.assert_same_across_restarts();
 }
 
-/// Red when a start knows no more of the last message than what is left.
+/// Fails if a start knows no more of the last message than what is left.
 #[test]
 fn when_the_last_message_came_is_known_after_it_is_gone() {
     let mut pair = Pair::plain();

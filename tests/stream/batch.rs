@@ -229,7 +229,7 @@ fn leave_half_a_batch(pair: &mut Pair) {
     pair.log.split_after = None;
 }
 
-/// Upstream's pull request 7321: half a batch is left when its leader goes.
+/// nats-server's pull request 7321: half a batch is left when its leader goes.
 #[test]
 fn defect_49_half_a_batch_in_the_log_is_stored_by_nobody() {
     let mut pair = Pair::new(&atomic());
@@ -246,7 +246,7 @@ fn defect_49_half_a_batch_in_the_log_is_stored_by_nobody() {
     pair.assert_same_across_restarts();
 }
 
-/// Red when what is proposed behind the purge does not lie behind the failed messages too.
+/// Fails if what is proposed behind the purge does not lie behind the failed messages too.
 #[test]
 fn a_purge_beyond_the_end_counts_half_a_batch_that_an_earlier_leader_left() {
     let mut pair = Pair::new(&atomic());
@@ -271,7 +271,7 @@ fn a_purge_beyond_the_end_counts_half_a_batch_that_an_earlier_leader_left() {
     pair.assert_same();
 }
 
-/// Upstream's pull request 7316: a batch is abandoned, and begun again with its own name.
+/// nats-server's pull request 7316: a batch is abandoned, and begun again with its own name.
 #[test]
 fn defect_48_a_batch_that_is_begun_again_counts_from_its_new_beginning() {
     let mut pair = Pair::new(&atomic());
@@ -307,7 +307,7 @@ fn a_batch_may_span_records() {
     pair.assert_same();
 }
 
-/// Upstream's pull request 7322: a start finds a batch that is applied, and another that is not.
+/// nats-server's pull request 7322: a start finds a batch that is applied, and another that is not.
 #[test]
 fn defect_50_a_start_in_the_middle_of_batches_stores_each_once() {
     let mut pair = Pair::new(&atomic());
@@ -344,7 +344,7 @@ fn a_batch_and_a_bound_keep_the_newest() {
     pair.assert_same_across_restarts();
 }
 
-/// Red when records count as the same for their length.
+/// Fails if records count as the same for their length.
 #[test]
 fn a_batch_may_span_records_that_are_equally_long() {
     let mut pair = Pair::new(&atomic());

@@ -195,7 +195,7 @@ fn bad_times_to_live_are_refused() {
     }
 }
 
-/// Upstream's issues 3567 and 3596: a replica that removes by its own clock may keep another message
+/// nats-server's issues 3567 and 3596: a replica that removes by its own clock may keep another message
 /// in its place, and then the replicas begin with different ones.
 #[test]
 fn defect_54_replicas_begin_with_the_same_message_whenever_each_of_them_hears_of_the_time() {
@@ -265,7 +265,7 @@ fn a_last_message_id_is_checked_again_when_it_is_applied() {
 }
 
 /// Nats-servers remember the id of the last message whatever moves the end past it.
-/// Red when a replica stores what they refuse: all that follows lies one sequence off.
+/// Fails if a replica stores what they refuse: all that follows lies one sequence off.
 #[test]
 fn the_id_of_the_last_message_outlives_what_moves_the_end() {
     let mut pair = Pair::plain();

@@ -281,7 +281,7 @@ fn a_catchup_waits_for_a_leader_and_follows_a_new_one() {
 
 /// A node is woken for each of its streams, and for all that one of them waits for.
 ///
-/// Red when whatever wakes a follower counts as the moment that it waits for.
+/// Fails if whatever wakes a follower counts as the moment that it waits for.
 #[test]
 fn who_is_woken_too_early_goes_on_waiting() {
     let mut pair = behind(100);
@@ -476,7 +476,7 @@ fn who_catches_up_gives_out_nothing() {
     assert!(pair.two.answer(900).starts_with("Messages"), "{}", pair.two.answer(900));
 }
 
-/// Red when records wait for the store that a snapshot waits for.
+/// Fails if records wait for the store that a snapshot waits for.
 #[test]
 fn a_snapshot_that_waits_for_the_disk_keeps_nothing_from_being_applied() {
     let mut pair = Pair::plain();

@@ -13,7 +13,7 @@ use crate::catchup::{behind, message, plain, request_of, stored};
 use crate::rig::{Pair, Replica, Sent};
 
 /// Found by a random seed: two followers that each had given up, and were sent what there was room for
-/// when their turn came, kept each other from it for ever.
+/// when their turn came, kept each other from it forever.
 #[test]
 fn who_waits_in_line_longer_than_it_listens_is_sent_nothing() {
     let mut pair = behind(100);
@@ -144,14 +144,14 @@ fn served_in_small_steps() -> Pair {
     pair
 }
 
-/// Red when a follower acknowledges what it has only once it is much, or all: the server waits for that.
+/// Fails if a follower acknowledges what it has only once it is much, or all: the server waits for that.
 #[test]
 fn what_came_is_acknowledged_soon() {
     let mut pair = served_in_small_steps();
     pair.finish_catchup();
 }
 
-/// Red when who has no room for a read never begins, or when more than one is under way.
+/// Fails if who has no room for a read never begins, or if more than one is under way.
 #[test]
 fn one_read_is_served_however_little_a_catchup_may_take() {
     let mut pair = behind(100);

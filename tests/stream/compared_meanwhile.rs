@@ -1,4 +1,4 @@
-//! What else happens to a stream while its replicas are compared, and fetch messages anew: its configuration
+//! What else happens to a stream while its replicas are compared, and fetch messages again: its configuration
 //! and its members change, snapshots come, and the power goes. None of it is a difference, and nothing that a
 //! store remembers is forgotten.
 
@@ -57,7 +57,7 @@ fn difference(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) 
     Sent { from: sender, to: replica.me, subject, reply: None, payload }
 }
 
-/// Red when a replica that reads its store again takes the bounds that it was opened with.
+/// Fails if a replica that reads its store again takes the bounds that it was opened with.
 #[test]
 fn who_fetches_messages_anew_keeps_what_the_log_said_of_the_stream() {
     let (mut all, mut log) = three_that_keep(50);
@@ -77,7 +77,7 @@ fn who_fetches_messages_anew_keeps_what_the_log_said_of_the_stream() {
     pair.assert_same();
 }
 
-/// Red when answers count that are of another record than what the leader has.
+/// Fails if answers count that are of another record than what the leader has.
 #[test]
 fn a_bound_that_changes_while_replicas_are_compared_is_no_difference() {
     let (mut all, mut log) = three_that_keep(2000);
@@ -115,7 +115,7 @@ fn a_bound_that_changes_while_replicas_are_compared_is_no_difference() {
     assert_same(&all[0], &all[2]);
 }
 
-/// Red when what somebody said who is no member any more counts to a majority of those who are left.
+/// Fails if what somebody said who is no member any more counts to a majority of those who are left.
 #[test]
 fn a_majority_of_members_before_is_none() {
     let (mut all, _) = three(100);
@@ -143,7 +143,7 @@ fn a_majority_of_members_before_is_none() {
     assert_eq!((&all[0].notices, &all[0].store.messages), (&vec![], &before));
 }
 
-/// Red when a replica leaves a catchup for a message that is said to be wrong.
+/// Fails if a replica leaves a catchup for a message that is said to be wrong.
 #[test]
 fn a_catchup_goes_on_when_a_difference_is_told() {
     let mut pair = behind(3000);
@@ -161,7 +161,7 @@ fn a_catchup_goes_on_when_a_difference_is_told() {
     pair.assert_same_across_restarts();
 }
 
-/// Red when anybody may have a replica read its store again, or what is said of another one does.
+/// Fails if anybody may have a replica read its store again, or what is said of another one does.
 #[test]
 fn only_the_leader_says_who_differs_and_only_that_one_hears_it() {
     let (mut all, _) = three(100);
@@ -177,7 +177,7 @@ fn only_the_leader_says_who_differs_and_only_that_one_hears_it() {
     assert_eq!(two.notices, [Notice::Renewing]);
 }
 
-/// Red when a replica remembers of a wrong message when it was to end.
+/// Fails if a replica remembers of a wrong message when it was to end.
 #[test]
 fn what_a_wrong_message_said_of_its_life_is_forgotten_with_it() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, ..config() });
@@ -210,7 +210,7 @@ fn who_leads_is_asked_first_for_messages() {
     assert_eq!(two.sent.front().expect("it asks").to, leader);
 }
 
-/// Red when a replica that reads its store forgets how much of it is still to be read.
+/// Fails if a replica that reads its store forgets how much of it is still to be read.
 #[test]
 fn a_store_is_read_to_its_end_when_another_difference_is_told() {
     let (mut all, _) = three(100);
@@ -227,7 +227,7 @@ fn a_store_is_read_to_its_end_when_another_difference_is_told() {
     assert_same(&all[0], &all[1]);
 }
 
-/// Red when who lacks messages answers, and is said to be wrong for that.
+/// Fails if who lacks messages answers, and is said to be wrong for that.
 #[test]
 fn who_lacks_messages_of_a_snapshot_does_not_differ() {
     let (mut all, mut log) = three(100);
@@ -249,7 +249,7 @@ fn who_lacks_messages_of_a_snapshot_does_not_differ() {
     assert_same(&all[0], &all[2]);
 }
 
-/// Red when the store forgets a snapshot, or a configuration, for a message that is put in its place.
+/// Fails if the store forgets a snapshot, or a configuration, for a message that is put in its place.
 #[test]
 fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
     for changes in 0..10 {
@@ -275,7 +275,7 @@ fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
     }
 }
 
-/// Red when the store forgets the snapshot whose messages it lacks for those that it lost.
+/// Fails if the store forgets the snapshot whose messages it lacks for those that it lost.
 #[test]
 fn messages_that_go_bad_in_the_middle_of_a_catchup_are_no_end_of_it() {
     for changes in 0..6 {

@@ -27,7 +27,7 @@ fn most(messages: i64) -> StreamConfig {
     StreamConfig { max_msgs: messages, ..config() }
 }
 
-/// Red when a replica takes a bound up when it hears of it.
+/// Fails if a replica takes a bound up when it hears of it.
 #[test]
 fn a_bound_changes_between_the_same_two_messages_everywhere() {
     let mut pair = assigned(&config());
@@ -99,7 +99,7 @@ fn what_exceeds_a_new_bound_goes_at_once() {
         (most(2), vec![3, 4]),
         (StreamConfig { max_bytes: size * 3, ..config() }, vec![2, 3, 4]),
         (StreamConfig { max_msgs_per_subject: 1, ..config() }, vec![2, 4]),
-        // By the total first, as upstream does.
+        // By the total first, as nats-server does.
         (StreamConfig { max_msgs: 3, max_msgs_per_subject: 2, ..config() }, vec![2, 3, 4]),
         (StreamConfig { max_msgs: 2, discard: DiscardPolicy::New, ..config() }, vec![1, 2, 3, 4]),
     ] {
@@ -125,7 +125,7 @@ fn what_exceeds_a_new_bound_goes_at_once() {
     }
 }
 
-/// Red when the age is taken up for new messages alone.
+/// Fails if the age is taken up for new messages alone.
 #[test]
 fn a_shorter_life_ends_what_is_there() {
     let mut pair = assigned(&config());
@@ -149,7 +149,7 @@ fn a_shorter_life_ends_what_is_there() {
     pair.assert_same();
 }
 
-/// Red when who begins with a snapshot, or with its own disk, takes the bounds that were assigned last.
+/// Fails if who begins with a snapshot, or with its own disk, takes the bounds that were assigned last.
 #[test]
 fn a_snapshot_and_a_store_say_what_holds() {
     let mut pair = assigned(&most(2));
@@ -178,7 +178,7 @@ fn a_snapshot_and_a_store_say_what_holds() {
     }
 }
 
-/// Red when the store of a replica that lacks messages of a snapshot forgets what else the snapshot said.
+/// Fails if the store of a replica that lacks messages of a snapshot forgets what else the snapshot said.
 #[test]
 fn a_crash_in_a_catchup_leaves_the_configuration_with_the_snapshot() {
     let mut pair = assigned(&most(2));
@@ -200,7 +200,7 @@ fn a_crash_in_a_catchup_leaves_the_configuration_with_the_snapshot() {
     }
 }
 
-/// Red when a new leader proposes nothing, or always.
+/// Fails if a new leader proposes nothing, or always.
 #[test]
 fn who_leads_says_what_the_log_lacks() {
     let mut pair = assigned(&config());
@@ -219,7 +219,7 @@ fn who_leads_says_what_the_log_lacks() {
     }
 }
 
-/// Red when a message comes before the entry that says what becomes of it.
+/// Fails if a message comes before the entry that says what becomes of it.
 #[test]
 fn nothing_is_taken_before_the_log_says_how_the_stream_is() {
     let mut pair = assigned(&config());
@@ -236,7 +236,7 @@ fn nothing_is_taken_before_the_log_says_how_the_stream_is() {
     pair.assert_same();
 }
 
-/// Red when what is proposed behind the entry is looked up under the subjects of before.
+/// Fails if what is proposed behind the entry is looked up under the subjects of before.
 #[test]
 fn subjects_are_looked_up_as_they_will_be_stored() {
     let mut pair = assigned(&config());
@@ -250,7 +250,7 @@ fn subjects_are_looked_up_as_they_will_be_stored() {
     pair.assert_same();
 }
 
-/// Red when a stream that no meta group of ours assigned says anything in its log: a nats-server might be
+/// Fails if a stream that no meta group of ours assigned says anything in its log: a nats-server might be
 /// a member.
 #[test]
 fn a_stream_that_was_given_says_nothing() {

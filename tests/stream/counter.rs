@@ -97,7 +97,7 @@ fn a_sum_that_is_not_known_is_read_and_who_comes_behind_waits() {
     pair.assert_same();
 }
 
-/// Red when a sum goes on from a message that was never stored.
+/// Fails if a sum goes on from a message that was never stored.
 #[test]
 fn a_message_that_was_passed_over_counts_nothing() {
     let mut pair = Pair::new(&counting());
@@ -223,7 +223,7 @@ fn forgetful() -> Pair {
     pair
 }
 
-/// Red when a sum is read for a message that is refused whatever the sum is.
+/// Fails if a sum is read for a message that is refused whatever the sum is.
 #[test]
 fn what_is_refused_anyway_has_no_sum_read() {
     let mut pair = forgetful();
@@ -241,7 +241,7 @@ fn what_is_refused_anyway_has_no_sum_read() {
     }
 }
 
-/// Red when a subject that was looked up is kept as a slice of the request, or is never forgotten.
+/// Fails if a subject that was looked up is kept as a slice of the request, or is never forgotten.
 #[test]
 fn nothing_of_a_request_stays_in_memory() {
     let mut pair = forgetful();
@@ -258,7 +258,7 @@ fn nothing_of_a_request_stays_in_memory() {
     assert_eq!(frames.each_ref().map(Arc::strong_count), [1, 1]);
 }
 
-/// Red when only the number of messages that wait for a sum is bounded.
+/// Fails if only the number of messages that wait for a sum is bounded.
 #[test]
 fn what_waits_for_a_sum_takes_no_more_room_than_other_proposals() {
     let mut pair = forgetful();

@@ -1,7 +1,7 @@
 //! Defects that others had in their streams, each as a situation of ours, named after its number in the
 //! list below. Those of the consensus are in `tests/raft/known_bugs.rs`.
 //!
-//! | # | defect | upstream | test |
+//! | # | defect | nats-server | test |
 //! |---|---|---|---|
 //! | 35 | retries run out, and the log is deleted | #5939, #5986 | here |
 //! | 36 | messages are sent, or deleted, past the range that was asked for | #6038, #6213 | here |

@@ -1,4 +1,4 @@
-//! Replicas prove that they have the same messages, and fetch anew what differs.
+//! Replicas prove that they have the same messages, and fetch again what differs.
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, PeerId, RequestId, Sequence};
@@ -56,10 +56,10 @@ fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
     pair.assert_same_across_restarts();
 }
 
-/// A server has no more than so many sequences in flight, deleted ones too, and whoever fetches messages anew
+/// A server has no more than so many sequences in flight, deleted ones too, and whoever fetches messages again
 /// acknowledges none before it has all of a run.
 ///
-/// Red when a run takes the server more than one read: it waits then for an acknowledgement, and the replica for it.
+/// Fails if a run takes the server more than one read: it waits then for an acknowledgement, and the replica for it.
 #[test]
 fn what_is_fetched_anew_comes_without_a_pause_where_most_is_deleted() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..config() });
@@ -347,7 +347,7 @@ fn what_a_store_loses_while_it_runs_is_mended_without_a_restart() {
     }
 }
 
-/// Red when anybody can outvote the members.
+/// Fails if anybody can outvote the members.
 #[test]
 fn what_strangers_have_is_no_opinion() {
     let (mut all, _) = three(100);
@@ -393,7 +393,7 @@ fn who_has_asked_as_a_leader_is_waited_for_by_the_next() {
 
 /// NATS servers answer no such question, and need not be asked again and again for that.
 ///
-/// Red when a round counts only if all have answered, whoever they are.
+/// Fails if a round counts only if all have answered, whoever they are.
 #[test]
 fn who_never_answers_is_not_waited_for() {
     let (mut all, mut log) = three(100);

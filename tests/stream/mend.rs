@@ -47,7 +47,7 @@ fn what_the_store_lost_comes_from_another_member() {
 
 /// A server stops after three of the ten messages, as the others wait for acknowledgements that nobody sends.
 ///
-/// Red when the last piece is taken for what is behind it, where it is a single message.
+/// Fails if the last piece is taken for what is behind it, where it is a single message.
 #[test]
 fn what_a_server_does_not_send_at_once_is_asked_for_in_pieces() {
     let mut pair = with_lost_messages();
@@ -59,7 +59,7 @@ fn what_a_server_does_not_send_at_once_is_asked_for_in_pieces() {
     is_mended(&pair);
 }
 
-/// Red when somebody else can keep the messages from coming.
+/// Fails if somebody else can keep the messages from coming.
 #[test]
 fn only_who_was_asked_is_heard() {
     let mut pair = with_lost_messages();
@@ -104,7 +104,7 @@ fn what_is_gone_elsewhere_is_not_believed_without_the_state_that_says_since_when
     is_mended(&pair);
 }
 
-/// Red when an end without a state is believed at once, as if a nats-server had been asked, or never.
+/// Fails if an end without a state is believed at once, as if a nats-server had been asked, or never.
 #[test]
 fn who_says_only_that_some_are_gone_is_asked_again_and_believed_in_the_end() {
     for tells in [true, false] {
@@ -134,7 +134,7 @@ fn who_says_only_that_some_are_gone_is_asked_again_and_believed_in_the_end() {
 
 /// The first messages are lost, and a NATS server has removed them since, and says only that they are gone.
 ///
-/// Red when the store's mark must name the first message all the same, or names another one in between.
+/// Fails if the store's mark must name the first message all the same, or names another one in between.
 #[test]
 fn a_stream_whose_first_messages_are_gone_elsewhere_begins_behind_them() {
     for cut in 0..3 {
@@ -157,7 +157,7 @@ fn a_stream_whose_first_messages_are_gone_elsewhere_begins_behind_them() {
     }
 }
 
-/// Mends a replica from a server that sends no state at the end.
+/// Repairs a replica from a server that sends no state at the end.
 fn mend_from_nats(pair: &mut Pair) {
     while !pair.two.notices.contains(&Notice::Ready) {
         assert_eq!(pair.two.stream.stopped(), None);
@@ -176,7 +176,7 @@ fn mend_from_nats(pair: &mut Pair) {
     }
 }
 
-/// Red when a power cut can still bring back what was mended, long after the stream went on.
+/// Fails if a power cut can still bring back what was repaired, long after the stream went on.
 #[test]
 fn what_is_mended_is_synced_at_once() {
     let mut pair = with_lost_messages();
@@ -188,7 +188,7 @@ fn what_is_mended_is_synced_at_once() {
 
 /// The same of a store that lost messages: of two, one is gone since, and one is there that was deleted before.
 ///
-/// Red when the count alone tells that they are the same.
+/// Fails if the count alone tells that they are the same.
 #[test]
 fn as_many_messages_as_were_lost_may_be_others() {
     let mut pair = Pair::plain();

@@ -140,7 +140,7 @@ fn refusals_have_upstreams_codes_and_texts() {
     assert_eq!(pair.publish("s.a", "x").answer(), error(503, 10023, "insufficient resources"));
 }
 
-/// A message with every fault there is, which are mended one after the other: each time the next in upstream's
+/// A message with every fault there is, which are repaired one after the other: each time the next in nats-server's
 /// order is told.
 #[test]
 fn of_many_faults_the_first_in_upstreams_order_is_told() {
@@ -262,7 +262,7 @@ fn a_trace_follows_a_message_to_where_it_is_stored_and_is_taken_once() {
     assert_eq!(pair.one.traces.len(), 3);
 }
 
-/// Red when the proposal of a purge leaves out what upstream's has.
+/// Fails if the proposal of a purge leaves out what nats-server's has.
 #[test]
 fn a_purge_names_its_stream_and_how_far_its_leader_was() {
     let mut pair = Pair::plain();
@@ -296,7 +296,7 @@ fn a_stream_says_when_its_ends_were_published() {
     assert_eq!(times(&pair.one), (first, GoTime::from_unix_nanos(pair.one.now.as_timestamp())));
 }
 
-/// Red when it is proposed, or acknowledged as if it were stored.
+/// Fails if it is proposed, or acknowledged as if it were stored.
 #[test]
 fn a_message_that_is_only_traced_is_checked_and_goes_nowhere() {
     let mut pair = Pair::plain();
@@ -324,7 +324,7 @@ fn a_message_that_is_only_traced_is_checked_and_goes_nowhere() {
     }
 }
 
-/// Red when whoever publishes to it is told anything that a nats-server does not say.
+/// Fails if whoever publishes to it is told anything that a nats-server does not say.
 #[test]
 fn a_stream_without_acknowledgements_says_what_upstream_says() {
     let config = StreamConfig { no_ack: true, allow_atomic: true, ..config() };
@@ -344,7 +344,7 @@ fn a_stream_without_acknowledgements_says_what_upstream_says() {
     pair.one.lead();
     let unknown = error(503, 10008, "JetStream system temporarily unavailable");
     assert_eq!(pair.one.answer(lost), silent(&unknown));
-    // Upstream says these two all the same.
+    // nats-server says these two all the same.
     assert_eq!(pair.publish_with("s.a", "Nats-Msg-Id: m", "x").answer(), duplicate(1));
     let sealed = StreamConfig { sealed: true, ..config };
     let mut pair = Pair::new(&sealed);

@@ -56,7 +56,7 @@ fn a_message_is_sent_once_at_its_time_and_its_schedule_goes() {
     pair.assert_same();
 }
 
-/// Red when a schedule waits for ever for a message of its own that was never stored.
+/// Fails if a schedule waits forever for a message of its own that was never stored.
 #[test]
 fn a_schedule_whose_message_was_passed_over_can_send_again() {
     let mut pair = Pair::new(&scheduling());
@@ -220,7 +220,7 @@ fn a_schedule_sends_on_what_another_has_sent() {
     pair.assert_same();
 }
 
-/// Red when what the old one sends stands behind the new one in the log, and says that it is done, or when it
+/// Fails if what the old one sends stands behind the new one in the log, and says that it is done, or if it
 /// sends next.
 #[test]
 fn a_schedule_that_is_due_leaves_alone_what_takes_its_place() {
@@ -248,7 +248,7 @@ fn a_schedule_that_is_due_leaves_alone_what_takes_its_place() {
     }
 }
 
-/// Red when a schedule goes, or is tried at once, because of what became of the one before it.
+/// Fails if a schedule goes, or is tried at once, because of what became of the one before it.
 #[test]
 fn a_schedule_that_is_read_too_late_changes_nothing_for_the_next() {
     for fails in [false, true] {
@@ -272,7 +272,7 @@ fn a_schedule_that_is_read_too_late_changes_nothing_for_the_next() {
     }
 }
 
-/// Red when all schedules rest with one that is refused, or when those that are refused are all that is tried.
+/// Fails if all schedules rest with one that is refused, or if those that are refused are all that is tried.
 #[test]
 fn schedules_that_are_refused_hold_up_no_others() {
     let config = StreamConfig {
@@ -297,7 +297,7 @@ fn schedules_that_are_refused_hold_up_no_others() {
     pair.assert_same();
 }
 
-/// Red when a replica that does not have what a schedule sent last takes it for long overdue.
+/// Fails if a replica that does not have what a schedule sent last takes it for long overdue.
 #[test]
 fn a_schedule_keeps_its_rhythm_where_what_it_sent_is_not_known() {
     let fields =
@@ -322,7 +322,7 @@ fn a_schedule_keeps_its_rhythm_where_what_it_sent_is_not_known() {
     }
 }
 
-/// Red when a schedule that waited for somebody to lead is taken for one that has sent.
+/// Fails if a schedule that waited for somebody to lead is taken for one that has sent.
 #[test]
 fn a_schedule_that_never_sent_is_overdue_after_a_restart() {
     let mut pair = Pair::new(&scheduling());
@@ -340,7 +340,7 @@ fn a_schedule_that_never_sent_is_overdue_after_a_restart() {
     pair.assert_same();
 }
 
-/// Red when only who led then knows that there was nothing to send.
+/// Fails if only who led then knows that there was nothing to send.
 #[test]
 fn a_schedule_without_anything_to_send_is_forgotten_by_all() {
     let mut pair = Pair::new(&scheduling());
@@ -361,7 +361,7 @@ fn a_schedule_without_anything_to_send_is_forgotten_by_all() {
     pair.assert_same();
 }
 
-/// Red when what a schedule sends is refused because the stream no longer takes such messages of clients.
+/// Fails if what a schedule sends is refused because the stream no longer takes such messages of clients.
 #[test]
 fn a_schedule_goes_on_when_the_stream_takes_other_subjects() {
     let mut pair = Pair::new(&scheduling());
@@ -374,7 +374,7 @@ fn a_schedule_goes_on_when_the_stream_takes_other_subjects() {
     pair.assert_same();
 }
 
-/// Red when a schedule that is done takes with it what it has sent.
+/// Fails if a schedule that is done takes with it what it has sent.
 #[test]
 fn a_schedule_and_what_it_sends_are_stored_apart() {
     let transform = SubjectTransform { src: "s.*.*".into(), dest: "t.$1".into() };
@@ -410,7 +410,7 @@ fn with_ended_schedules() -> Pair {
     pair
 }
 
-/// Red when a start knows no more of schedules than what the messages say that are left.
+/// Fails if a start knows no more of schedules than what the messages say that are left.
 #[test]
 fn what_became_of_schedules_is_known_after_a_restart() {
     let mut pair = with_ended_schedules();
@@ -420,7 +420,7 @@ fn what_became_of_schedules_is_known_after_a_restart() {
     assert_eq!((pair.two.kept(), pair.two.stream.deadline()), (vec![1, 2, 4], None));
 }
 
-/// Red when schedules that have ended begin again with the messages that are read.
+/// Fails if schedules that have ended begin again with the messages that are read.
 #[test]
 fn what_became_of_schedules_is_known_when_a_running_replica_reads_its_store_again() {
     for restarts in [false, true] {
@@ -441,7 +441,7 @@ fn what_became_of_schedules_is_known_when_a_running_replica_reads_its_store_agai
     }
 }
 
-/// Red when who has the messages by a catchup takes each schedule for one that sends.
+/// Fails if who has the messages by a catchup takes each schedule for one that sends.
 #[test]
 fn what_became_of_schedules_is_known_after_a_catchup() {
     for restarts in [false, true] {

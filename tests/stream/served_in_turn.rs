@@ -10,7 +10,7 @@ use jetwake::wire::StreamConfig;
 use crate::catchup::{behind, request_of};
 use crate::rig::{Pair, Replica, Store, assert_same, carry, config};
 
-/// A leader whose disk cannot read one block could not help for ever.
+/// A leader whose disk cannot read one block could not help forever.
 #[test]
 fn another_member_is_asked_when_the_leader_has_failed_twice() {
     let mut pair = behind(100);
@@ -44,7 +44,7 @@ fn who_takes_on_a_snapshot_serves_no_longer() {
 /// The leader has removed two messages already, and falls silent; the next server has them still, and tells its
 /// state. Without them a bound of the stream would take out another message than elsewhere.
 ///
-/// Red when what the first has removed counts as gone.
+/// Fails if what the first has removed counts as gone.
 #[test]
 fn what_an_earlier_server_had_removed_too_soon_is_fetched() {
     let (mut pair, mut three) = removed_too_soon();
@@ -55,7 +55,7 @@ fn what_an_earlier_server_had_removed_too_soon_is_fetched() {
 
 /// The same, with the power cut behind each change of the store.
 ///
-/// Red when the end of the catchup counts before that is fetched which it showed to be lacking.
+/// Fails if the end of the catchup counts before that is fetched which it showed to be lacking.
 #[test]
 fn what_an_earlier_server_had_removed_is_fetched_after_a_restart_too() {
     let cut_behind = |changes| {
@@ -84,7 +84,7 @@ fn what_an_earlier_server_had_removed_is_fetched_after_a_restart_too() {
 
 /// Another snapshot waits until the replica has fetched the rest. The same one or an older one says nothing new.
 ///
-/// Red when the store remembers for ever that messages lack.
+/// Fails if the store remembers forever that messages lack.
 #[test]
 fn a_snapshot_that_comes_while_the_rest_is_fetched_changes_nothing() {
     for older in [0, 1] {
@@ -137,7 +137,7 @@ fn removed_too_soon() -> (Pair, Replica) {
 
 /// The same, where a message is here that the next server has removed, and one is not that it has: as many.
 ///
-/// Red when what is lacking is told by how many there are.
+/// Fails if what is lacking is told by how many there are.
 #[test]
 fn what_is_too_much_hides_nothing_that_is_lacking() {
     let config = StreamConfig { max_msgs_per_subject: 2, max_bytes: 370, ..config() };
@@ -193,7 +193,7 @@ fn ask_only(one: &Replica, two: &mut Replica) {
 
 /// Nobody knows how large messages are that are not here.
 ///
-/// Red when all are asked for at once, again and again.
+/// Fails if all are asked for at once, again and again.
 #[test]
 fn what_is_fetched_comes_in_parts_that_fit_the_memory() {
     let mut pair = Pair::plain();
@@ -219,7 +219,7 @@ fn what_is_fetched_comes_in_parts_that_fit_the_memory() {
 /// A server that only adds has a message that the snapshot had deleted, and lacks one that is gone since: as many
 /// as the snapshot counted.
 ///
-/// Red when the count alone tells that they are the same.
+/// Fails if the count alone tells that they are the same.
 #[test]
 fn what_the_snapshot_had_deleted_is_not_taken_from_a_server_that_has_it_still() {
     let mut pair = Pair::plain();

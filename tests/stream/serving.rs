@@ -285,7 +285,7 @@ fn a_member_that_reads_no_binary_snapshots_gets_the_older_form() {
     assert!(pair.one.with_stream(|stream, cx| stream.snapshot(cx)));
 }
 
-/// Red when strangers take the room of a member, or more room than there is.
+/// Fails if strangers take the room of a member, or more room than there is.
 #[test]
 fn strangers_that_read_no_binary_snapshots_are_remembered_up_to_a_bound() {
     let mut pair = Pair::plain();
@@ -304,7 +304,7 @@ fn strangers_that_read_no_binary_snapshots_are_remembered_up_to_a_bound() {
     assert!(reads_binary(&mut pair.one, late), "there was no room for it");
 }
 
-/// Red when a leader believes what it was told when it led before.
+/// Fails if a leader believes what it was told when it led before.
 #[test]
 fn who_leads_again_asks_again_who_has_every_message() {
     let mut pair = Pair::plain();
@@ -339,7 +339,7 @@ fn a_peer_that_needs_longer_than_a_heartbeat_proves_that_it_has_every_message() 
     assert!(pair.one.stream.has_all(peer, Index::ZERO));
 }
 
-/// Red when who only adds is believed to have what it still waits for.
+/// Fails if who only adds is believed to have what it still waits for.
 #[test]
 fn who_only_adds_has_no_more_than_it_was_asked_for() {
     let mut pair = Pair::plain();

@@ -67,7 +67,7 @@ fn what_is_no_sum_is_not_taken_up() {
     assert_contains(pair.source("s.a", ORIGIN, r#"{"val":"1"}"#).answer(), "10169");
 }
 
-/// Red when a publisher of another stream says what is stored here.
+/// Fails if a publisher of another stream says what is stored here.
 #[test]
 fn what_another_stream_has_is_stored_although_it_was_only_to_be_traced() {
     let mut pair = Pair::plain();

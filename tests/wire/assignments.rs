@@ -2,7 +2,6 @@
 
 use std::fmt::Write as _;
 
-use crate::golden::{trace, vectors};
 use bytes::{BufMut, Bytes, BytesMut};
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
@@ -10,10 +9,12 @@ use jetwake::wire::api_level::{API_LEVEL, is_supported};
 use jetwake::wire::s2_stream::{decode_stream, encode_stream};
 use jetwake::wire::{
     AckPolicy, AppendEntry, ClientInfo, ConsumerAssignment, ConsumerChange, ConsumerConfig,
-    ConsumerState, Fault, GoTime, LetGo, MessageDelete, MetaOp, MetaSnapshot, MetaStream,
-    NewerFields, Op, Pending, RaftGroup, SequencePair, StorageType, StreamAssignment, StreamChange,
-    StreamConfig, StreamSource,
+    ConsumerState, Fault, GoTime, LetGo, MessageDelete, MetaOp, MetaSnapshot, MetaStream, Op,
+    Pending, RaftGroup, StorageType, StreamAssignment, StreamChange, StreamConfig, StreamSource,
 };
+
+use crate::common::{assert_decodes, sequences};
+use crate::golden::{trace, vectors};
 
 fn created() -> GoTime {
     GoTime::parse("2023-11-14T22:13:20.123456789Z").expect("a time")
@@ -27,12 +28,7 @@ fn group() -> RaftGroup {
         storage: StorageType::File,
         cluster: "C1".to_owned(),
         preferred: Some(peer(b"S1abcdef")),
-        scale_up: false,
-        resizes: 0,
-        founders: Vec::new(),
-        updates: 0,
-        let_go: LetGo::default(),
-        newer: NewerFields::default(),
+        ..RaftGroup::default()
     }
 }
 
@@ -63,9 +59,7 @@ fn stream_assignment() -> StreamAssignment {
         sync: "$JSC.SYNC.abcdefgh".to_owned(),
         subject: "$JS.API.STREAM.CREATE.ORDERS".to_owned(),
         reply: "_R_".to_owned(),
-        restore: None,
-        unsupported: None,
-        newer: NewerFields::default(),
+        ..StreamAssignment::default()
     }
 }
 
@@ -90,20 +84,15 @@ fn consumer_assignment(state: Option<ConsumerState>) -> ConsumerAssignment {
         subject: "$JS.API.CONSUMER.CREATE.ORDERS.D1".to_owned(),
         reply: "_R_".to_owned(),
         state: state.map(Into::into),
-        unsupported: None,
-        newer: NewerFields::default(),
+        ..ConsumerAssignment::default()
     }
 }
 
 fn consumer_state() -> ConsumerState {
-    let pair = |consumer, stream| SequencePair {
-        consumer: Sequence::new(consumer),
-        stream: Sequence::new(stream),
-    };
     let pending = Pending { sequence: Sequence::new(3), timestamp: 1_700_000_000_000_000_000 };
     ConsumerState {
-        delivered: pair(5, 6),
-        ack_floor: pair(1, 2),
+        delivered: sequences(5, 6),
+        ack_floor: sequences(1, 2),
         pending: [(Sequence::new(4), pending)].into(),
         redelivered: [(Sequence::new(4), 2)].into(),
     }
@@ -120,12 +109,7 @@ fn vectors_of_streams() {
             name => panic!("{name} is not known"),
         };
         assert_eq!(encoded, vector.bytes, "{}", vector.name);
-        let decoded = StreamAssignment::decode(&vector.bytes, &Limits::default());
-        assert_eq!(decoded.as_ref(), Ok(&assignment), "{}", vector.name);
-        for length in 0..vector.bytes.len() - 1 {
-            let prefix = vector.bytes.slice(..length);
-            assert!(StreamAssignment::decode(&prefix, &Limits::default()).is_err());
-        }
+        assert_decodes(&vector.bytes, StreamAssignment::decode, &assignment);
     }
 }
 
@@ -134,8 +118,7 @@ fn vectors_of_consumers() {
     for vector in vectors("assignments").iter().filter(|vector| vector.kind == "assign_consumer") {
         let with_state = vector.name == "with_state";
         let assignment = consumer_assignment(with_state.then(consumer_state));
-        let decoded = ConsumerAssignment::decode(&vector.bytes, &Limits::default());
-        assert_eq!(decoded.as_ref(), Ok(&assignment), "{}", vector.name);
+        assert_decodes(&vector.bytes, ConsumerAssignment::decode, &assignment);
         match vector.name.as_str() {
             "add" | "with_state" => assert_eq!(assignment.encode_assign(), vector.bytes),
             "delete" => assert_eq!(assignment.encode_remove(), vector.bytes),
@@ -148,10 +131,6 @@ fn vectors_of_consumers() {
                 assert_eq!(decoded, Ok(assignment));
             }
             name => panic!("{name} is not known"),
-        }
-        for length in 0..vector.bytes.len() - 1 {
-            let prefix = vector.bytes.slice(..length);
-            assert!(ConsumerAssignment::decode(&prefix, &Limits::default()).is_err());
         }
     }
 }
@@ -255,23 +234,14 @@ fn acknowledging_by_flow_control_is_known_and_not_done() {
 #[test]
 fn errors_say_where_in_the_entry_they_are() {
     for (text, found) in [
-        (
-            "\0{\"created\":7}",
-            "assign_stream: document at byte 12: created: invalid type: integer `7`",
-        ),
-        (
-            "\0{\"sync\":\"a\",\"stream\":[1]}",
-            "assign_stream: config at byte 22: invalid type: sequence",
-        ),
-        (
-            "\0{\"stream\":{},\"group\":{\"peers\":[1]}}",
-            "assign_stream: document at byte 32: group.peers[0]: ",
-        ),
+        ("\0{\"created\":7}", "document at byte 12: created: invalid type: integer `7`"),
+        ("\0{\"sync\":\"a\",\"stream\":[1]}", "config at byte 22: invalid type: sequence"),
+        ("\0{\"stream\":{},\"group\":{\"peers\":[1]}}", "document at byte 32: group.peers[0]: "),
     ] {
         let error =
             StreamAssignment::decode(&Bytes::from_static(text.as_bytes()), &Limits::default());
         let error = error.expect_err(text).to_string();
-        assert!(error.starts_with(found), "{error}");
+        assert!(error.starts_with(&format!("assign_stream: {found}")), "{error}");
     }
 }
 
@@ -390,11 +360,7 @@ fn the_end_of_a_change_of_members_is_told_like_an_assignment() {
     assert_eq!((told[0], &told[1..]), (252, &stream.encode_assign()[1..]));
     assert_eq!(MetaOp::decode(&told, &limits), Ok(MetaOp::StreamResized(Box::new(stream))));
     assert_eq!(ConsumerAssignment::decode(&bytes, &limits), Ok(resized.clone()));
-    let op = MetaOp::decode(&bytes, &limits);
-    assert_eq!(op, Ok(MetaOp::ConsumerResized(Box::new(resized.clone()))));
-    for length in 0..bytes.len() - 1 {
-        assert!(MetaOp::decode(&bytes.slice(..length), &limits).is_err(), "{length}");
-    }
+    assert_decodes(&bytes, MetaOp::decode, &MetaOp::ConsumerResized(Box::new(resized)));
     // Vectors of the real server have no such fields, and are written as they were.
     let written = core::str::from_utf8(&bytes[1..]).expect("JSON");
     let ours = r#""resizes":3,"founders":["S1abcdef"],"updates":5,"let_go":{"peers":["S4abcdef"],"term":2,"index":7}"#;

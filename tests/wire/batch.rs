@@ -1,11 +1,27 @@
 //! Messages of batches and steps of consumers.
 
-use crate::golden;
-use crate::golden::{binary, number, signed, text, unhex, vectors};
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::Sequence;
 use jetwake::limits::Limits;
 use jetwake::wire::{BatchMessage, BatchMessageView, ConsumerOp, Fault, Op, StreamMessageView};
+use serde_json::Value;
+
+use crate::common::message_of;
+use crate::golden;
+use crate::golden::{number, text, unhex, vectors};
+
+/// The message of a batch that the fields of a vector describe.
+pub(crate) fn batch_of<'a>(
+    fields: &'a Value,
+    message: StreamMessageView<'a>,
+) -> BatchMessageView<'a> {
+    BatchMessageView {
+        batch_id: text(&fields["batch_id"]).as_bytes(),
+        batch_sequence: number(&fields["batch_seq"]),
+        commit: fields["batch_commit"] == true,
+        message,
+    }
+}
 
 #[test]
 fn messages_of_batches_are_upstreams() {
@@ -18,23 +34,8 @@ fn messages_of_batches_are_upstreams() {
         }
         seen += 1;
         let fields = &vector.fields;
-        let [subject, header, payload] =
-            ["subject_hex", "hdr", "msg"].map(|field| binary(&fields[field]));
-        let expected = BatchMessageView {
-            batch_id: text(&fields["batch_id"]).as_bytes(),
-            batch_sequence: number(&fields["batch_seq"]),
-            commit: fields["batch_commit"] == true,
-            message: StreamMessageView {
-                subject: &subject,
-                reply: text(&fields["reply"]).as_bytes(),
-                header: &header,
-                payload: &payload,
-                sequence: Sequence::new(number(&fields["lseq"])),
-                timestamp: signed(&fields["ts"]),
-                sourced: fields["sourced"] == true,
-                unknown_flags: 0,
-            },
-        };
+        let message = message_of(fields);
+        let expected = batch_of(fields, message.view());
         let decoded = BatchMessage::decode(&vector.bytes, &Limits::default()).expect(&vector.name);
         assert_eq!(decoded, expected, "{}", vector.name);
         let body = vector.bytes.slice(1..);
@@ -137,34 +138,17 @@ fn an_id_that_upstream_would_clip_is_refused() {
 
 #[test]
 fn steps_of_consumers_have_upstreams_bytes() {
+    let delivered = |consumer, stream, count, timestamp| {
+        let [consumer, stream] = [consumer, stream].map(Sequence::new);
+        ConsumerOp::Delivered { consumer, stream, count, timestamp }
+    };
+    let reset = ConsumerOp::ResetSequence { stream: Sequence::MAX, reply: "_INBOX.a".into() };
     let steps = [
-        (
-            ConsumerOp::Delivered {
-                consumer: Sequence::new(1),
-                stream: Sequence::new(300),
-                count: 2,
-                timestamp: -1,
-            },
-            "0701ac020201",
-        ),
-        (
-            ConsumerOp::Delivered {
-                consumer: Sequence::new(5),
-                stream: Sequence::new(6),
-                count: 1,
-                timestamp: 1_700_000_000_000_000_000,
-            },
-            "070506018080d0e2c6bfce972f",
-        ),
+        (delivered(1, 300, 2, -1), "0701ac020201"),
+        (delivered(5, 6, 1, 1_700_000_000_000_000_000), "070506018080d0e2c6bfce972f"),
         (ConsumerOp::Acks { consumer: Sequence::new(127), stream: Sequence::new(128) }, "087f8001"),
         (ConsumerOp::Skip { stream: Sequence::new(258) }, "0a0201000000000000"),
-        (
-            ConsumerOp::ResetSequence {
-                stream: Sequence::MAX,
-                reply: Bytes::from_static(b"_INBOX.a"),
-            },
-            "12ffffffffffffffff5f494e424f582e61",
-        ),
+        (reset, "12ffffffffffffffff5f494e424f582e61"),
         // `addClusterPendingRequest` and `removeClusterPendingRequest`.
         (ConsumerOp::AddPendingRequest { reply: "_INBOX.a".into() }, "0c5f494e424f582e61"),
         (ConsumerOp::RemovePendingRequest { reply: "_INBOX.a".into() }, "0d5f494e424f582e61"),

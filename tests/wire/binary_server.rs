@@ -5,18 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::golden::{Vector, binary, number, signed, text, vectors};
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{GroupName, Sequence};
 use jetwake::limits::Limits;
 use jetwake::wire::{
-    BatchMessage, BatchMessageView, ConsumerOp, ConsumerState, DomainState, MetaSnapshot, Op,
-    PeerState, Pending, RaftSnapshot, SequencePair, SequenceSet, StreamMessage, StreamMessageView,
-    s2,
+    BatchMessage, ConsumerOp, ConsumerState, DomainState, MetaSnapshot, Op, PeerState, Pending,
+    RaftSnapshot, SequenceSet, StreamMessage, s2,
 };
-use serde_json::Value;
 
-const SECOND: i64 = 1_000_000_000;
+use crate::batch::batch_of;
+use crate::common::{SECOND, message_of, pair};
+use crate::golden::{Vector, number, signed, text, vectors};
 
 /// The vectors of one kind, of which there are this many.
 fn of_kind(file: &str, kind: &str, count: usize) -> Vec<Vector> {
@@ -29,25 +28,8 @@ fn of_kind(file: &str, kind: &str, count: usize) -> Vec<Vector> {
 fn messages_of_every_flag() {
     let mut ops = BTreeMap::new();
     for vector in of_kind("binary", "stream_msg", 28) {
-        let fields = &vector.fields;
-        let [subject, header, payload] =
-            ["subject_hex", "hdr", "msg"].map(|field| binary(&fields[field]));
-        let message = StreamMessageView {
-            subject: &subject,
-            reply: text(&fields["reply"]).as_bytes(),
-            header: &header,
-            payload: &payload,
-            sequence: Sequence::new(number(&fields["lseq"])),
-            timestamp: signed(&fields["ts"]),
-            sourced: fields["sourced"] == true,
-            unknown_flags: 0,
-        };
-        let batch = BatchMessageView {
-            batch_id: text(&fields["batch_id"]).as_bytes(),
-            batch_sequence: number(&fields["batch_seq"]),
-            commit: fields["batch_commit"] == true,
-            message,
-        };
+        let owned = message_of(&vector.fields);
+        let (message, batch) = (owned.view(), batch_of(&vector.fields, owned.view()));
         // Upstream writes no batch without an id.
         let in_batch = !batch.batch_id.is_empty();
         let mut encoded = BytesMut::new();
@@ -73,7 +55,7 @@ fn messages_of_every_flag() {
         *ops.entry((vector.bytes[0], op.as_u8())).or_insert(0) += 1;
         if op == Op::Message {
             assert_eq!(encoded, vector.bytes, "{name}");
-        } else if payload.len() == 9000 {
+        } else if message.payload.len() == 9000 {
             // Upstream's compressor saves a few bytes of noise, for which ours does not bother.
             assert_eq!(decode(&encoded.freeze()), message, "{name}");
         } else {
@@ -87,10 +69,6 @@ fn messages_of_every_flag() {
 
 #[test]
 fn states_of_consumers() {
-    let pair = |value: &Value| SequencePair {
-        consumer: Sequence::new(number(&value[0])),
-        stream: Sequence::new(number(&value[1])),
-    };
     let sequence = |key: &str| Sequence::new(key.parse().expect("a sequence"));
     for vector in of_kind("binary", "consumer_state", 8) {
         let fields = &vector.fields;
@@ -210,16 +188,11 @@ fn snapshots_of_the_group_that_assigns_streams() {
         assert_eq!(snapshot.document(), document, "{}: the JSON, byte for byte", vector.name);
         let encoded = snapshot.encode().expect("it fits");
         assert_eq!(MetaSnapshot::decode(&encoded, &Limits::default()), Ok(snapshot.clone()));
-        found.push(
-            snapshot
-                .streams
-                .into_iter()
-                .map(|one| {
-                    let consumers = one.consumers.into_iter().map(|consumer| consumer.name);
-                    (one.stream.config.name, consumers.collect::<BTreeSet<_>>())
-                })
-                .collect::<BTreeMap<_, _>>(),
-        );
+        let streams = snapshot.streams.into_iter().map(|one| {
+            let consumers = one.consumers.into_iter().map(|consumer| consumer.name);
+            (one.stream.config.name, consumers.collect::<BTreeSet<_>>())
+        });
+        found.push(streams.collect::<BTreeMap<_, _>>());
     }
     let consumers = BTreeSet::from(["all".to_owned(), "some".to_owned()]);
     let first = BTreeMap::from([("S".to_owned(), consumers)]);

@@ -1,25 +1,16 @@
 //! States of consumers, against vectors of the real server.
 
-use crate::golden::{number, vectors};
 use bytes::Bytes;
 use jetwake::ids::Sequence;
-use jetwake::wire::{ConsumerState, Fault, Pending, SequencePair, WireError};
+use jetwake::wire::{ConsumerState, Fault, Pending, WireError};
 use proptest::prelude::*;
 use serde_json::Value;
 
-const SECOND: i64 = 1_000_000_000;
+use crate::common::{SECOND, edge, pair, sequences};
+use crate::golden::vectors;
 
 fn decode(bytes: &[u8]) -> Result<(ConsumerState, i64), WireError> {
     ConsumerState::decode(&Bytes::copy_from_slice(bytes))
-}
-
-fn pair(value: &Value) -> SequencePair {
-    let at = |position: usize| Sequence::new(number(&value[position]));
-    SequencePair { consumer: at(0), stream: at(1) }
-}
-
-fn sequences(pair: (u64, u64)) -> SequencePair {
-    SequencePair { consumer: Sequence::new(pair.0), stream: Sequence::new(pair.1) }
 }
 
 #[test]
@@ -54,14 +45,14 @@ fn the_old_version_counts_from_the_floor() {
     let bytes = [22, 1, 10, 20, 5, 6, 1, 200, 1, 2, 6, 1, 3, 4];
     let (state, base) = decode(&bytes).expect("the old version");
     assert_eq!(base, 100);
-    assert_eq!(state.delivered, sequences((14, 25)));
+    assert_eq!(state.delivered, sequences(14, 25));
     let pending = Pending { sequence: Sequence::ZERO, timestamp: 103 * SECOND };
     assert_eq!(state.pending.into_iter().collect::<Vec<_>>(), [(Sequence::new(22), pending)]);
     assert_eq!(state.redelivered.into_iter().collect::<Vec<_>>(), [(Sequence::new(23), 4)]);
     // A floor of zero or one changes nothing.
     for floor in [0, 1] {
         let (state, _) = decode(&[22, 1, floor, floor, 5, 6, 0, 0]).expect("the old version");
-        assert_eq!(state.delivered, sequences((5, 6)));
+        assert_eq!(state.delivered, sequences(5, 6));
     }
 }
 
@@ -95,10 +86,6 @@ fn what_upstream_would_overlook_is_refused() {
     assert!(matches!(fault(&late), Fault::Text(_)), "a base of 2^63 - 1 seconds");
 }
 
-fn edge() -> impl Strategy<Value = u64> {
-    prop_oneof![Just(0), Just(1), Just(127), Just(128), Just(u64::MAX), any::<u64>()]
-}
-
 fn below_the_top_bit() -> impl Strategy<Value = u64> {
     edge().prop_map(|number| number >> 1)
 }
@@ -117,8 +104,8 @@ proptest! {
             (Sequence::new(at), Pending { sequence: Sequence::new(sequence), timestamp })
         };
         let state = ConsumerState {
-            ack_floor: sequences(floor),
-            delivered: sequences(delivered),
+            ack_floor: sequences(floor.0, floor.1),
+            delivered: sequences(delivered.0, delivered.1),
             pending: pending.into_iter().map(whole).collect(),
             redelivered: redelivered.into_iter().map(|(at, n)| (Sequence::new(at), n)).collect(),
         };

@@ -2,30 +2,16 @@
 //!
 //! A vector decodes to its fields, and those fields encode to its bytes.
 
-use crate::golden::{number, text, trace, vectors};
-use bytes::Bytes;
 use jetwake::ids::{ByteCount, Index, PeerId, Sequence};
 use jetwake::limits::Limits;
 use jetwake::wire::{
     ApiError, ClientInfo, ClusterInfo, DeleteRange, GoTime, LegacyStreamState, MessageDelete,
-    PeerInfo, PurgeRequest, StreamAlternate, StreamPurge, SyncRequest, WireError,
+    PeerInfo, PurgeRequest, StreamAlternate, StreamPurge, SyncRequest,
 };
 use serde_json::Value;
 
-/// That no prefix of a message panics, and none is taken for it.
-fn prefixes_are_refused<T: PartialEq + std::fmt::Debug>(
-    bytes: &Bytes,
-    decode: fn(&Bytes, &Limits) -> Result<T, WireError>,
-) {
-    let whole = decode(bytes, &Limits::default());
-    // A newline behind the document may be missing.
-    let last = bytes.len() - usize::from(bytes.ends_with(b"\n"));
-    for length in 0..last {
-        let prefix = decode(&bytes.slice(..length), &Limits::default());
-        assert!(prefix.is_err(), "{length} bytes of {bytes:?}");
-        assert_ne!(prefix, whole);
-    }
-}
+use crate::common::assert_decodes;
+use crate::golden::{number, text, trace, vectors};
 
 #[test]
 fn sync_requests() {
@@ -46,8 +32,7 @@ fn sync_requests() {
             ..SyncRequest::default()
         };
         assert_eq!(request.to_bytes(), vector.bytes);
-        assert_eq!(SyncRequest::decode(&vector.bytes, &Limits::default()), Ok(request));
-        prefixes_are_refused(&vector.bytes, SyncRequest::decode);
+        assert_decodes(&vector.bytes, SyncRequest::decode, &request);
     }
 }
 
@@ -58,9 +43,7 @@ fn delete_ranges() {
         let count = number(&vector.fields["num"]);
         let range = DeleteRange::new(first, count);
         assert_eq!(range.to_bytes(), vector.bytes, "{}", vector.name);
-        let decoded = DeleteRange::decode(&vector.bytes, &Limits::default());
-        assert_eq!(decoded, Ok(range), "{}", vector.name);
-        prefixes_are_refused(&vector.bytes, DeleteRange::decode);
+        assert_decodes(&vector.bytes, DeleteRange::decode, &range);
     }
 }
 
@@ -81,8 +64,7 @@ fn deletes_and_purges() {
                     ..MessageDelete::default()
                 };
                 assert_eq!(delete.to_bytes(), vector.bytes);
-                assert_eq!(MessageDelete::decode(&vector.bytes, &Limits::default()), Ok(delete));
-                prefixes_are_refused(&vector.bytes, MessageDelete::decode);
+                assert_decodes(&vector.bytes, MessageDelete::decode, &delete);
             }
             "stream_purge" => {
                 let purge = StreamPurge {
@@ -98,8 +80,7 @@ fn deletes_and_purges() {
                     ..StreamPurge::default()
                 };
                 assert_eq!(purge.to_bytes(), vector.bytes);
-                assert_eq!(StreamPurge::decode(&vector.bytes, &Limits::default()), Ok(purge));
-                prefixes_are_refused(&vector.bytes, StreamPurge::decode);
+                assert_decodes(&vector.bytes, StreamPurge::decode, &purge);
             }
             kind => panic!("{kind} is not of this file"),
         }
@@ -109,13 +90,11 @@ fn deletes_and_purges() {
 #[test]
 fn cluster_infos() {
     for vector in vectors("cluster_info") {
-        let limits = Limits::default();
         match vector.kind.as_str() {
             "cluster_info" => {
                 let info = cluster_info();
                 assert_eq!(info.to_bytes(), vector.bytes);
-                assert_eq!(ClusterInfo::decode(&vector.bytes, &limits), Ok(info));
-                prefixes_are_refused(&vector.bytes, ClusterInfo::decode);
+                assert_decodes(&vector.bytes, ClusterInfo::decode, &info);
             }
             "stream_alternates" => {
                 let alternate = |name: &str, domain: &str, cluster: &str| StreamAlternate {
@@ -126,8 +105,7 @@ fn cluster_infos() {
                 };
                 let list = vec![alternate("ORDERS", "", "C1"), alternate("M1", "hub", "C2")];
                 assert_eq!(StreamAlternate::list_to_bytes(&list), vector.bytes);
-                assert_eq!(StreamAlternate::decode_list(&vector.bytes, &limits), Ok(list));
-                prefixes_are_refused(&vector.bytes, StreamAlternate::decode_list);
+                assert_decodes(&vector.bytes, StreamAlternate::decode_list, &list);
             }
             "stream_snapshot_legacy" => {
                 let state = LegacyStreamState {
@@ -140,8 +118,7 @@ fn cluster_infos() {
                     ..LegacyStreamState::default()
                 };
                 assert_eq!(state.to_bytes(), vector.bytes);
-                assert_eq!(LegacyStreamState::decode(&vector.bytes, &limits), Ok(state));
-                prefixes_are_refused(&vector.bytes, LegacyStreamState::decode);
+                assert_decodes(&vector.bytes, LegacyStreamState::decode, &state);
             }
             kind => panic!("{kind} is not of this file"),
         }

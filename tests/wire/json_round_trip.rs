@@ -1,4 +1,4 @@
-//! What is written as JSON and is more than a value of its type: see `wire_round_trip.rs` for those.
+//! What is written as JSON and is more than a value of its type: see `round_trip.rs` for those.
 
 use bytes::BytesMut;
 use jetwake::ids::Sequence;

@@ -37,12 +37,8 @@ fn rewrite(kind: &str, bytes: &Bytes, limits: &Limits) -> Rewritten {
         "cluster_info" => again!(ClusterInfo, bytes, limits),
         "stream_info" => again!(StreamInfo, bytes, limits),
         "consumer_info" => again!(ConsumerInfo, bytes, limits),
-        "stream_info_response" => {
-            again!(StreamInfoResponse, bytes, limits)
-        }
-        "consumer_info_response" => {
-            again!(ConsumerInfoResponse, bytes, limits)
-        }
+        "stream_info_response" => again!(StreamInfoResponse, bytes, limits),
+        "consumer_info_response" => again!(ConsumerInfoResponse, bytes, limits),
         "pub_ack" => again!(PublishAckResponse, bytes, limits),
         "api_response" => again!(ApiResponse, bytes, limits),
         "stream_purge" => again!(StreamPurge, bytes, limits),

@@ -4,13 +4,12 @@ use bytes::Bytes;
 use jetwake::limits::Limits;
 use jetwake::wire::{
     AssignmentReport, ConsumerAssignment, ConsumerConfig, PublishAckResponse, StreamAssignment,
-    StreamConfig, WireError,
+    StreamConfig,
 };
 
-fn decode<T>(
-    decoder: fn(&Bytes, &Limits) -> Result<T, WireError>,
-    document: &'static str,
-) -> Result<T, String> {
+use crate::common::Decoder;
+
+fn decode<T>(decoder: Decoder<T>, document: &'static str) -> Result<T, String> {
     decoder(&Bytes::from(document), &Limits::default()).map_err(|error| error.to_string())
 }
 

@@ -3,6 +3,7 @@
 mod assignments;
 mod batch;
 mod binary_server;
+mod common;
 mod consumer_state;
 mod every;
 #[path = "../golden/formats.rs"]

@@ -10,6 +10,15 @@ use jetwake::wire::{
 };
 use serde_json::Value;
 
+/// Checks a decoded vector against the expected value, and that it encodes to the same bytes.
+macro_rules! assert_matches_vector {
+    ($decoded:ident, $expected:ident, $vector:ident) => {
+        assert_eq!($decoded, $expected);
+        assert_eq!($decoded.encoded_len(), $vector.bytes.len());
+        assert_eq!($decoded.to_bytes(), $vector.bytes);
+    };
+}
+
 fn peer(value: &Value) -> PeerId {
     let bytes = text(value).as_bytes().try_into().expect("eight bytes");
     PeerId::from_wire(bytes).expect("somebody")
@@ -57,14 +66,8 @@ fn rebuild(decoded: &AppendEntry) -> Bytes {
         assert!(taken);
     }
     assert_eq!(builder.byte_len(), 42 + decoded.entries.as_bytes().len());
-    builder.finish(
-        decoded.leader,
-        decoded.term,
-        decoded.commit,
-        decoded.previous_term,
-        decoded.previous_index,
-        decoded.leader_term,
-    )
+    let AppendEntry { leader, term, commit, previous_term, previous_index, .. } = *decoded;
+    builder.finish(leader, term, commit, previous_term, previous_index, decoded.leader_term)
 }
 
 #[test]
@@ -121,9 +124,7 @@ fn append_responses_are_upstreams() {
             peer: peer(&vector.fields["peer"]),
             success: vector.fields["success"] == true,
         };
-        assert_eq!(decoded, expected);
-        assert_eq!(decoded.encoded_len(), vector.bytes.len());
-        assert_eq!(decoded.to_bytes(), vector.bytes);
+        assert_matches_vector!(decoded, expected, vector);
     }
 }
 
@@ -153,9 +154,7 @@ fn snapshot_requests_are_upstreams() {
             index: Index::new(number(&vector.fields["index"])),
             peer: peer(&vector.fields["peer"]),
         };
-        assert_eq!(decoded, expected);
-        assert_eq!(decoded.encoded_len(), vector.bytes.len());
-        assert_eq!(decoded.to_bytes(), vector.bytes);
+        assert_matches_vector!(decoded, expected, vector);
         // With one byte more it is an answer to an append entry, with one less nothing.
         assert!(SnapshotRequest::decode(&[&vector.bytes[..], &[0]].concat().into()).is_err());
         assert!(SnapshotRequest::decode(&vector.bytes.slice(..23)).is_err());
@@ -175,9 +174,7 @@ fn votes_are_upstreams() {
             last_index: Index::new(number(&vector.fields["last_index"])),
             candidate: peer(&vector.fields["candidate"]),
         };
-        assert_eq!(decoded, expected);
-        assert_eq!(decoded.encoded_len(), vector.bytes.len());
-        assert_eq!(decoded.to_bytes(), vector.bytes);
+        assert_matches_vector!(decoded, expected, vector);
     }
     for vector in vectors("vote_response") {
         let decoded = VoteResponse::decode(&vector.bytes).expect(&vector.name);
@@ -187,9 +184,7 @@ fn votes_are_upstreams() {
             granted: vector.fields["granted"] == true,
             empty: vector.fields["empty"] == true,
         };
-        assert_eq!(decoded, expected);
-        assert_eq!(decoded.encoded_len(), vector.bytes.len());
-        assert_eq!(decoded.to_bytes(), vector.bytes);
+        assert_matches_vector!(decoded, expected, vector);
     }
 }
 
@@ -216,9 +211,7 @@ fn peer_states_are_upstreams() {
             peers: peers.iter().map(peer).collect(),
             domain: DomainState::from_u16(number(&vector.fields["domain_ext"]) as u16),
         };
-        assert_eq!(decoded, expected);
-        assert_eq!(decoded.encoded_len(), vector.bytes.len());
-        assert_eq!(decoded.to_bytes(), vector.bytes);
+        assert_matches_vector!(decoded, expected, vector);
     }
 }
 

@@ -1,6 +1,5 @@
 //! What is encoded decodes to the same, at the edges of every field.
 
-use crate::golden::vectors;
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};
 use jetwake::limits::Limits;
@@ -13,9 +12,8 @@ use jetwake::wire::{
 };
 use proptest::prelude::*;
 
-fn edge() -> impl Strategy<Value = u64> {
-    prop_oneof![Just(0), Just(1), Just(127), Just(128), Just(u64::MAX), any::<u64>()]
-}
+use crate::common::edge;
+use crate::golden::vectors;
 
 fn peer() -> impl Strategy<Value = PeerId> {
     any::<[u8; 8]>().prop_filter_map("somebody", PeerId::from_wire)
@@ -54,16 +52,14 @@ fn message() -> impl Strategy<Value = StreamMessage> {
 }
 
 fn consumer_op() -> impl Strategy<Value = ConsumerOp> {
-    let sequence = || edge().prop_map(Sequence::new);
+    let delivered = |(consumer, stream, count, timestamp)| ConsumerOp::Delivered {
+        consumer,
+        stream,
+        count,
+        timestamp,
+    };
     prop_oneof![
-        (sequence(), sequence(), edge(), signed()).prop_map(
-            |(consumer, stream, count, timestamp)| ConsumerOp::Delivered {
-                consumer,
-                stream,
-                count,
-                timestamp
-            }
-        ),
+        (sequence(), sequence(), edge(), signed()).prop_map(delivered),
         (sequence(), sequence())
             .prop_map(|(consumer, stream)| ConsumerOp::Acks { consumer, stream }),
         sequence().prop_map(|stream| ConsumerOp::Skip { stream }),
@@ -131,19 +127,18 @@ fn state() -> impl Strategy<Value = StreamState> {
 }
 
 /// Encodes behind bytes that are there already, and returns what was added.
-fn appended<E>(exact: usize, encode: impl FnOnce(&mut BytesMut) -> Result<(), E>) -> Bytes {
+fn appended(exact: usize, encode: impl FnOnce(&mut BytesMut)) -> Bytes {
     let mut buffer = BytesMut::from(&b"before"[..]);
-    assert!(encode(&mut buffer).is_ok());
+    encode(&mut buffer);
     assert_eq!(buffer.split_to(6), b"before"[..]);
     assert_eq!(buffer.len(), exact, "the size told beforehand");
     buffer.freeze()
 }
 
-fn infallible(encode: impl FnOnce(&mut BytesMut)) -> impl FnOnce(&mut BytesMut) -> Result<(), ()> {
-    |buffer| {
-        encode(buffer);
-        Ok(())
-    }
+macro_rules! encoded {
+    ($value:ident) => {
+        appended($value.encoded_len(), |to| $value.encode(to))
+    };
 }
 
 proptest! {
@@ -182,8 +177,7 @@ proptest! {
             let of = entries.iter().filter(|entry| entry.kind == kind);
             prop_assert!(of.map(|entry| &entry.data).eq(&decoded.entries.data_of(kind)));
         }
-        let again = appended(decoded.encoded_len(), infallible(|to| decoded.encode(to)));
-        prop_assert_eq!(again, message);
+        prop_assert_eq!(encoded!(decoded), message);
     }
 
     #[test]
@@ -196,21 +190,16 @@ proptest! {
         let term = Term::new(first);
         let answer =
             AppendResponse { term, index: Index::new(second), peer, success: flags[0] };
-        let bytes = appended(answer.encoded_len(), infallible(|to| answer.encode(to)));
-        prop_assert_eq!(AppendResponse::decode(&bytes), Ok(answer));
+        prop_assert_eq!(AppendResponse::decode(&encoded!(answer)), Ok(answer));
         let request = SnapshotRequest { term, index: Index::new(second), peer };
-        let bytes = appended(request.encoded_len(), infallible(|to| request.encode(to)));
-        prop_assert_eq!(SnapshotRequest::decode(&bytes), Ok(request));
+        prop_assert_eq!(SnapshotRequest::decode(&encoded!(request)), Ok(request));
         let last_index = Index::new(third);
         let request = VoteRequest { term, last_term: Term::new(second), last_index, candidate: peer };
-        let bytes = appended(request.encoded_len(), infallible(|to| request.encode(to)));
-        prop_assert_eq!(VoteRequest::decode(&bytes), Ok(request));
+        prop_assert_eq!(VoteRequest::decode(&encoded!(request)), Ok(request));
         let vote = VoteResponse { term, peer, granted: flags[0], empty: flags[1] };
-        let bytes = appended(vote.encoded_len(), infallible(|to| vote.encode(to)));
-        prop_assert_eq!(VoteResponse::decode(&bytes), Ok(vote));
+        prop_assert_eq!(VoteResponse::decode(&encoded!(vote)), Ok(vote));
         let file = TermAndVote { term, vote: flags[0].then_some(peer) };
-        let bytes = appended(file.encoded_len(), infallible(|to| file.encode(to)));
-        prop_assert_eq!(TermAndVote::decode(&bytes), Ok(file));
+        prop_assert_eq!(TermAndVote::decode(&encoded!(file)), Ok(file));
     }
 
     #[test]
@@ -224,7 +213,7 @@ proptest! {
     ) {
         let peers = peers.into_iter().collect();
         let state = PeerState { cluster_size, peers, domain: DomainState::from_u16(domain) };
-        let bytes = appended(state.encoded_len(), infallible(|to| state.encode(to)));
+        let bytes = encoded!(state);
         prop_assert_eq!(PeerState::decode(&bytes, &Limits::default()), Ok(state));
         let group = GroupName::new(name).expect("a name");
         let snapshot = RaftSnapshot {
@@ -242,7 +231,7 @@ proptest! {
     fn ends_of_catchups(applied in edge(), messages in edge(), sum in edge(), state in state()) {
         let served = RangeDigest { messages, sum };
         let end = CatchupState { applied: Index::new(applied), served, state };
-        let bytes = appended(end.encoded_len(), infallible(|to| end.encode(to)));
+        let bytes = encoded!(end);
         prop_assert_eq!(end.to_bytes(), &bytes);
         prop_assert!(CatchupState::is_one(&bytes));
         let decoded = CatchupState::decode(&bytes, &Limits::default());
@@ -260,7 +249,7 @@ proptest! {
 
     #[test]
     fn messages(message in message()) {
-        let bytes = appended(message.encoded_len(), infallible(|to| message.encode(to)));
+        let bytes = encoded!(message);
         let decoded = StreamMessage::decode(&bytes, &Limits::default());
         prop_assert_eq!(decoded, Ok(message.clone()));
         prop_assert_eq!(StreamMessage::decode_body(&bytes.slice(1..)), Ok(message.clone()));
@@ -279,7 +268,7 @@ proptest! {
     ) {
         let message = message.view();
         let batch = BatchMessageView { batch_id: &batch_id, batch_sequence, commit, message };
-        let bytes = appended(batch.encoded_len(), |to| batch.encode(to));
+        let bytes = appended(batch.encoded_len(), |to| batch.encode(to).expect("it fits"));
         let decode = |bytes: Bytes| BatchMessage::decode(&bytes, &Limits::default());
         prop_assert_eq!(decode(bytes.clone()).expect("ours"), batch);
         let mut packed = BytesMut::new();
@@ -290,7 +279,7 @@ proptest! {
 
     #[test]
     fn steps_of_consumers(op in consumer_op()) {
-        let bytes = appended(op.encoded_len(), infallible(|to| op.encode(to)));
+        let bytes = encoded!(op);
         prop_assert_eq!(ConsumerOp::decode_copied(&bytes), Ok(op.clone()));
         prop_assert_eq!(ConsumerOp::decode(&bytes), Ok(op));
     }
@@ -301,7 +290,7 @@ proptest! {
         others in prop::collection::vec(tier_usage(), 0..5),
     ) {
         let usage = AccountUsage { requests, errors, first, others };
-        let bytes = appended(usage.encoded_len(), infallible(|to| usage.encode(to)));
+        let bytes = encoded!(usage);
         prop_assert_eq!(AccountUsage::decode(&bytes, &Limits::default()), Ok(usage));
         // Each byte is needed, and no more.
         for wrong in [bytes.slice(1..), [&bytes[..], b"x"].concat().into()] {
@@ -369,15 +358,8 @@ fn every_vector_can_be_part_of_an_append_entry() {
         assert!(builder.push(EntryKind::Normal, &vector.bytes));
         pushed.push(vector.bytes);
     }
-    let leader = PeerId::from_name("n1");
-    let message = builder.finish(
-        leader,
-        Term::new(1),
-        Index::new(2),
-        Term::new(1),
-        Index::new(3),
-        Term::ZERO,
-    );
+    let (leader, term) = (PeerId::from_name("n1"), Term::new(1));
+    let message = builder.finish(leader, term, Index::new(2), term, Index::new(3), Term::ZERO);
     let decoded = AppendEntry::decode(&message).expect("our own bytes");
     assert!(decoded.entries.iter().map(|entry| entry.data).eq(pushed));
 }

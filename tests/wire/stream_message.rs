@@ -1,27 +1,12 @@
 //! Messages of streams, against vectors of the real server.
 
-use crate::golden::{binary, number, signed, text, vectors};
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::limits::Limits;
 use jetwake::wire::{Fault, StreamMessage, StreamMessageView};
-use serde_json::Value;
 
-fn expected(fields: &Value) -> StreamMessage {
-    let [subject, header, payload] =
-        ["subject_hex", "hdr", "msg"].map(|field| binary(&fields[field]));
-    let view = StreamMessageView {
-        subject: &subject,
-        reply: text(&fields["reply"]).as_bytes(),
-        header: &header,
-        payload: &payload,
-        sequence: Sequence::new(number(&fields["lseq"])),
-        timestamp: signed(&fields["ts"]),
-        sourced: fields["sourced"] == true,
-        unknown_flags: 0,
-    };
-    view.to_message().expect("it fits")
-}
+use crate::common::message_of;
+use crate::golden::{number, vectors};
 
 #[test]
 fn messages_are_upstreams() {
@@ -32,7 +17,7 @@ fn messages_are_upstreams() {
             continue;
         }
         let decoded = StreamMessage::decode(&vector.bytes, &Limits::default()).expect(&vector.name);
-        assert_eq!(decoded, expected(&vector.fields), "{}", vector.name);
+        assert_eq!(decoded, message_of(&vector.fields), "{}", vector.name);
         let mut encoded = BytesMut::new();
         decoded.encode_allow_compress(&mut encoded);
         if op == 4 {

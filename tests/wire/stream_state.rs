@@ -1,6 +1,5 @@
 //! States of streams, against vectors of the real server.
 
-use crate::golden::{number, text, vectors};
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::limits::Limits;
@@ -9,6 +8,9 @@ use jetwake::wire::{
 };
 use proptest::prelude::*;
 use serde_json::Value;
+
+use crate::common::edge;
+use crate::golden::{number, text, vectors};
 
 fn decode(bytes: &[u8]) -> Result<StreamState, WireError> {
     StreamState::decode(&Bytes::copy_from_slice(bytes), &Limits::default())
@@ -215,10 +217,6 @@ fn a_state_may_say_that_any_number_of_messages_are_gone() {
     let state = StreamState { deleted_count, deleted, ..StreamState::default() };
     let bytes = state.to_bytes();
     assert!(StreamState::decode(&bytes, &Limits::default()) == Ok(state), "{} bytes", bytes.len());
-}
-
-fn edge() -> impl Strategy<Value = u64> {
-    prop_oneof![Just(0), Just(1), Just(127), Just(128), Just(u64::MAX), any::<u64>()]
 }
 
 fn block() -> impl Strategy<Value = DeleteBlock> {

@@ -11,10 +11,6 @@ fn parse(text: &str) -> Option<Kind> {
     Kind::parse(&Subject::from(text.to_owned()))
 }
 
-fn show(subject: &Subject) -> String {
-    subject.to_string()
-}
-
 #[test]
 fn subjects_of_a_group_come_back_as_they_went() {
     let group = GroupName::new("S-R3F-BxW1M5cy").expect("a name");
@@ -25,7 +21,7 @@ fn subjects_of_a_group_come_back_as_they_went() {
         (subject::remove_peer(&group), "$NRG.RP.S-R3F-BxW1M5cy", Kind::RemovePeer(group.clone())),
     ];
     for (subject, text, kind) in cases {
-        assert_eq!(show(&subject), text);
+        assert_eq!(subject.to_string(), text);
         assert_eq!(Kind::parse(&subject), Some(kind));
     }
 }
@@ -38,29 +34,22 @@ fn inboxes_are_drawn_from_the_seed_and_come_back() {
     assert_eq!(Kind::parse(&subject::raft_reply(&mut random)), Some(Kind::RaftReply(token())));
     assert_eq!(Kind::parse(&subject::raft_catchup(&mut random)), Some(Kind::RaftCatchup(token())));
     let (replies, token_of_replies) = (subject::raft_reply(&mut random), token());
-    assert_eq!(
-        Kind::parse(&subject::catchup_progress(&replies)),
-        Some(Kind::CatchupProgress(token_of_replies))
-    );
-    assert_eq!(
-        Kind::parse(&subject::sync_subject_for_stream(&mut random)),
-        Some(Kind::Sync(token()))
-    );
-    assert_eq!(
-        Kind::parse(&subject::sync_reply_subject(&mut random)),
-        Some(Kind::SyncReply(token()))
-    );
-    assert_eq!(
-        Kind::parse(&subject::info_reply_subject(&mut random)),
-        Some(Kind::SyncReply(token()))
-    );
-    assert_eq!(
-        Kind::parse(&subject::sync_ack_wildcard(random.inbox_token())),
-        Some(Kind::SyncAck { token: token(), bytes: None })
-    );
+    let progress = subject::catchup_progress(&replies);
+    for (subject, kind) in [
+        (progress, Kind::CatchupProgress(token_of_replies)),
+        (subject::sync_subject_for_stream(&mut random), Kind::Sync(token())),
+        (subject::sync_reply_subject(&mut random), Kind::SyncReply(token())),
+        (subject::info_reply_subject(&mut random), Kind::SyncReply(token())),
+        (
+            subject::sync_ack_wildcard(random.inbox_token()),
+            Kind::SyncAck { token: token(), bytes: None },
+        ),
+    ] {
+        assert_eq!(Kind::parse(&subject), Some(kind));
+    }
     let own = subject::sync_subject("$OWN", &mut random);
     let digits = String::from_utf8(token().to_vec()).expect("digits");
-    assert_eq!(show(&own), format!("$OWN.{digits}"));
+    assert_eq!(own.to_string(), format!("$OWN.{digits}"));
 }
 
 #[test]
@@ -73,7 +62,7 @@ fn subjects_have_upstreams_forms() {
     let Some(Kind::SyncAck { token, bytes: None }) = parse(text(&forms["ack"])) else {
         panic!("the form of acknowledgements");
     };
-    assert_eq!(show(&subject::sync_ack_wildcard(token)), text(&forms["ack"]));
+    assert_eq!(subject::sync_ack_wildcard(token).to_string(), text(&forms["ack"]));
     assert_eq!(text(&forms["digits"]).as_bytes(), jetwake::ids::BASE62);
     for vector in vectors.iter().filter(|vector| vector.kind == "peer_id") {
         let id = PeerId::from_name(text(&vector.fields["name"]));
@@ -155,7 +144,7 @@ fn answers_about_another_stream_come_to_an_inbox_that_names_it() {
 fn acknowledgements_carry_their_bytes() {
     for bytes in [0, 1, 9, 10, 99, 12_345, u64::MAX - 1, u64::MAX] {
         let subject = subject::sync_ack_with(*b"rlN4xsjp", bytes);
-        assert_eq!(show(&subject), format!("$JSC.ACK.rlN4xsjp.{bytes}"));
+        assert_eq!(subject.to_string(), format!("$JSC.ACK.rlN4xsjp.{bytes}"));
         let expected = Kind::SyncAck { token: *b"rlN4xsjp", bytes: Some(bytes) };
         assert_eq!(Kind::parse(&subject), Some(expected));
     }

@@ -1,6 +1,6 @@
 //! One replica of a stream on a disk that is ready at once, for tests and benchmarks of many messages.
 //!
-//! What its disk has is made anew when it is read, so that time and memory are those of the core.
+//! What its disk has is made again when it is read, so that time and memory are those of the core.
 
 #[path = "../../support/replica.rs"]
 mod support;

@@ -1,5 +1,5 @@
 //! Streams and consumers as the meta group assigns them to servers: `jetstream_cluster_*_test.go` of
-//! upstream.
+//! nats-server.
 
 use jetwake::event::ConsumerAction;
 use jetwake::ids::Sequence;
@@ -14,7 +14,7 @@ fn copies(servers: &Servers, stream: &str) -> Vec<Option<usize>> {
     (0..servers.count()).map(|at| servers.stored(at, stream)).collect()
 }
 
-/// Red when a second wish of the same is refused, or made anew.
+/// Fails if a second request of the same is refused, or made again.
 #[test]
 fn jetstream_cluster_double_add() {
     let mut servers = Servers::led(3);
@@ -26,7 +26,7 @@ fn jetstream_cluster_double_add() {
     assert_eq!(again["created"], first["created"]);
 }
 
-/// Red when what was filled in makes the same wish another one.
+/// Fails if what was filled in makes the same request another one.
 #[test]
 fn jetstream_clustered_stream_create_idempotent() {
     let mut servers = Servers::led(3);
@@ -38,7 +38,7 @@ fn jetstream_clustered_stream_create_idempotent() {
 }
 
 /// There are no accounts to ask: the list of streams says that none is left.
-/// Red when a stream cannot go after its consumer.
+/// Fails if a stream cannot go after its consumer.
 #[test]
 fn jetstream_cluster_delete() {
     let mut servers = Servers::led(3);
@@ -51,7 +51,7 @@ fn jetstream_cluster_delete() {
     assert!((0..3).all(|at| servers.on_disk(at).is_empty()));
 }
 
-/// Red when a list is not filtered by what a stream takes.
+/// Fails if a list is not filtered by what a stream takes.
 #[test]
 fn jetstream_cluster_list_filter() {
     let mut servers = Servers::led(3);
@@ -66,22 +66,25 @@ fn jetstream_cluster_list_filter() {
     assert_eq!(names(&servers.api("STREAM.LIST", r#"{"subject":"two.x"}"#)), ["TWO"]);
 }
 
-/// Placement cannot be changed while a stream runs here: upstream sets it, and takes it back.
-/// Red when an empty placement stays.
+/// Placement cannot be changed while a stream runs here: nats-server sets it, and takes it back.
+/// Fails if an empty placement stays.
 #[test]
 fn jetstream_cluster_unset_empty_placement() {
     let mut servers = Servers::led(3);
     let empty = r#","placement":{}"#;
     assert_eq!(create(&mut servers, "TEST", empty)["config"]["placement"], Value::Null);
     let config = format!(r#"{{"name":"TEST","num_replicas":3{empty}}}"#);
-    let told = servers.api("STREAM.UPDATE.TEST", &config);
-    assert_eq!((&told["error"], &told["config"]["placement"]), (&Value::Null, &Value::Null));
+    let response = servers.api("STREAM.UPDATE.TEST", &config);
+    assert_eq!(
+        (&response["error"], &response["config"]["placement"]),
+        (&Value::Null, &Value::Null)
+    );
     let placed = create(&mut servers, "OTHER", r#","placement":{"cluster":"C"}"#);
     assert_eq!(placed["config"]["placement"]["cluster"], "C");
 }
 
-/// Twenty clients wish for the same at once.
-/// Red when wishes in flight do not count, and each makes a group of its own.
+/// Twenty clients request for the same at once.
+/// Fails if requests in flight do not count, and each makes a group of its own.
 #[test]
 fn jetstream_cluster_parallel_stream_creation_dupe_raft_groups() {
     let mut servers = Servers::led(3);
@@ -91,8 +94,8 @@ fn jetstream_cluster_parallel_stream_creation_dupe_raft_groups() {
         (0..20).map(|_| servers.ask(leader, META, api("STREAM.CREATE.TEST", config))).collect();
     servers.wait(Duration::from_secs(5));
     for id in ids {
-        let told = servers.answer(id).expect("each is answered");
-        assert_eq!(told["error"], Value::Null, "{told}");
+        let response = servers.answer(id).expect("each is answered");
+        assert_eq!(response["error"], Value::Null, "{response}");
     }
     let at = (leader + 1) % 3;
     servers.restart_each([at]);
@@ -102,7 +105,7 @@ fn jetstream_cluster_parallel_stream_creation_dupe_raft_groups() {
     assert!((0..3).all(|at| servers.open_groups(at).len() == 1));
 }
 
-/// Red when an ephemeral consumer is put on a server that is offline.
+/// Fails if an ephemeral consumer is put on a server that is offline.
 #[test]
 fn jetstream_cluster_create_ephemeral_consumer_with_offline_nodes() {
     let mut servers = Servers::led(3);
@@ -113,16 +116,17 @@ fn jetstream_cluster_create_ephemeral_consumer_with_offline_nodes() {
     servers.await_stream_leader("TEST");
     servers.wait(Duration::from_secs(15));
     for _ in 0..10 {
-        let told = ok(servers.api("CONSUMER.CREATE.TEST", r#"{"stream_name":"TEST","config":{}}"#));
-        let name = told["name"].as_str().expect("a name").to_string();
+        let response =
+            ok(servers.api("CONSUMER.CREATE.TEST", r#"{"stream_name":"TEST","config":{}}"#));
+        let name = response["name"].as_str().expect("a name").to_string();
         servers.await_consumer_leader("TEST", &name);
         assert_ne!(servers.consumer_leader("TEST", &name), Some(gone));
     }
 }
 
-/// Upstream's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
+/// nats-server's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
 /// the first message waits for it, as a new group has to hear all its members once.
-/// Red when a stream that was made anew under its name keeps what the one before it had.
+/// Fails if a stream that was made again under its name keeps what the one before it had.
 #[test]
 fn jetstream_cluster_meta_recovery_recreate_stream() {
     for by_snapshot in [false, true] {
@@ -148,9 +152,9 @@ fn jetstream_cluster_meta_recovery_recreate_stream() {
     }
 }
 
-/// Upstream's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
+/// nats-server's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
 /// the first delivery waits for it, as a new group has to hear all its members once.
-/// Red when a consumer that was made anew keeps what the one before it delivered.
+/// Fails if a consumer that was made again keeps what the one before it delivered.
 #[test]
 fn jetstream_cluster_meta_recovery_recreate_consumer() {
     let mut servers = Servers::led(3);
@@ -159,8 +163,8 @@ fn jetstream_cluster_meta_recovery_recreate_consumer() {
         for sequence in sequences {
             let sequence = Sequence::new(sequence);
             servers.step("TEST", "d", ConsumerAction::Deliver { sequence });
-            let wish = ConsumerAction::Acknowledge { sequence, delivery: sequence };
-            assert_eq!(servers.step("TEST", "d", wish)["success"], true);
+            let request = ConsumerAction::Acknowledge { sequence, delivery: sequence };
+            assert_eq!(servers.step("TEST", "d", request)["success"], true);
         }
     };
     servers.create_consumer("TEST", "d", r#","num_replicas":3"#);
@@ -196,7 +200,7 @@ fn jetstream_cluster_meta_recovery_recreate_consumer() {
     assert_eq!(info["delivered"]["stream_seq"], 1, "{info}");
 }
 
-/// Red when a server that was away keeps the group of a consumer that a snapshot no longer has.
+/// Fails if a server that was away keeps the group of a consumer that a snapshot no longer has.
 #[test]
 fn jetstream_cluster_recreate_consumer_from_meta_snapshot() {
     let mut servers = Servers::led(3);
@@ -221,14 +225,14 @@ fn jetstream_cluster_recreate_consumer_from_meta_snapshot() {
     assert_eq!(servers.on_disk(away).len(), 2);
 }
 
-/// Red when a server that dies behind a creation forgets what it acknowledged.
+/// Fails if a server that dies behind a creation forgets what it acknowledged.
 #[test]
 fn jetstream_cluster_hard_kill_after_stream_add() {
     let mut servers = Servers::led(3);
-    let told = create(&mut servers, "TEST", "");
+    let response = create(&mut servers, "TEST", "");
     // The rig's disks have what was written, and no more: this is the moment.
     servers.restart_as_they_are();
     let info = ok(servers.api("STREAM.INFO.TEST", ""));
-    assert_eq!(info["created"], told["created"]);
+    assert_eq!(info["created"], response["created"]);
     assert_eq!(servers.publish("TEST", "TEST", "")["seq"], 1);
 }

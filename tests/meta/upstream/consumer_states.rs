@@ -1,4 +1,4 @@
-//! What a consumer's store keeps: `filestore_test.go` of upstream. Ours has its state in its group's log
+//! What a consumer's store keeps: `filestore_test.go` of nats-server. Ours has its state in its group's log
 //! and snapshots, so a restart is a snapshot that is taken up.
 
 use bytes::Bytes;
@@ -40,7 +40,7 @@ fn restarted(consumer: &Consumer) -> Consumer {
     again
 }
 
-/// Red when `check_state` lets a floor or a waiting message stand outside what was delivered.
+/// Fails if `check_state` lets a floor or a waiting message stand outside what was delivered.
 #[test]
 fn file_store_consumer() {
     let mut state = ConsumerState { delivered: pair(1, 22), ..ConsumerState::default() };
@@ -71,7 +71,7 @@ fn file_store_consumer() {
     assert!(takes(&large));
 }
 
-/// Red when a restart, or an acknowledgement of another message, forgets what was delivered again.
+/// Fails if a restart, or an acknowledgement of another message, forgets what was delivered again.
 #[test]
 fn file_store_consumer_redelivered_lost() {
     let mut consumer = of(AckPolicy::Explicit);
@@ -92,7 +92,7 @@ fn file_store_consumer_redelivered_lost() {
     assert!(consumer.state().pending.is_empty() && consumer.state().redelivered.is_empty());
 }
 
-/// Red when a floor or what was delivered is lost between two starts.
+/// Fails if a floor or what was delivered is lost between two starts.
 #[test]
 fn file_store_consumer_store_encode_after_restart() {
     let state = ConsumerState {
@@ -105,7 +105,7 @@ fn file_store_consumer_store_encode_after_restart() {
     assert_eq!(restarted(&consumer).state(), &state);
 }
 
-/// Red when what was delivered again is written only for messages that wait.
+/// Fails if what was delivered again is written only for messages that wait.
 #[test]
 fn file_store_consumer_encode_decode_redelivered() {
     let state = ConsumerState {
@@ -119,7 +119,7 @@ fn file_store_consumer_encode_decode_redelivered() {
 }
 
 /// What no consumer takes up is read and written all the same.
-/// Red when a difference to the floor is written without its sign.
+/// Fails if a difference to the floor is written without its sign.
 #[test]
 fn file_store_consumer_encode_decode_pending_below_stream_ack_floor() {
     let at = |stream, consumer, second| {
@@ -135,7 +135,7 @@ fn file_store_consumer_encode_decode_pending_below_stream_ack_floor() {
     assert_eq!(read, state);
 }
 
-/// Red when a state with pending messages of an older server is taken for a damaged one.
+/// Fails if a state with pending messages of an older server is taken for a damaged one.
 #[test]
 fn file_store_bad_consumer_state() {
     let bytes = b"\x16\x02\x01\x01\x03\x02\x01\x98\xf4\x8a\x8a\x0c\x01\x03\x86\xfa\n\x01\x00\x01";

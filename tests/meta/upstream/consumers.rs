@@ -1,5 +1,5 @@
 //! Consumers on servers that start, stop and lead: `jetstream_consumer_test.go` and
-//! `jetstream_cluster_*_test.go` of upstream.
+//! `jetstream_cluster_*_test.go` of nats-server.
 
 use jetwake::event::ConsumerAction;
 use jetwake::ids::Sequence;
@@ -39,7 +39,7 @@ fn started(messages: u64, more: &str) -> Servers {
     servers
 }
 
-/// Red when a floor does not fill up to the next message that waits.
+/// Fails if a floor does not fill up to the next message that waits.
 #[test]
 fn jetstream_consumer_ack_floor_fill() {
     let mut servers = started(4, "");
@@ -56,7 +56,7 @@ fn jetstream_consumer_ack_floor_fill() {
 }
 
 /// There is no delivery here and no interest: the driver delivers, and streams keep by limits.
-/// Red when a reset leaves something to wait for, or counts on.
+/// Fails if a reset leaves something to wait for, or counts on.
 #[test]
 fn jetstream_consumer_reset_to_sequence() {
     let mut servers = started(4, r#","max_ack_pending":1"#);
@@ -81,14 +81,14 @@ fn jetstream_consumer_reset_to_sequence() {
     assert_eq!(standing(&mut servers), ([1, 4, 1, 4], 0));
 }
 
-/// Red when a reset may go before where the consumer begins.
+/// Fails if a reset may go before where the consumer begins.
 #[test]
 fn jetstream_consumer_reset_to_sequence_constraint_on_start_seq() {
     let mut servers = started(4, r#","deliver_policy":"by_start_sequence","opt_start_seq":3"#);
     servers.deliver("TEST", 3);
     acknowledge(&mut servers, 3, 1);
-    let told = servers.step("TEST", "d", ConsumerAction::Reset { sequence: Sequence::new(2) });
-    let error = &told["error"];
+    let response = servers.step("TEST", "d", ConsumerAction::Reset { sequence: Sequence::new(2) });
+    let error = &response["error"];
     assert_eq!(
         (&error["err_code"], &error["description"]),
         (&Value::from(10204), &Value::from("invalid reset: below start seq"),)
@@ -99,7 +99,7 @@ fn jetstream_consumer_reset_to_sequence_constraint_on_start_seq() {
     assert_eq!(acknowledge(&mut servers, 3, 1)["success"], true);
 }
 
-/// Red when an acknowledgement of what was never delivered moves the floor, here or on who leads next.
+/// Fails if an acknowledgement of what was never delivered moves the floor, here or on who leads next.
 #[test]
 fn jetstream_cluster_consumer_ack_out_of_bounds() {
     let mut servers = started(10, "");
@@ -116,7 +116,7 @@ fn jetstream_cluster_consumer_ack_out_of_bounds() {
     assert_eq!(standing(&mut servers), ([1, 1, 1, 1], 0));
 }
 
-/// Red when a consumer may have two names.
+/// Fails if a consumer may have two names.
 #[test]
 fn jetstream_consumer_with_name_and_durable() {
     let mut servers = Servers::led(3);

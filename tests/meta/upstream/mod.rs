@@ -1,5 +1,5 @@
 //! Situations of nats-server's own tests, played by the meta group and the consumers of real nodes:
-//! each test has the name of upstream's in snake case, and says what is different here.
+//! each test has the name of nats-server's in snake case, and says what is different here.
 //! `docs/parity.md` lists them.
 
 mod assignments;
@@ -24,11 +24,11 @@ fn create(servers: &mut Servers, name: &str, more: &str) -> Value {
     ok(servers.api(&format!("STREAM.CREATE.{name}"), &config))
 }
 
-/// That a wish is refused with this code and text.
+/// That a request is refused with this code and text.
 #[track_caller]
 fn refuse(servers: &mut Servers, subject: &str, payload: &str, (code, why): (u64, &str)) {
-    let told = servers.api(subject, payload);
-    let error = &told["error"];
+    let response = servers.api(subject, payload);
+    let error = &response["error"];
     assert_eq!(
         (error["err_code"].as_u64(), error["description"].as_str()),
         (Some(code), Some(why))
@@ -41,9 +41,9 @@ fn send(servers: &mut Servers, count: u64) {
 }
 
 fn delete(servers: &mut Servers, sequence: u64) {
-    let told = servers
+    let response = servers
         .ask_stream("TEST", Request::Delete { sequence: Sequence::new(sequence), no_erase: false });
-    assert_eq!(told["success"], true, "{told}");
+    assert_eq!(response["success"], true, "{response}");
 }
 
 /// Lets time pass until every replica has the same messages, and says what they have.

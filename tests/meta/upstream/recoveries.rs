@@ -1,5 +1,5 @@
 //! What a restart makes of the meta group's log: `jetstream_cluster_1_test.go` and
-//! `jetstream_cluster_4_test.go` of upstream.
+//! `jetstream_cluster_4_test.go` of nats-server.
 
 use jetwake::cluster::assignments::{Assignments, Change};
 use jetwake::cluster::recovery::Recovery;
@@ -14,7 +14,7 @@ fn in_group(name: &str) -> (StreamAssignment, ConsumerAssignment) {
     (stream, consumer)
 }
 
-/// Red when an update takes the place of the creation, and nothing is created.
+/// Fails if an update takes the place of the creation, and nothing is created.
 #[test]
 fn jetstream_cluster_meta_recovery_add_and_update_stream() {
     let mut recovery = Recovery::default();
@@ -34,8 +34,8 @@ fn jetstream_cluster_meta_recovery_add_and_update_stream() {
     assert_eq!(there.assignment.config.subjects, ["foo"]);
 }
 
-/// Upstream looks for the groups of before; here the changes name none that was made and removed again.
-/// Red when what a snapshot has is made before the log behind it is read.
+/// nats-server looks for the groups of before; here the changes name none that was made and removed again.
+/// Fails if what a snapshot has is made before the log behind it is read.
 #[test]
 fn jetstream_cluster_meta_snapshot_re_create_consistency() {
     let (old_stream, old_consumer) = in_group("old-group");
@@ -64,7 +64,7 @@ fn jetstream_cluster_meta_snapshot_re_create_consistency() {
     assert_eq!(consumer.assignment.group.name, "new-group");
 }
 
-/// Red when a removal behind a snapshot leaves the consumer among those to be made.
+/// Fails if a removal behind a snapshot leaves the consumer among those to be made.
 #[test]
 fn jetstream_cluster_meta_snapshot_consumer_delete_consistency() {
     let (stream, consumer) = in_group("group");

@@ -1,5 +1,5 @@
 //! What cannot be configured, or changed: `jetstream_test.go`, `jetstream_batching_test.go` and
-//! `jetstream_cluster_*_test.go` of upstream.
+//! `jetstream_cluster_*_test.go` of nats-server.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ fn stream(more: &str) -> String {
     format!(r#"{{"name":"TEST","num_replicas":3{more}}}"#)
 }
 
-/// Red when `check_update` lets a stream forget lives.
+/// Fails if `check_update` lets a stream forget lives.
 #[test]
 fn jetstream_message_ttl_not_updatable() {
     let mut servers = Servers::led(3);
@@ -22,7 +22,7 @@ fn jetstream_message_ttl_not_updatable() {
 }
 
 /// That what a counter was cannot be changed is of `TestJetStreamAllowMsgCounter`.
-/// Red when `check_features` does not look at counters.
+/// Fails if `check_features` does not look at counters.
 #[test]
 fn jetstream_allow_msg_counter_incompatible_settings() {
     let mut servers = Servers::led(3);
@@ -43,7 +43,7 @@ fn jetstream_allow_msg_counter_incompatible_settings() {
 
 /// There are no mirrors yet, so nothing is copied: what a source brings is in
 /// `jetstream_allow_msg_counter_source_verbatim`.
-/// Red when `check_mirror` lets a mirror count.
+/// Fails if `check_mirror` lets a mirror count.
 #[test]
 fn jetstream_allow_msg_counter_mirror() {
     let mut servers = Servers::led(3);
@@ -52,7 +52,7 @@ fn jetstream_allow_msg_counter_mirror() {
     refuse(&mut servers, "STREAM.CREATE.TEST", &mirror, (10173, why));
 }
 
-/// Red when `check_features` lets a stream with batches be written late.
+/// Fails if `check_features` lets a stream with batches be written late.
 #[test]
 fn jetstream_atomic_batch_publish_persist_mode_async() {
     let mut servers = Servers::led(3);
@@ -61,7 +61,7 @@ fn jetstream_atomic_batch_publish_persist_mode_async() {
     refuse(&mut servers, "STREAM.CREATE.TEST", config, (INVALID, why));
 }
 
-/// Red when `check_features` lets replicas be written late.
+/// Fails if `check_features` lets replicas be written late.
 #[test]
 fn jetstream_cluster_persist_mode_async() {
     let mut servers = Servers::led(3);
@@ -70,7 +70,7 @@ fn jetstream_cluster_persist_mode_async() {
     refuse(&mut servers, "STREAM.CREATE.TEST", &config, (INVALID, why));
 }
 
-/// Red when `check_mirror` lets what is copied send messages.
+/// Fails if `check_mirror` lets what is copied send messages.
 #[test]
 fn jetstream_scheduled_mirror_or_source() {
     let mut servers = Servers::led(3);
@@ -88,7 +88,7 @@ fn jetstream_scheduled_mirror_or_source() {
     refuse(&mut servers, "STREAM.UPDATE.TEST", &plain, (INVALID, why));
 }
 
-/// Red when `check_features` lets a stream that cannot be purged roll up.
+/// Fails if `check_features` lets a stream that cannot be purged roll up.
 #[test]
 fn jetstream_cluster_rollups_require_purge() {
     let mut servers = Servers::led(3);
@@ -97,7 +97,7 @@ fn jetstream_cluster_rollups_require_purge() {
     refuse(&mut servers, "STREAM.CREATE.TEST", &config, (INVALID, why));
 }
 
-/// Red when `set_ages` takes a negative window for none.
+/// Fails if `set_ages` takes a negative window for none.
 #[test]
 fn jetstream_negative_dupe_window() {
     let mut servers = Servers::led(3);
@@ -108,7 +108,7 @@ fn jetstream_negative_dupe_window() {
     refuse(&mut servers, "STREAM.CREATE.TEST", config, (INVALID, why));
 }
 
-/// Red when a number of replicas below zero is taken for one.
+/// Fails if a number of replicas below zero is taken for one.
 #[test]
 fn jetstream_cluster_negative_replicas() {
     let mut servers = Servers::led(3);
@@ -128,7 +128,7 @@ fn jetstream_cluster_negative_replicas() {
     refuse(&mut servers, "CONSUMER.CREATE.TEST.d", &consumer(-11, "update"), why);
 }
 
-/// Red when an update is checked less than a creation.
+/// Fails if an update is checked less than a creation.
 #[test]
 fn jetstream_cluster_bad_stream_update() {
     let mut servers = Servers::led(3);
@@ -143,7 +143,7 @@ fn jetstream_cluster_bad_stream_update() {
     assert_eq!(info["state"]["messages"], 5);
 }
 
-/// Red when an update may take the subjects of another stream.
+/// Fails if an update may take the subjects of another stream.
 #[test]
 fn jetstream_cluster_update_stream_to_existing() {
     let mut servers = Servers::led(3);
@@ -154,7 +154,7 @@ fn jetstream_cluster_update_stream_to_existing() {
     refuse(&mut servers, "STREAM.UPDATE.ORDERS2", config, (10065, why));
 }
 
-/// Red when a stream whose subjects overlap is assigned and only then refused.
+/// Fails if a stream whose subjects overlap is assigned and only then refused.
 #[test]
 fn jetstream_cluster_stream_overlap_subjects() {
     let mut servers = Servers::led(3);
@@ -167,7 +167,7 @@ fn jetstream_cluster_stream_overlap_subjects() {
     assert_eq!(list["streams"].as_array().map(Vec::len), Some(1), "{list}");
 }
 
-/// Red when a name may be that of a folder and a file.
+/// Fails if a name may be that of a directory and a file.
 #[test]
 fn jetstream_cluster_consumer_and_stream_names_with_path_separators() {
     let mut servers = Servers::led(3);
@@ -186,26 +186,26 @@ fn jetstream_cluster_consumer_and_stream_names_with_path_separators() {
     }
 }
 
-/// Red when the consumers that there are do not count.
+/// Fails if the consumers that there are do not count.
 #[test]
 fn jetstream_cluster_max_consumers() {
     let mut servers = Servers::led(3);
-    let told = create(&mut servers, "MAXC", r#","max_consumers":1,"storage":"memory""#);
-    assert_eq!(told["config"]["max_consumers"], 1);
+    let response = create(&mut servers, "MAXC", r#","max_consumers":1,"storage":"memory""#);
+    assert_eq!(response["config"]["max_consumers"], 1);
     servers.create_consumer("MAXC", "d", "");
     let second = r#"{"stream_name":"MAXC","config":{"durable_name":"e"}}"#;
     let why = "maximum consumers limit reached";
     refuse(&mut servers, "CONSUMER.CREATE.MAXC.e", second, (10026, why));
 }
 
-/// Red when a consumer that is there counts against its own change, or a restart drops those that are too
+/// Fails if a consumer that is there counts against its own change, or a restart drops those that are too
 /// many.
 #[test]
 fn jetstream_cluster_stream_update_max_consumers_limit() {
     for remove in [false, true] {
         let mut servers = Servers::led(3);
         create(&mut servers, "TEST", "");
-        let wish = |name: &str| {
+        let request = |name: &str| {
             let subject = format!("CONSUMER.CREATE.TEST.{name}");
             let config = format!(r#""durable_name":"{name}","num_replicas":3"#);
             (subject, format!(r#"{{"stream_name":"TEST","config":{{{config}}}}}"#))
@@ -214,16 +214,16 @@ fn jetstream_cluster_stream_update_max_consumers_limit() {
             servers.api("CONSUMER.NAMES.TEST", "")["total"].as_u64().expect("a number")
         };
         for name in ["C1", "C2"] {
-            let (subject, config) = wish(name);
+            let (subject, config) = request(name);
             ok(servers.api(&subject, &config));
         }
-        let told = servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":1"#));
-        assert_eq!((&told["error"], count(&mut servers)), (&Value::Null, 2));
-        let (subject, config) = wish("C3");
+        let response = servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":1"#));
+        assert_eq!((&response["error"], count(&mut servers)), (&Value::Null, 2));
+        let (subject, config) = request("C3");
         let why = (10026, "maximum consumers limit reached");
         refuse(&mut servers, &subject, &config, why);
         for name in ["C1", "C2"] {
-            let (subject, config) = wish(name);
+            let (subject, config) = request(name);
             assert_eq!(servers.api(&subject, &config)["error"], Value::Null, "{name} is there");
         }
         if remove {
@@ -234,19 +234,19 @@ fn jetstream_cluster_stream_update_max_consumers_limit() {
         assert_eq!(count(&mut servers), if remove { 1 } else { 2 });
         ok(servers.api("STREAM.UPDATE.TEST", &stream(r#","max_consumers":-1"#)));
         for name in ["C1", "C2", "C3"] {
-            let (subject, config) = wish(name);
+            let (subject, config) = request(name);
             ok(servers.api(&subject, &config));
         }
         assert_eq!(count(&mut servers), 3);
     }
 }
 
-/// Red when an action is not heard.
+/// Fails if an action is not heard.
 #[test]
 fn jetstream_cluster_consumer_actions() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", r#","subjects":["test"]"#);
-    let wish = |action: &str, more: &str| {
+    let request = |action: &str, more: &str| {
         format!(
             r#"{{"stream_name":"TEST","action":"{action}","config":{{"deliver_policy":"last",
                 "filter_subject":"test","ack_policy":"explicit"{more}}}}}"#
@@ -254,18 +254,18 @@ fn jetstream_cluster_consumer_actions() {
     };
     let subject = "CONSUMER.CREATE.TEST.CONSUMER.test";
     for _ in 0..2 {
-        let told = servers.api(subject, &wish("create", ""));
-        assert_eq!(told["error"], Value::Null, "the same again is no error: {told}");
+        let response = servers.api(subject, &request("create", ""));
+        assert_eq!(response["error"], Value::Null, "the same again is no error: {response}");
     }
-    let changed = wish("create", r#","description":"changed""#);
+    let changed = request("create", r#","description":"changed""#);
     refuse(&mut servers, subject, &changed, (10148, "consumer already exists"));
-    let again = wish("update", r#","description":"changed again""#);
+    let again = request("update", r#","description":"changed again""#);
     assert_eq!(servers.api(subject, &again)["config"]["description"], "changed again");
     let new = "CONSUMER.CREATE.TEST.NEW.test";
-    refuse(&mut servers, new, &wish("update", ""), (10149, "consumer does not exist"));
+    refuse(&mut servers, new, &request("update", ""), (10149, "consumer does not exist"));
 }
 
-/// Red when a denial can be taken back.
+/// Fails if a denial can be taken back.
 #[test]
 fn a_denial_cannot_be_taken_back() {
     let mut servers = Servers::led(3);
@@ -274,7 +274,7 @@ fn a_denial_cannot_be_taken_back() {
     refuse(&mut servers, "STREAM.UPDATE.TEST", &stream(""), (INVALID, why));
 }
 
-/// Red when either bound that the policy needs may be missing.
+/// Fails if either bound that the policy needs may be missing.
 #[test]
 fn discarding_new_messages_of_a_subject_needs_both_of_its_bounds() {
     let mut servers = Servers::led(3);

@@ -1,5 +1,5 @@
 //! Streams that get more replicas, fewer, and others: `jetstream_cluster_*_test.go` and
-//! `jetstream_super_cluster_test.go` of upstream.
+//! `jetstream_super_cluster_test.go` of nats-server.
 //!
 //! There the leader of a stream stays when there are fewer replicas, as the leader of the meta group asks for
 //! it; here another may lead then.
@@ -29,7 +29,7 @@ fn wait_for(servers: &mut Servers, replicas: usize, messages: usize) {
     servers.wait_for("the replicas", |servers| servers.is_replicated("TEST", replicas, messages));
 }
 
-/// Red when a number of replicas is not reached, or messages are lost on the way.
+/// Fails if a number of replicas is not reached, or messages are lost on the way.
 #[test]
 fn jetstream_cluster_stream_replica_updates() {
     let mut servers = Servers::led(7);
@@ -43,7 +43,7 @@ fn jetstream_cluster_stream_replica_updates() {
     }
 }
 
-/// Red when a consumer does not come along, or forgets where it was.
+/// Fails if a consumer does not come along, or forgets where it was.
 #[test]
 fn jetstream_cluster_stream_and_consumer_scale_up_and_down() {
     let mut servers = Servers::led(3);
@@ -64,7 +64,7 @@ fn jetstream_cluster_stream_and_consumer_scale_up_and_down() {
     assert_eq!((&state["first_seq"], &state["last_seq"]), (&1.into(), &30.into()), "{state}");
 }
 
-/// Red when a restart undoes one of the changes.
+/// Fails if a restart undoes one of the changes.
 #[test]
 fn jetstream_cluster_replicas_change_stream_info() {
     let mut servers = Servers::led(3);
@@ -80,7 +80,7 @@ fn jetstream_cluster_replicas_change_stream_info() {
     assert_eq!(servers.api("STREAM.INFO.TEST", "")["state"]["last_seq"], 10);
 }
 
-/// Red when a wish for more replicas that follows one for fewer leaves some out.
+/// Fails if a request for more replicas that follows one for fewer leaves some out.
 #[test]
 fn jetstream_cluster_stream_upscale_peers_after_downscale() {
     let mut servers = Servers::led(5);
@@ -91,8 +91,8 @@ fn jetstream_cluster_stream_upscale_peers_after_downscale() {
     wait_for(&mut servers, 5, 0);
 }
 
-/// Upstream's stream has two replicas, of which the leader is cut off.
-/// Red when a group without a quorum lets somebody go.
+/// nats-server's stream has two replicas, of which the leader is cut off.
+/// Fails if a group without a quorum lets somebody go.
 #[test]
 fn jetstream_cluster_scale_down_while_no_quorum() {
     let mut servers = Servers::led(5);
@@ -109,7 +109,7 @@ fn jetstream_cluster_scale_down_while_no_quorum() {
     assert_eq!(servers.publish("TEST", "foo", "")["seq"], 101);
 }
 
-/// Red when a server that was away keeps a stream that is no longer its own.
+/// Fails if a server that was away keeps a stream that is no longer its own.
 #[test]
 fn jetstream_cluster_scale_down_during_server_offline() {
     let mut servers = Servers::led(3);
@@ -128,7 +128,7 @@ fn jetstream_cluster_scale_down_during_server_offline() {
     assert_eq!(servers.on_disk(away).len(), usize::from(servers.hosts("TEST") == [away]));
 }
 
-/// Red when what ends has no end on a replica that came later.
+/// Fails if what ends has no end on a replica that came later.
 #[test]
 fn jetstream_cluster_stream_max_age_scale_up() {
     for purge in [false, true] {
@@ -152,9 +152,9 @@ fn jetstream_cluster_stream_max_age_scale_up() {
     }
 }
 
-/// Upstream names the group anew, so that a server that did not hear of either change cannot lead with its
+/// nats-server names the group again, so that a server that did not hear of either change cannot lead with its
 /// old log. Here the log goes on, and its members know who has what.
-/// Red when a server that was away in the meantime puts its messages in the place of others.
+/// Fails if a server that was away in the meantime puts its messages in the place of others.
 #[test]
 fn jetstream_cluster_stream_scale_down_changes_raft_group() {
     let mut servers = Servers::led(3);
@@ -176,8 +176,8 @@ fn jetstream_cluster_stream_scale_down_changes_raft_group() {
     servers.common_state("TEST", Duration::from_secs(3));
 }
 
-/// Upstream's two clusters are two halves of one here.
-/// Red when the tags of the placement are only looked at for new streams.
+/// nats-server's two clusters are two halves of one here.
+/// Fails if the tags of the placement are only looked at for new streams.
 #[test]
 fn jetstream_super_cluster_moving_stream_and_move_back() {
     for replicas in [1, 3] {
@@ -197,8 +197,8 @@ fn jetstream_super_cluster_moving_stream_and_move_back() {
     }
 }
 
-/// Upstream's consumer has one replica, on another server than the one that keeps the stream.
-/// Red when what it delivered stays behind.
+/// nats-server's consumer has one replica, on another server than the one that keeps the stream.
+/// Fails if what it delivered stays behind.
 #[test]
 fn jetstream_cluster_consumer_replicas_after_scale_move_consumer() {
     let mut servers = Servers::led(3);

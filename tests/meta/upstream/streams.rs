@@ -1,4 +1,4 @@
-//! Streams whose servers come and go: `jetstream_cluster_*_test.go` of upstream.
+//! Streams whose servers come and go: `jetstream_cluster_*_test.go` of nats-server.
 
 use jetwake::time::Duration;
 
@@ -15,7 +15,7 @@ fn stop_leader(servers: &mut Servers) -> usize {
     leads
 }
 
-/// Red when a member that was away does not get records, or does not apply a delete among them.
+/// Fails if a member that was away does not get records, or does not apply a delete among them.
 #[test]
 fn jetstream_cluster_stream_normal_catchup() {
     let mut servers = Servers::led(3);
@@ -29,7 +29,7 @@ fn jetstream_cluster_stream_normal_catchup() {
     assert_eq!((&state["first_seq"], &state["last_seq"]), (&1.into(), &21.into()), "{state}");
 }
 
-/// Red when what was deleted before a snapshot, or behind it, comes back with a catchup.
+/// Fails if what was deleted before a snapshot, or behind it, comes back with a catchup.
 #[test]
 fn jetstream_cluster_stream_snapshot_catchup() {
     let mut servers = Servers::led(3);
@@ -48,7 +48,7 @@ fn jetstream_cluster_stream_snapshot_catchup() {
 }
 
 /// One server loses all that it had, and later all are started again.
-/// Red when a server without a disk takes part before it has all again.
+/// Fails if a server without a disk takes part before it has all again.
 #[test]
 fn jetstream_cluster_multi_restart_bug() {
     let mut servers = Servers::led(3);
@@ -67,7 +67,7 @@ fn jetstream_cluster_multi_restart_bug() {
     assert_eq!(servers.publish("TEST", "foo", "")["seq"], 201);
 }
 
-/// Red when a message that had no quorum is in the log of who leads later.
+/// Fails if a message that had no quorum is in the log of who leads later.
 #[test]
 fn jetstream_cluster_desync_after_publish_to_leader_without_quorum() {
     let mut servers = Servers::led(3);
@@ -91,7 +91,7 @@ fn jetstream_cluster_desync_after_publish_to_leader_without_quorum() {
     assert_eq!((&state["messages"], &state["last_seq"]), (&1.into(), &1.into()), "{state}");
 }
 
-/// Red when a server that was away keeps a consumer, told by the log or by a snapshot.
+/// Fails if a server that was away keeps a consumer, told by the log or by a snapshot.
 #[test]
 fn jetstream_cluster_delete_consumer_while_server_down() {
     for by_snapshot in [false, true] {
@@ -119,7 +119,7 @@ fn jetstream_cluster_delete_consumer_while_server_down() {
 }
 
 /// Streams of one replica come and go while a server is away.
-/// Red when a server that was away does not get a snapshot, or a removal behind it.
+/// Fails if a server that was away does not get a snapshot, or a removal behind it.
 #[test]
 fn jetstream_cluster_meta_snapshots_and_catchup() {
     let mut servers = Servers::led(3);
@@ -138,8 +138,8 @@ fn jetstream_cluster_meta_snapshots_and_catchup() {
     servers.stop(away);
     servers.await_leader();
     for number in 1..=4 {
-        let told = servers.api(&format!("STREAM.DELETE.T-{number}"), "");
-        assert_eq!(told["success"], true, "{told}");
+        let response = servers.api(&format!("STREAM.DELETE.T-{number}"), "");
+        assert_eq!(response["success"], true, "{response}");
     }
     servers.start(away);
     servers.wait(Duration::from_secs(10));

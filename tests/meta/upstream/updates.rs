@@ -1,5 +1,5 @@
 //! Streams that are changed while they run: `jetstream_cluster_*_test.go`, `jetstream_test.go` and
-//! `filestore_test.go` of upstream.
+//! `filestore_test.go` of nats-server.
 
 use jetwake::time::Duration;
 use serde_json::{Value, json};
@@ -13,18 +13,18 @@ fn update(servers: &mut Servers, more: &str) -> Value {
     ok(servers.api("STREAM.UPDATE.TEST", &config))
 }
 
-/// Red when a leader keeps to the subjects of before.
+/// Fails if a leader keeps to the subjects of before.
 #[test]
 fn jetstream_cluster_stream_update_subjects() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", r#","subjects":["foo","bar"]"#);
-    let told = update(&mut servers, r#","subjects":["bar","baz"]"#);
-    assert_eq!(told["config"]["subjects"], json!(["bar", "baz"]));
+    let response = update(&mut servers, r#","subjects":["bar","baz"]"#);
+    assert_eq!(response["config"]["subjects"], json!(["bar", "baz"]));
     assert_eq!(servers.publish("TEST", "foo", "")["error"]["err_code"], 10060);
     assert_eq!(servers.publish("TEST", "baz", "")["seq"], 1);
 }
 
-/// Red when a full stream stays full that is made wider.
+/// Fails if a full stream stays full that is made wider.
 #[test]
 fn jetstream_cluster_stream_update() {
     let mut servers = Servers::led(3);
@@ -39,20 +39,20 @@ fn jetstream_cluster_stream_update() {
     same_everywhere(&mut servers, 20);
 }
 
-/// Red when a mirror is refused for another reason than upstream's.
+/// Fails if a mirror is refused for another reason than nats-server's.
 #[test]
 fn jetstream_cluster_stream_extended_updates() {
     let mut servers = Servers::led(3);
     create(&mut servers, "TEST", r#","subjects":["foo"]"#);
-    let told = update(&mut servers, r#","subjects":["bar","baz"]"#);
-    assert_eq!(told["config"]["subjects"], json!(["bar", "baz"]));
+    let response = update(&mut servers, r#","subjects":["bar","baz"]"#);
+    assert_eq!(response["config"]["subjects"], json!(["bar", "baz"]));
     let mirror = r#"{"name":"TEST","num_replicas":3,"mirror":{"name":"ORDERS"}}"#;
     let why = (10055, "stream mirror configuration can not be updated");
     refuse(&mut servers, "STREAM.UPDATE.TEST", mirror, why);
 }
 
-/// Upstream's stream has one replica, and its state is asked for there.
-/// Red when a bound that is smaller than what there is takes out nothing, or not the same everywhere.
+/// nats-server's stream has one replica, and its state is asked for there.
+/// Fails if a bound that is smaller than what there is takes out nothing, or not the same everywhere.
 #[test]
 fn jetstream_update_stream() {
     let mut servers = Servers::led(3);
@@ -63,8 +63,8 @@ fn jetstream_update_stream() {
         (r#"{"name":"TEST","num_replicas":10}"#, "maximum replicas is 5"),
         (r#"{"name":"TEST","retention":"workqueue"}"#, "can not change retention policy"),
     ] {
-        let told = servers.api("STREAM.UPDATE.TEST", config);
-        let description = told["error"]["description"].as_str().expect("it is refused");
+        let response = servers.api("STREAM.UPDATE.TEST", config);
+        let description = response["error"]["description"].as_str().expect("it is refused");
         assert!(description.contains(why), "{description}");
     }
     send(&mut servers, 100);
@@ -100,7 +100,7 @@ fn jetstream_update_stream() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Red when the bound of a subject's messages is not changed, or only heard by its next message.
+/// Fails if the bound of a subject's messages is not changed, or only heard by its next message.
 #[test]
 fn file_store_update_max_msgs_per_subject() {
     let mut servers = Servers::led(3);
@@ -113,8 +113,8 @@ fn file_store_update_max_msgs_per_subject() {
     same_everywhere(&mut servers, 10);
 }
 
-/// Upstream looks at how many proposals are in flight, too.
-/// Red when an update is checked against what is applied alone.
+/// nats-server looks at how many proposals are in flight, too.
+/// Fails if an update is checked against what is applied alone.
 #[test]
 fn jetstream_cluster_concurrent_stream_update() {
     let mut servers = Servers::led(3);
@@ -138,7 +138,7 @@ fn jetstream_cluster_concurrent_stream_update() {
     assert_eq!(servers.publish("TEST", "foo", "")["error"]["err_code"], 10109);
 }
 
-/// Red when an update loses the subject at which catchups are asked for.
+/// Fails if an update loses the subject at which catchups are asked for.
 #[test]
 fn jetstream_cluster_stream_update_sync_bug() {
     let mut servers = Servers::led(3);

@@ -4,10 +4,11 @@ use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, StateMachineEvent};
 use jetwake::ids::Index;
-use jetwake_sim::lone::{Append, Applied, Lone};
+use jetwake_sim::lone::{Applied, Lone};
 
+use crate::common::{MEMBERS, after, last};
 use crate::large_snapshots::{
-    MEMBERS, PART, begin, checkpoint, hear_records, member, on_disk, state, taken, write_all,
+    PART, begin, checkpoint, hear_records, member, on_disk, state, taken, with_snapshot, write_all,
 };
 
 /// The file is the one that a small snapshot has, and the log is compacted behind it.
@@ -20,7 +21,7 @@ fn a_large_checkpoint_is_written_in_parts_and_read_back() {
     let [CheckpointUpdate::Durable { index, freed, .. }] = told[..] else { panic!("{told:?}") };
     assert_eq!((index, freed.records), (Index::new(3), 3), "appends went on meanwhile");
     assert_eq!(on_disk(&node), Some((3, state(1))));
-    assert_eq!((node.status().first.get(), node.status().last.index.get()), (4, 5));
+    assert_eq!((node.status().first.get(), last(&node)), (4, 5));
 }
 
 /// How much of it is on disk is told, of its data alone; who does not wait for that is ended.
@@ -72,9 +73,7 @@ fn what_fits_into_one_part_is_written_whole() {
 #[test]
 fn a_part_that_is_damaged_on_the_disk_takes_no_place() {
     for at in [3, 24, 100, 200] {
-        let mut node = member(1);
-        checkpoint(&mut node, &state(1));
-        hear_records(&mut node, 1, 2);
+        let mut node = with_snapshot(1, 2);
         let id = begin(&mut node);
         for part in state(2).chunks(PART) {
             node.checkpoint(CheckpointStep::Write { id, part: Bytes::copy_from_slice(part) });
@@ -103,9 +102,7 @@ fn a_part_that_is_damaged_on_the_disk_takes_no_place() {
 fn a_crash_leaves_the_snapshot_before_or_the_new_one() {
     let mut seen = [0, 0];
     for writes in 0..24 {
-        let mut node = member(1);
-        checkpoint(&mut node, &state(1));
-        hear_records(&mut node, 1, 2);
+        let mut node = with_snapshot(1, 2);
         let id = begin(&mut node);
         node.hold_writes();
         for part in state(2).chunks(PART) {
@@ -120,7 +117,7 @@ fn a_crash_leaves_the_snapshot_before_or_the_new_one() {
         let (index, data) = on_disk(&node).expect("there was one");
         assert_eq!(data, if index == 1 { state(1) } else { state(2) });
         assert_eq!(taken(&node), [(index, data)], "after {writes} writes");
-        assert_eq!(node.status().last.index.get(), 3);
+        assert_eq!(last(&node), 3);
         seen[usize::from(index == 3)] += 1;
         hear_records(&mut node, 3, 1);
         checkpoint(&mut node, &state(3));
@@ -133,9 +130,7 @@ fn a_crash_leaves_the_snapshot_before_or_the_new_one() {
 /// restart.
 #[test]
 fn a_full_disk_in_the_middle_costs_nothing_that_was_there() {
-    let mut node = member(1);
-    checkpoint(&mut node, &state(1));
-    hear_records(&mut node, 1, 1);
+    let mut node = with_snapshot(1, 1);
     let id = begin(&mut node);
     node.checkpoint(CheckpointStep::Write { id, part: Bytes::from(vec![1; 3 * PART]) });
     node.disk.fail_writes = true;
@@ -161,8 +156,8 @@ fn a_leaders_snapshot_ends_a_large_checkpoint_at_any_step() {
         if step > 0 {
             node.checkpoint(CheckpointStep::Finish(id));
         }
-        node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
-        let snapshot = Append::by("n2", 1).after(1, 9).led_in(1).snapshot("leader's", &MEMBERS);
+        node.hear(&after(9).commit(9));
+        let snapshot = after(9).led_in(1).snapshot("leader's", &MEMBERS);
         node.feed(&snapshot);
         let why = SnapshotRefusal::Replaced { index: Index::new(9) };
         assert_eq!(node.news(), [CheckpointUpdate::Ended { id, why }]);
@@ -178,9 +173,7 @@ fn a_leaders_snapshot_ends_a_large_checkpoint_at_any_step() {
 /// asked for.
 #[test]
 fn a_checkpoint_is_made_from_a_large_snapshot_part_by_part() {
-    let mut node = member(1);
-    checkpoint(&mut node, &state(1));
-    hear_records(&mut node, 1, 1);
+    let mut node = with_snapshot(1, 1);
     let id = begin(&mut node);
     for _ in 0..2 {
         let (mut data, mut step) = (Vec::new(), CheckpointStep::LoadSnapshot(id));
@@ -207,8 +200,7 @@ fn a_checkpoint_is_made_from_a_large_snapshot_part_by_part() {
 /// A machine that lost its state is handed the snapshot again, from its first part.
 #[test]
 fn a_machine_that_needs_its_snapshot_again_gets_it_from_the_beginning() {
-    let mut node = member(1);
-    checkpoint(&mut node, &state(1));
+    let mut node = with_snapshot(1, 0);
     node.hold_applies = true;
     node.machine_says(StateMachineEvent::NeedsSnapshot);
     let parts = |node: &Lone| {

@@ -14,10 +14,9 @@ use jetwake::config::GroupKind;
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, CheckpointId};
 use jetwake::wire::RaftSnapshot;
-use jetwake_sim::lone::{self, Append, Applied, Lone, LoneDisk};
+use jetwake_sim::lone::{self, Applied, Lone, LoneDisk};
 
-/// The node under test is `n1`; the others are played.
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
+use crate::common::{MEMBERS, after};
 
 /// Bytes of a part.
 const PART: usize = 16;
@@ -34,11 +33,18 @@ fn member(records: u64) -> Lone {
     node
 }
 
+/// A member with a snapshot of `state(1)` at record `covered`, and `more` records after it.
+fn with_snapshot(covered: u64, more: u64) -> Lone {
+    let mut node = member(covered);
+    checkpoint(&mut node, &state(1));
+    hear_records(&mut node, covered, more);
+    node
+}
+
 /// The leader sends records, all of which are committed.
-fn hear_records(node: &mut Lone, after: u64, records: u64) {
-    for index in after..after + records {
-        let entry = Append::by("n2", 1).after(u64::from(index > 0), index).commit(index + 1);
-        node.hear(&entry.entry("a"));
+fn hear_records(node: &mut Lone, last: u64, records: u64) {
+    for index in last..last + records {
+        node.hear(&after(index).commit(index + 1).entry("a"));
     }
 }
 

@@ -1,7 +1,6 @@
 //! A large snapshot on its way to a follower: `n2` leads, and is played.
 
 use bytes::Bytes;
-use core::time::Duration;
 use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
 use jetwake::event::{CheckpointStep, Damaged};
 use jetwake::ids::{Index, PeerId, Term};
@@ -10,9 +9,8 @@ use jetwake::subject::Subject;
 use jetwake::wire::{PeerState, RaftSnapshot, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Append, Lone, Message};
 
-use crate::large_snapshots::{
-    MEMBERS, PART, checkpoint, hear_records, member, on_disk, state, taken,
-};
+use crate::common::{MEMBERS, after, last, release_loads, reported, seconds};
+use crate::large_snapshots::{PART, checkpoint, hear_records, member, on_disk, state, taken};
 
 /// Where the leader hears of a catchup.
 const PROGRESS: Subject = Subject::from_static("$NRG.CP.leader00");
@@ -98,15 +96,32 @@ fn serve(node: &mut Lone, leader: (&str, u64), offered: &Offered, most: usize) -
 /// A follower with two records that learns that its leader has nine.
 fn behind() -> Lone {
     let mut node = member(2);
-    node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
+    node.hear(&after(9).commit(9));
     node.sent();
     node.reports();
     node
 }
 
-fn told(node: &mut Lone, words: &str) -> bool {
-    let reports = node.reports();
-    reports.iter().any(|told| matches!(told, Report::Catchup(what) if what.contains(words)))
+/// A follower that was offered a snapshot of record 9, and that snapshot.
+fn after_offer() -> (Lone, Offered) {
+    let (mut node, snapshot) = (behind(), offered(9, &state(5)));
+    offer(&mut node, N2, &snapshot);
+    (node, snapshot)
+}
+
+fn after_five_parts() -> (Lone, Offered) {
+    let (mut node, snapshot) = after_offer();
+    serve(&mut node, N2, &snapshot, 5);
+    (node, snapshot)
+}
+
+/// Lets the catchup stall, and checks that the next attempt installs the snapshot.
+fn assert_retry_succeeds(node: &mut Lone, snapshot: &Offered) {
+    node.wait(seconds(2));
+    node.sent();
+    offer(node, N2, snapshot);
+    serve(node, N2, snapshot, usize::MAX);
+    assert_eq!(on_disk(node), Some((9, state(5))));
 }
 
 /// It asks for as much as its disk takes at a time, and for all; and has nothing before it has all.
@@ -146,9 +161,7 @@ fn a_large_snapshot_comes_part_by_part_and_is_installed_whole() {
 /// What the leader is told when it is durable, and not before.
 #[test]
 fn the_leader_is_told_of_a_large_snapshot_when_it_is_durable() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
+    let (mut node, snapshot) = after_offer();
     let parts = snapshot.file.len().div_ceil(PART);
     assert_eq!(serve(&mut node, N2, &snapshot, parts - 1), parts - 1);
     let last = ((parts - 1) * PART) as u64;
@@ -165,9 +178,7 @@ fn the_leader_is_told_of_a_large_snapshot_when_it_is_durable() {
 /// Parts that overtake each other or come twice are put in order; what was not asked for is not taken.
 #[test]
 fn parts_that_overtake_each_other_are_put_in_order() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
+    let (mut node, snapshot) = after_offer();
     loop {
         let asks = asked(&mut node);
         if asks.is_empty() {
@@ -199,28 +210,24 @@ fn only_the_leader_of_the_term_speaks_of_the_snapshot_that_it_offered() {
     say(&mut node, N2, other.id, part(&other, first[0]));
     say(&mut node, ("n3", 1), snapshot.id, part(&other, first[0]));
     say(&mut node, N2, snapshot.id, part(&snapshot, first[0]));
-    let rest = |node: &mut Lone| serve(node, N2, &snapshot, usize::MAX);
     for ask in &first[1..] {
         say(&mut node, N2, snapshot.id, part(&snapshot, *ask));
     }
-    rest(&mut node);
+    serve(&mut node, N2, &snapshot, usize::MAX);
     assert_eq!(on_disk(&node), Some((9, state(5))));
 }
 
 /// Nothing comes any more: the leader is asked again, and the same file goes on where it was.
 #[test]
 fn an_interrupted_load_goes_on_where_it_was() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
-    serve(&mut node, N2, &snapshot, 5);
+    let (mut node, snapshot) = after_five_parts();
     let before = node.inbox();
     node.sent();
-    node.wait(Duration::from_secs(2));
+    node.wait(seconds(2));
     assert_ne!(node.inbox(), before, "a catchup of its own");
     node.sent();
     offer(&mut node, N2, &snapshot);
-    assert!(told(&mut node, "resuming snapshot 9 at byte 80 of 262"));
+    assert!(reported(&mut node, "resuming snapshot 9 at byte 80 of 262"));
     let parts = serve(&mut node, N2, &snapshot, usize::MAX);
     assert_eq!(parts, snapshot.file.len().div_ceil(PART) - 5, "none of them twice");
     assert_eq!(on_disk(&node), Some((9, state(5))));
@@ -229,13 +236,10 @@ fn an_interrupted_load_goes_on_where_it_was() {
 /// A restart forgets it.
 #[test]
 fn a_load_that_a_restart_interrupts_begins_anew() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
-    serve(&mut node, N2, &snapshot, 5);
+    let (mut node, snapshot) = after_five_parts();
     node.restart();
-    assert_eq!((on_disk(&node), node.status().last.index.get()), (None, 2));
-    node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
+    assert_eq!((on_disk(&node), last(&node)), (None, 2));
+    node.hear(&after(9).commit(9));
     node.sent();
     offer(&mut node, N2, &snapshot);
     assert_eq!(asked(&mut node)[0], (0, 16));
@@ -261,12 +265,8 @@ fn a_damaged_part_is_not_installed() {
             _ => false,
         };
         assert!(reports.iter().any(why), "byte {at}: {reports:?}");
-        assert_eq!((on_disk(&node), node.status().last.index.get()), (None, 2));
-        node.wait(Duration::from_secs(2));
-        node.sent();
-        offer(&mut node, N2, &good);
-        serve(&mut node, N2, &good, usize::MAX);
-        assert_eq!(on_disk(&node), Some((9, state(5))), "byte {at}");
+        assert_eq!((on_disk(&node), last(&node)), (None, 2));
+        assert_retry_succeeds(&mut node, &good);
     }
 }
 
@@ -275,12 +275,9 @@ fn a_damaged_part_is_not_installed() {
 /// Seen red with a `Raft::proof_loaded` that reads nothing.
 #[test]
 fn a_part_that_goes_bad_on_its_own_disk_is_not_installed() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
+    let (mut node, snapshot) = after_offer();
     let parts = snapshot.file.len().div_ceil(PART);
-    let serve_all_but_one = |node: &mut Lone| serve(node, N2, &snapshot, parts - 1);
-    serve_all_but_one(&mut node);
+    serve(&mut node, N2, &snapshot, parts - 1);
     node.disk.spoil_part(100);
     let last = ((parts - 1) * PART) as u64;
     say(&mut node, N2, snapshot.id, part(&snapshot, (last, snapshot.id.length - last)));
@@ -288,11 +285,7 @@ fn a_part_that_goes_bad_on_its_own_disk_is_not_installed() {
     let damaged = |told: &Report| matches!(told, Report::Damaged(Damaged::Snapshot(_)));
     assert!(reports.iter().any(damaged), "{reports:?}");
     assert_eq!((on_disk(&node), node.status().aside.clone()), (None, None));
-    node.wait(Duration::from_secs(2));
-    node.sent();
-    offer(&mut node, N2, &snapshot);
-    serve(&mut node, N2, &snapshot, usize::MAX);
-    assert_eq!(on_disk(&node), Some((9, state(5))));
+    assert_retry_succeeds(&mut node, &snapshot);
 }
 
 /// The leader has a newer one meanwhile: the older is given up, and that is said.
@@ -303,7 +296,7 @@ fn a_newer_snapshot_amid_a_load_begins_anew() {
     offer(&mut node, N2, &older);
     serve(&mut node, N2, &older, 5);
     offer(&mut node, N2, &newer);
-    assert!(told(&mut node, "abandoned snapshot 9 at byte 80 of 262"));
+    assert!(reported(&mut node, "abandoned snapshot 9 at byte 80 of 262"));
     say(&mut node, N2, older.id, part(&older, (80, 16)));
     serve(&mut node, N2, &newer, usize::MAX);
     assert_eq!((on_disk(&node), taken(&node)), (Some((12, state(6))), vec![(12, state(6))]));
@@ -314,14 +307,11 @@ fn a_newer_snapshot_amid_a_load_begins_anew() {
 #[test]
 fn a_new_leader_amid_a_load_ends_it_and_may_go_on_with_it() {
     for same in [true, false] {
-        let mut node = behind();
-        let first = offered(9, &state(5));
-        offer(&mut node, N2, &first);
-        serve(&mut node, N2, &first, 5);
+        let (mut node, first) = after_five_parts();
         let inbox = node.inbox().expect("a catchup is under way");
         node.hear(&Append::by("n3", 2).after(1, 9).commit(9));
         let cancelled = "log catchup cancelled at 0 of 7: term 2 began";
-        assert!(told(&mut node, cancelled));
+        assert!(reported(&mut node, cancelled));
         node.sent();
         say_at(&mut node, &inbox, N2, first.id, part(&first, (80, 16)));
         let n3 = ("n3", 2);
@@ -343,15 +333,13 @@ fn a_new_term_while_a_load_is_read_back_ends_it() {
     offer(&mut node, N2, &snapshot);
     serve(&mut node, N2, &snapshot, usize::MAX);
     node.ask_vote("n3", 2, 1, 9);
-    node.wait(Duration::from_secs(10));
+    node.wait(seconds(10));
     let why = Cancelled::NewTerm(Term::new(2));
     let ended = matches!(node.status().catchup, Catchup::Cancelled { why: ended, .. } if ended == why)
         || node.status().term.get() > 1;
     assert!(ended, "{:?}", node.status().catchup);
-    node.disk.hold_loads = false;
-    node.disk.answer_loads();
-    node.settle();
-    assert_eq!((on_disk(&node), node.status().last.index.get()), (None, 2));
+    release_loads(&mut node);
+    assert_eq!((on_disk(&node), last(&node)), (None, 2));
 }
 
 /// No leader has a log of a newer term than its own. Whoever took such a snapshot on would count as the newest of all.
@@ -376,30 +364,25 @@ fn a_slow_disk_keeps_a_load_alive() {
     serve(&mut node, N2, &snapshot, usize::MAX);
     let inbox = node.inbox();
     for _ in 0..3 {
-        node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
+        node.hear(&after(9).commit(9));
         node.sent();
-        node.wait(Duration::from_secs(1));
+        node.wait(seconds(1));
         assert_eq!(asked(&mut node), [(0, 0)]);
     }
     assert_eq!(node.inbox(), inbox);
-    node.disk.hold_loads = false;
-    node.disk.answer_loads();
-    node.settle();
+    release_loads(&mut node);
     assert_eq!(on_disk(&node), Some((9, state(5))));
 }
 
 /// The disk is full amid a load: the member stands aside, and has what it had after a restart.
 #[test]
 fn a_full_disk_amid_a_load_costs_nothing_that_was_there() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
-    serve(&mut node, N2, &snapshot, 5);
+    let (mut node, snapshot) = after_five_parts();
     node.disk.fail_writes = true;
     say(&mut node, N2, snapshot.id, part(&snapshot, (80, 16)));
     assert!(node.status().aside.is_some());
     node.restart();
-    assert_eq!((on_disk(&node), node.status().last.index.get()), (None, 2));
+    assert_eq!((on_disk(&node), last(&node)), (None, 2));
     assert_eq!(node.status().aside, None);
 }
 
@@ -425,10 +408,7 @@ fn one_file_in_parts_is_written_at_a_time() {
 /// A load that nobody goes on with does not keep the machine from its own snapshots.
 #[test]
 fn a_load_that_was_given_up_gives_way_to_a_checkpoint() {
-    let mut node = behind();
-    let snapshot = offered(9, &state(5));
-    offer(&mut node, N2, &snapshot);
-    serve(&mut node, N2, &snapshot, 5);
+    let (mut node, _) = after_five_parts();
     node.hear(&Append::by("n3", 2).after(1, 2).commit(2));
     checkpoint(&mut node, &state(7));
     assert_eq!(on_disk(&node), Some((2, state(7))));

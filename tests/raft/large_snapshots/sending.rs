@@ -1,16 +1,15 @@
 //! A leader's large snapshot for its followers: `n1` leads, the others are played.
 
-use core::time::Duration;
-
 use bytes::Bytes;
-use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
+use jetwake::command::{CheckpointUpdate, SnapshotRefusal};
 use jetwake::event::CheckpointStep;
 use jetwake::ids::{ByteCount, PeerId, Term};
 use jetwake::subject::Subject;
 use jetwake::wire::{AppendResponse, SnapshotId, SnapshotTransfer, TransferMessage};
 use jetwake_sim::lone::{Lone, LoneDisk, Message, Sent};
 
-use crate::large_snapshots::{PART, checkpoint, hear_records, member, state};
+use crate::common::{refusals, release_loads, reported, seconds, term};
+use crate::large_snapshots::{PART, checkpoint, hear_records, member, state, with_snapshot};
 
 /// Where a follower of this kind waits, and one of another.
 const IN_PARTS: Subject = Subject::from_static("$NRG.CR.abcdefgh.P");
@@ -18,9 +17,7 @@ const WHOLE: Subject = Subject::from_static("$NRG.CR.abcdefgh");
 
 /// A leader with a snapshot of record 3 and two records behind it, one of them its own.
 fn leader() -> Lone {
-    let mut node = member(3);
-    checkpoint(&mut node, &state(1));
-    hear_records(&mut node, 3, 1);
+    let mut node = with_snapshot(3, 1);
     node.elect(&["n2"]);
     node.sent();
     node.reports();
@@ -62,8 +59,11 @@ fn offer(node: &mut Lone) -> SnapshotId {
     transfer.snapshot
 }
 
-fn term(node: &Lone) -> u64 {
-    node.status().term.get()
+/// A leader that has offered its snapshot to `n3`, that snapshot, and the leader's term.
+fn offering() -> (Lone, SnapshotId, u64) {
+    let mut node = leader();
+    let (id, term) = (offer(&mut node), term(&node));
+    (node, id, term)
 }
 
 /// The follower gets what it asks for, and records when it has the snapshot.
@@ -94,8 +94,7 @@ fn a_follower_of_this_kind_gets_a_large_snapshot_as_it_asks() {
 /// What nobody may ask for is not read: of another server, term or file, or beyond the end.
 #[test]
 fn a_leader_hands_out_nothing_that_it_did_not_offer() {
-    let mut node = leader();
-    let (id, term) = (offer(&mut node), term(&node));
+    let (mut node, id, term) = offering();
     ask(&mut node, "n9", term, id, (0, 16));
     ask(&mut node, "n2", term, id, (0, 16));
     ask(&mut node, "n3", term + 1, id, (0, 16));
@@ -103,30 +102,25 @@ fn a_leader_hands_out_nothing_that_it_did_not_offer() {
     ask(&mut node, "n3", term, id, (id.length, 16));
     ask(&mut node, "n3", term, id, (u64::MAX, u64::MAX));
     assert_eq!(transfers(&mut node), []);
-    let refused =
-        |told: &Report| matches!(told, Report::Refused { why, .. } if why.contains("not a member"));
-    assert!(node.reports().iter().any(refused));
+    assert!(refusals(&mut node).iter().any(|(_, why)| why.contains("not a member")));
 }
 
 /// However much a follower asks for, few parts are in memory for it.
 #[test]
 fn a_follower_that_asks_for_everything_at_once_gets_a_little() {
-    let mut node = leader();
-    let (id, term) = (offer(&mut node), term(&node));
+    let (mut node, id, term) = offering();
     node.disk.hold_loads = true;
     for _ in 0..100 {
         ask(&mut node, "n3", term, id, (0, 16));
     }
-    node.disk.answer_loads();
-    node.settle();
+    release_loads(&mut node);
     assert_eq!(transfers(&mut node).len(), 16);
 }
 
 /// A newer snapshot took its place: that is offered, whenever the older one is asked for.
 #[test]
 fn a_newer_snapshot_is_offered_to_who_asks_for_the_older() {
-    let mut node = leader();
-    let (older, term) = (offer(&mut node), term(&node));
+    let (mut node, older, term) = offering();
     node.acknowledge("n2", term, 5);
     checkpoint(&mut node, &state(2));
     node.sent();
@@ -149,8 +143,7 @@ fn a_newer_snapshot_is_offered_to_who_asks_for_the_older() {
 /// though that file is shorter.
 #[test]
 fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
-    let mut node = leader();
-    let (older, term) = (offer(&mut node), term(&node));
+    let (mut node, older, term) = offering();
     node.disk.hold_loads = true;
     ask(&mut node, "n3", term, older, (16, 16));
     ask(&mut node, "n3", term, older, (older.length - 16, 16));
@@ -158,8 +151,7 @@ fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
     node.acknowledge("n2", term, 5);
     checkpoint(&mut node, &state(2).slice(..150));
     node.sent();
-    node.disk.answer_loads();
-    node.settle();
+    release_loads(&mut node);
     assert_eq!(transfers(&mut node), []);
     assert_eq!(node.status().aside, None);
     ask(&mut node, "n3", term, older, (16, 16));
@@ -173,17 +165,15 @@ fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
 /// Red when its feed is given up while the leader's own disk reads for it.
 #[test]
 fn a_follower_gets_a_part_that_is_read_slowly() {
-    let mut node = leader();
-    let (id, term) = (offer(&mut node), term(&node));
+    let (mut node, id, term) = offering();
     node.disk.hold_loads = true;
     ask(&mut node, "n3", term, id, (0, 16));
     for _ in 0..8 {
-        node.wait(Duration::from_secs(1));
+        node.wait(seconds(1));
         node.acknowledge("n2", term, 5);
     }
     node.sent();
-    node.disk.answer_loads();
-    node.settle();
+    release_loads(&mut node);
     assert_eq!(transfers(&mut node).len(), 1);
 }
 
@@ -194,7 +184,7 @@ fn a_snapshot_that_is_read_slowly_goes_to_where_its_follower_waits_now() {
     let mut node = leader();
     node.disk.hold_loads = true;
     node.ask_catchup("n3", (0, 0), &WHOLE);
-    node.wait(Duration::from_secs(2));
+    node.wait(seconds(2));
     node.ask_catchup("n3", (0, 0), &NOW);
     node.sent();
     node.disk.answer_one_load();
@@ -211,11 +201,10 @@ fn a_snapshot_that_is_read_slowly_goes_to_where_its_follower_waits_now() {
 #[test]
 fn a_follower_that_goes_on_keeps_its_feed() {
     for alive in [true, false] {
-        let mut node = leader();
-        let (id, term) = (offer(&mut node), term(&node));
+        let (mut node, id, term) = offering();
         node.acknowledge("n2", term, 5);
         for _ in 0..8 {
-            node.wait(Duration::from_secs(1));
+            node.wait(seconds(1));
             node.acknowledge("n2", term, 5);
             if alive {
                 ask(&mut node, "n3", term, id, (0, 0));
@@ -245,9 +234,7 @@ fn a_server_of_another_kind_gets_what_fits_into_one_message() {
         node.ask_catchup("n3", (0, 0), &WHOLE);
         let sent = node.appends();
         assert_eq!(sent.first().is_some_and(|append| append.entries.len() == 2), fits);
-        let words = "does not support chunks";
-        let says = |told: &Report| matches!(told, Report::Catchup(what) if what.contains(words));
-        assert_eq!(node.reports().iter().any(says), !fits);
+        assert_eq!(reported(&mut node, "does not support chunks"), !fits);
         // One of this kind is given it all the same.
         offer(&mut node);
     }
@@ -256,8 +243,7 @@ fn a_server_of_another_kind_gets_what_fits_into_one_message() {
 /// A part that cannot be read: the leader stands aside, and names an heir.
 #[test]
 fn a_leader_whose_snapshot_cannot_be_read_stands_aside() {
-    let mut node = leader();
-    let (id, term) = (offer(&mut node), term(&node));
+    let (mut node, id, term) = offering();
     node.disk.lose_snapshot();
     ask(&mut node, "n3", term, id, (0, 16));
     let said = node.status().aside.expect("it stands aside");

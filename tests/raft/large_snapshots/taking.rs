@@ -4,17 +4,14 @@ use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report};
 use jetwake::event::{CheckpointStep, Damaged, StateMachineEvent};
 use jetwake::ids::Index;
-use jetwake_sim::lone::{Append, Applied, Lone};
+use jetwake_sim::lone::{Applied, Lone};
 
-use crate::large_snapshots::{
-    MEMBERS, PART, checkpoint, hear_records, member, on_disk, state, taken,
-};
+use crate::common::{MEMBERS, after, last, release_loads};
+use crate::large_snapshots::{PART, member, on_disk, state, taken, with_snapshot};
 
 /// A member that was started again on a disk with a large snapshot of record 3, and a record more.
 fn restarted() -> Lone {
-    let mut node = member(3);
-    checkpoint(&mut node, &state(1));
-    hear_records(&mut node, 3, 1);
+    let mut node = with_snapshot(3, 1);
     node.restart();
     node
 }
@@ -25,15 +22,14 @@ fn a_start_reads_a_large_snapshot_in_parts() {
     let mut node = restarted();
     assert_eq!(taken(&node), [(3, state(1))]);
     assert_eq!(node.status().snapshot.map(|at| at.index.get()), Some(3));
-    node.hear(&Append::by("n2", 1).after(1, 4).commit(4));
+    node.hear(&after(4).commit(4));
     assert_eq!(node.applied_texts(), ["a"], "and what follows comes after it");
 }
 
 /// Handed in whole, it is let go of all the same.
 #[test]
 fn a_large_snapshot_that_a_start_is_handed_whole_is_handed_out_in_parts() {
-    let mut node = member(3);
-    checkpoint(&mut node, &state(1));
+    let mut node = with_snapshot(3, 0);
     node.restart_after(|disk| disk.snapshots_in_parts = false);
     assert_eq!(taken(&node), [(3, state(1))]);
     let parts = node.applied().iter().filter(|part| matches!(part, Applied::Part { .. }));
@@ -44,8 +40,7 @@ fn a_large_snapshot_that_a_start_is_handed_whole_is_handed_out_in_parts() {
 /// another part or snapshot counts for nothing.
 #[test]
 fn the_machine_gets_the_next_part_when_it_took_the_one_before() {
-    let mut node = member(3);
-    checkpoint(&mut node, &state(1));
+    let mut node = with_snapshot(3, 0);
     node.hold_applies = true;
     node.restart();
     let mut through = 0;
@@ -77,14 +72,12 @@ fn the_machine_gets_the_next_part_when_it_took_the_one_before() {
 #[test]
 fn a_damaged_snapshot_is_found_at_the_start() {
     for at in [0, 8, 18, 21, 60, 200, 250] {
-        let mut node = member(3);
-        checkpoint(&mut node, &state(1));
-        hear_records(&mut node, 3, 1);
+        let mut node = with_snapshot(3, 1);
         node.restart_after(|disk| disk.spoil_snapshot(at));
         assert_eq!(node.applied(), [], "byte {at}");
         let found = node.status().found;
         assert!(found[0].what.starts_with("the snapshot file is damaged"), "{found:?}");
-        assert_eq!(node.status().last.index.get(), 0);
+        assert_eq!(last(&node), 0);
     }
 }
 
@@ -104,7 +97,7 @@ fn a_damaged_snapshot_is_not_missed_by_a_whole_log() {
     node.release_writes();
     let damaged = |told: &Report| matches!(told, Report::Damaged(Damaged::Snapshot(_)));
     assert!(node.reports().iter().any(damaged));
-    assert_eq!(node.status().last.index.get(), 3);
+    assert_eq!(last(&node), 3);
 }
 
 /// One that goes bad while it is handed out is never handed out to its end: the member stands aside.
@@ -124,14 +117,13 @@ fn a_snapshot_that_goes_bad_is_not_handed_out_to_its_end() {
 /// A newer snapshot of the leader's comes while one is handed out: the machine begins anew with it.
 #[test]
 fn a_newer_snapshot_takes_the_place_of_one_that_is_being_handed_out() {
-    let mut node = member(3);
-    checkpoint(&mut node, &state(1));
+    let mut node = with_snapshot(3, 0);
     node.hold_applies = true;
     node.restart();
     node.machine_says(StateMachineEvent::TookPart { index: Index::new(3), through: 1 });
-    node.hear(&Append::by("n2", 1).after(1, 9).commit(9));
+    node.hear(&after(9).commit(9));
     let newer = Bytes::from(vec![9; 3 * PART]);
-    node.feed(&Append::by("n2", 1).after(1, 9).led_in(1).snapshot(newer.clone(), &MEMBERS));
+    node.feed(&after(9).led_in(1).snapshot(newer.clone(), &MEMBERS));
     node.hold_applies = false;
     node.finish_applies();
     assert_eq!(taken(&node), [(9, newer)]);
@@ -142,16 +134,14 @@ fn a_newer_snapshot_takes_the_place_of_one_that_is_being_handed_out() {
 #[test]
 fn a_leader_reads_its_large_snapshot_for_a_follower() {
     let mut node = restarted();
-    node.hear(&Append::by("n2", 1).after(1, 4).commit(4));
+    node.hear(&after(4).commit(4));
     node.elect(&["n2"]);
     node.sent();
     let inbox = jetwake::subject::Subject::from_static("$NRG.CR.abcdefgh");
     node.disk.hold_loads = true;
     node.ask_catchup("n3", (0, 0), &inbox);
     assert_eq!(node.appends(), [], "nothing overtakes it");
-    node.disk.answer_loads();
-    node.disk.hold_loads = false;
-    node.settle();
+    release_loads(&mut node);
     let sent = node.appends();
     let first = sent.first().and_then(|append| append.entries.iter().next()).expect("a snapshot");
     assert_eq!((sent[0].previous_index.get(), first.data), (3, state(1)));

@@ -5,11 +5,8 @@ use jetwake::ids::{Index, Term};
 use jetwake::subject::Subject;
 use jetwake_sim::lone::{Append, Lone, Message};
 
-use crate::nrg::{member, member_that_holds_nothing, records};
-
-fn commit(node: &Lone) -> u64 {
-    node.status().commit.get()
-}
+use crate::common::{after, commit, member, member_that_holds_nothing};
+use crate::nrg::records;
 
 /// What the last request for a catchup said: term and index of the last record.
 fn asked(node: &mut Lone) -> (u64, u64) {
@@ -31,10 +28,10 @@ fn asked(node: &mut Lone) -> (u64, u64) {
 #[test]
 fn nrg_catchup_does_not_truncate_uncommitted_entries_with_quorum() {
     let mut node = member_that_holds_nothing();
-    node.hear(&Append::by("n2", 1).entry("a"));
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1));
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("has a quorum"));
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(1).entry("has none"));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
+    node.hear(&after(1).commit(1).entry("has a quorum"));
+    node.hear(&after(2).commit(1).entry("has none"));
     assert_eq!((node.log().len(), commit(&node)), (3, 1));
 
     let missed = Append::by("n3", 2).after(1, 2).commit(1).entry("missed");
@@ -64,10 +61,10 @@ fn nrg_catchup_does_not_truncate_uncommitted_entries_with_quorum() {
 #[test]
 fn nrg_catchup_can_truncate_multiple_entries_without_quorum() {
     let mut node = member_that_holds_nothing();
-    node.hear(&Append::by("n2", 1).entry("a"));
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1));
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("has none"));
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(1).entry("has none either"));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
+    node.hear(&after(1).commit(1).entry("has none"));
+    node.hear(&after(2).commit(1).entry("has none either"));
 
     let missed = [
         Append::by("n3", 2).after(1, 1).commit(1).entry("b"),
@@ -106,7 +103,7 @@ fn nrg_catchup_can_truncate_multiple_entries_without_quorum() {
 #[test]
 fn nrg_catchup_from_new_leader_with_incorrect_pterm() {
     let mut node = member();
-    let beat = Append::by("n2", 1).after(1, 1).commit(1);
+    let beat = after(1).commit(1);
     node.hear(&beat);
     assert_eq!((commit(&node), asked(&mut node)), (0, (0, 0)));
     node.feed(&Append::by("n2", 1).after(1, 0).entry("a"));
@@ -125,10 +122,10 @@ fn nrg_catchup_from_new_leader_with_incorrect_pterm() {
 #[test]
 fn nrg_cancel_catchup_when_detecting_higher_term_during_vote_request() {
     let mut node = member_that_holds_nothing();
-    let trigger = Append::by("n2", 1).after(1, 1).commit(1).entry("b");
+    let trigger = after(1).commit(1).entry("b");
     node.hear(&trigger);
     assert_eq!(asked(&mut node), (0, 0));
-    node.feed(&Append::by("n2", 1).entry("a"));
+    node.feed(&after(0).entry("a"));
     let inbox = node.inbox().expect("it goes on");
 
     node.ask_vote("n2", 2, 1, 1);
@@ -148,17 +145,17 @@ fn nrg_cancel_catchup_when_detecting_higher_term_during_vote_request() {
 #[test]
 fn nrg_catchup_dont_count_toward_quorum() {
     let mut node = member_that_holds_nothing();
-    let trigger = Append::by("n2", 1).after(1, 1).entry("b");
+    let trigger = after(1).entry("b");
     node.hear(&trigger);
     assert_eq!(asked(&mut node), (0, 0));
-    node.feed(&Append::by("n2", 1).entry("a"));
+    node.feed(&after(0).entry("a"));
     node.feed(&trigger);
     assert_eq!(node.log().len(), 2);
     let responses = node.responses();
     assert!(responses.iter().all(|response| !response.success), "{responses:?}");
     assert!(responses.iter().all(|response| response.term == Term::new(1)), "{responses:?}");
 
-    node.hear(&Append::by("n2", 1).after(1, 2));
+    node.hear(&after(2));
     assert_eq!(node.acks(), [(1, 2)]);
     assert!(node.inbox().is_none());
 }
@@ -170,12 +167,12 @@ fn nrg_catchup_dont_count_toward_quorum() {
 #[test]
 fn nrg_ignore_entry_after_canceled_catchup() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).after(1, 1).entry("b"));
+    node.hear(&after(1).entry("b"));
     let inbox = node.inbox().expect("it asks for what it lacks");
     node.ask_vote("n2", 2, 1, 2);
     assert!(node.inbox().is_none());
-    node.feed_at(&inbox, &Append::by("n2", 1).entry("a"));
-    node.feed_at(&inbox, &Append::by("n2", 1).entry("a").led_in(1));
+    node.feed_at(&inbox, &after(0).entry("a"));
+    node.feed_at(&inbox, &after(0).entry("a").led_in(1));
     assert_eq!(node.log(), []);
 }
 
@@ -188,10 +185,10 @@ fn nrg_ignore_entry_after_canceled_catchup() {
 fn nrg_delayed_messages_after_catchup_dont_count_toward_quorum() {
     let mut node = member_that_holds_nothing();
     let messages = [
-        Append::by("n2", 1).entry("a"),
-        Append::by("n2", 1).after(1, 1).commit(1).entry("b"),
-        Append::by("n2", 1).after(1, 2).commit(1).entry("c"),
-        Append::by("n2", 1).after(1, 3).commit(1).entry("d"),
+        after(0).entry("a"),
+        after(1).commit(1).entry("b"),
+        after(2).commit(1).entry("c"),
+        after(3).commit(1).entry("d"),
     ];
     node.hear(&messages[3]);
     node.feed(&messages[0]);
@@ -218,9 +215,9 @@ fn nrg_delayed_messages_after_catchup_dont_count_toward_quorum() {
 #[test]
 fn nrg_leader_catchup_handling() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).entry("a"));
-    node.hear(&Append::by("n2", 1).after(1, 1).entry("b"));
-    node.hear(&Append::by("n2", 1).after(1, 2).entry("c"));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).entry("b"));
+    node.hear(&after(2).entry("c"));
     node.elect(&["n3"]);
     let term = node.status().term;
     node.sent();
@@ -288,8 +285,8 @@ fn nrg_new_entries_from_old_leader_resets_wal_during_catchup() {
 #[test]
 fn nrg_parallel_catchup_rollback() {
     let mut node = member_that_holds_nothing();
-    let first = Append::by("n2", 1).entry("a").led_in(1);
-    let second = Append::by("n2", 1).after(1, 1).entry("b").led_in(1);
+    let first = after(0).entry("a").led_in(1);
+    let second = after(1).entry("b").led_in(1);
     node.hear(&second);
     assert_eq!(node.log(), []);
     let past = node.inbox().expect("it asks for what it lacks");
@@ -297,17 +294,17 @@ fn nrg_parallel_catchup_rollback() {
     node.feed(&second);
     let both = records(&[(1, "a"), (1, "b")]);
     assert_eq!(node.log(), both);
-    node.hear(&Append::by("n2", 1).after(1, 2));
+    node.hear(&after(2));
     assert_eq!(node.acks(), [(1, 2)]);
 
     node.feed_at(&past, &first);
     assert_eq!(node.log(), both);
     // A second gap, whose catchup begins too early.
-    node.hear(&Append::by("n2", 1).after(1, 3).entry("d"));
+    node.hear(&after(3).entry("d"));
     node.feed(&first);
     assert_eq!(node.log(), both);
     node.feed(&second);
     assert_eq!(node.log(), both);
-    node.feed(&Append::by("n2", 1).after(1, 2).entry("c").led_in(1));
+    node.feed(&after(2).entry("c").led_in(1));
     assert_eq!(node.log().len(), 3);
 }

@@ -3,9 +3,10 @@
 use jetwake::command::{Answer, Role};
 use jetwake::event::TermAndVote;
 use jetwake::ids::{Index, PeerId, Term};
-use jetwake_sim::lone::{Append, Lone};
+use jetwake_sim::lone::Lone;
 
-use crate::nrg::{member, member_that_holds_nothing, records};
+use crate::common::{after, await_campaign, member, member_that_holds_nothing};
+use crate::nrg::records;
 
 /// A new leader inherits a record and does not know whether a quorum has it: its own first record,
 /// once acknowledged, commits both; until then it takes no proposals.
@@ -19,7 +20,7 @@ use crate::nrg::{member, member_that_holds_nothing, records};
 fn nrg_append_entry_can_establish_quorum_after_leader_change() {
     let mut node = Lone::plain(&["n1", "n2"]);
     node.hold_applies = true;
-    node.hear(&Append::by("n2", 1).entry("inherited"));
+    node.hear(&after(0).entry("inherited"));
     node.elect(&["n2"]);
     let status = node.status();
     assert_eq!((status.last.index, status.commit), (Index::new(2), Index::ZERO));
@@ -49,7 +50,7 @@ fn nrg_append_entry_can_establish_quorum_after_leader_change() {
 #[test]
 fn nrg_reject_new_append_entry_from_previous_leader() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).entry("a"));
+    node.hear(&after(0).entry("a"));
     // While that leader is alive, nobody else needs votes: the request is not even answered.
     node.ask_vote("n3", 5, 1, 2);
     assert_eq!((node.votes(), node.status().term), (vec![], Term::new(1)));
@@ -59,7 +60,7 @@ fn nrg_reject_new_append_entry_from_previous_leader() {
     let votes = node.votes();
     assert!(votes.len() == 1 && votes[0].granted && votes[0].term == Term::new(5), "{votes:?}");
 
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("b"));
+    node.hear(&after(1).commit(1).entry("b"));
     assert_eq!(node.log(), records(&[(1, "a")]));
     assert_eq!(node.status().commit, Index::ZERO);
     let responses = node.responses();
@@ -78,8 +79,8 @@ fn nrg_reject_append_entry_during_catchup_from_previous_leader() {
     for catching_up in [false, true] {
         for leader_term in [0, 1] {
             let mut node = member_that_holds_nothing();
-            let first = Append::by("n2", 1).entry("a").led_in(leader_term);
-            let second = Append::by("n2", 1).after(1, 1).commit(1).entry("b").led_in(leader_term);
+            let first = after(0).entry("a").led_in(leader_term);
+            let second = after(1).commit(1).entry("b").led_in(leader_term);
             node.hear(&second);
             let request = node.responses();
             assert_eq!((request[0].success, request[0].index), (false, Index::ZERO));
@@ -109,8 +110,8 @@ fn nrg_reject_append_entry_during_catchup_from_previous_leader() {
 #[test]
 fn nrg_stepdown_with_highest_term_during_catchup() {
     let mut node = member();
-    node.wait_until("it asks for votes", |node| node.status().role == Some(Role::Candidate));
-    node.hear(&Append::by("n2", 1).entry("a").led_in(10));
+    await_campaign(&mut node);
+    node.hear(&after(0).entry("a").led_in(10));
     let follows = |node: &Lone, term| {
         let status = node.status();
         assert_eq!((status.role, status.term), (Some(Role::Follower), Term::new(term)));
@@ -123,7 +124,7 @@ fn nrg_stepdown_with_highest_term_during_catchup() {
 
     node.elect(&["n3"]);
     assert_eq!(node.status().last.index, Index::new(2), "its own first record");
-    node.hear(&Append::by("n2", 1).after(1, 1).entry("b").led_in(20));
+    node.hear(&after(1).entry("b").led_in(20));
     follows(&node, 20);
     assert_eq!(node.log(), records(&[(1, "a"), (1, "b")]));
 }

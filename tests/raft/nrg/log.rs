@@ -3,11 +3,8 @@
 use jetwake::ids::{Index, Term};
 use jetwake_sim::lone::{Append, Lone};
 
-use crate::nrg::{member, records};
-
-fn commit(node: &Lone) -> u64 {
-    node.status().commit.get()
-}
+use crate::common::{MEMBERS, after, commit, last, leader, member};
+use crate::nrg::records;
 
 /// A leader has stored an entry that nobody else ever saw, and dies. It returns to a leader that has
 /// gone on without it: its log becomes the new leader's, and the entry is never applied.
@@ -16,10 +13,7 @@ fn commit(node: &Lone) -> u64 {
 #[test]
 fn nrg_wal_entry_without_quorum_must_truncate() {
     for diverged in [false, true] {
-        let mut node = member();
-        node.elect(&["n2"]);
-        let term = node.status().term.get();
-        node.acknowledge("n2", term, 1);
+        let (mut node, term) = leader();
         node.acknowledge("n3", term, 1);
         let lost = node.propose("only here");
         assert_eq!((node.status().last.index, commit(&node)), (Index::new(2), 1));
@@ -33,7 +27,7 @@ fn nrg_wal_entry_without_quorum_must_truncate() {
             // It hears of the new leader when that is ahead: the gap shows the fork one by one.
             node.hear(&Append::by("n3", next).after(next, 3).commit(1));
             node.feed(&second.clone().led_in(next));
-            assert_eq!(node.status().last.index, Index::new(1), "the fork is cut");
+            assert_eq!(last(&node), 1, "the fork is cut");
             node.feed(&first.clone().led_in(next));
             node.feed(&second.clone().led_in(next));
             node.hear(&Append::by("n3", next).after(next, 3).commit(3));
@@ -87,18 +81,18 @@ fn nrg_term_no_decrease_after_wal_reset() {
 #[test]
 fn nrg_catchup_does_not_truncate_committed_entries_during_redelivery() {
     let mut node = member();
-    let first = Append::by("n2", 1).entry("a");
+    let first = after(0).entry("a");
     node.hear(&first);
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("b"));
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(2));
+    node.hear(&after(1).commit(1).entry("b"));
+    node.hear(&after(2).commit(2));
     assert_eq!(commit(&node), 2);
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(1).entry("c"));
+    node.hear(&after(2).commit(1).entry("c"));
     let three = records(&[(1, "a"), (1, "b"), (1, "c")]);
     assert_eq!((node.log(), commit(&node)), (three.clone(), 2));
 
     node.hear(&first);
     assert_eq!((node.log(), commit(&node)), (three.clone(), 2));
-    node.hear(&Append::by("n2", 1).after(1, 3).commit(3));
+    node.hear(&after(3).commit(3));
     assert_eq!((node.log(), commit(&node)), (three, 3));
     assert_eq!(node.applied_texts(), ["a", "b", "c"]);
 }
@@ -111,9 +105,9 @@ fn nrg_catchup_does_not_truncate_committed_entries_during_redelivery() {
 #[test]
 fn nrg_truncate_down_to_committed() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).entry("a"));
+    node.hear(&after(0).entry("a"));
     assert_eq!((node.log(), commit(&node)), (records(&[(1, "a")]), 0));
-    node.hear(&Append::by("n2", 1).after(1, 1).commit(1).entry("b"));
+    node.hear(&after(1).commit(1).entry("b"));
     assert_eq!((node.log(), commit(&node)), (records(&[(1, "a"), (1, "b")]), 1));
 
     node.hear(&Append::by("n3", 2).after(1, 1).commit(1).entry("c"));
@@ -130,14 +124,14 @@ fn nrg_truncate_down_to_committed() {
 #[test]
 fn nrg_replay_on_snapshot_same_term() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).commit(1).entry("a"));
+    node.hear(&after(0).commit(1).entry("a"));
     assert_eq!((commit(&node), node.applied_texts()), (1, vec!["a".into()]));
     node.take_snapshot(1, "state");
     assert_eq!(node.status().first, Index::new(2));
 
-    let second = Append::by("n2", 1).after(1, 1).commit(1).entry("b");
+    let second = after(1).commit(1).entry("b");
     node.hear(&second);
-    node.hear(&Append::by("n2", 1).after(1, 2).commit(1).entry("c"));
+    node.hear(&after(2).commit(1).entry("c"));
     node.acks();
     node.hear(&second);
     assert_eq!(node.log(), records(&[(1, "b"), (1, "c")]));
@@ -159,12 +153,10 @@ fn nrg_replay_on_snapshot_different_term() {
         let third = Append::by("n2", 2).after(2, 2).commit(1).entry("c").led_in(2);
         if received {
             node.hear(&second);
-            node.feed(
-                &Append::by("n2", 2).after(1, 1).commit(1).snapshot("state", &crate::nrg::MEMBERS),
-            );
+            node.feed(&Append::by("n2", 2).after(1, 1).commit(1).snapshot("state", &MEMBERS));
             assert_eq!(node.inbox(), None, "the entry that was held closes the gap");
         } else {
-            node.hear(&Append::by("n2", 1).commit(1).entry("a").led_in(2));
+            node.hear(&after(0).commit(1).entry("a").led_in(2));
             node.take_snapshot(1, "state");
             node.hear(&second);
         }

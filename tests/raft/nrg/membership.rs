@@ -3,15 +3,12 @@
 use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
-use jetwake::ids::{Index, PeerId, Term};
+use jetwake::ids::{Index, Term};
 use jetwake::wire::EntryKind;
 use jetwake_sim::lone::{self, Append, Lone, LoneDisk};
 
-use crate::nrg::{MEMBERS, member, records};
-
-fn peer(name: &str) -> PeerId {
-    PeerId::from_name(name)
-}
+use crate::common::{MEMBERS, after, await_campaign, member, peer, wait_out_elections};
+use crate::nrg::records;
 
 fn add(append: Append, name: &str) -> Append {
     append.part(EntryKind::AddPeer, peer(name).as_bytes().to_vec())
@@ -39,14 +36,9 @@ fn nrg_initialize_and_scale_up() {
         let mut config = lone::config(&["n1", "n2"], GroupKind::Plain);
         config.groups[0].members = vec!["n2".into()];
         let mut node = Lone::start(config, LoneDisk::default());
-        node.wait(node.config().timers.election_max * 3);
+        wait_out_elections(&mut node);
         assert_eq!((node.status().role, node.status().term), (Some(Role::Follower), Term::ZERO));
         node
-    };
-    let becomes_candidate = |mut node: Lone| {
-        node.wait_until("it is a member like any other", |node| {
-            node.status().role == Some(Role::Candidate)
-        });
     };
     let assert_vote = |node: &mut Lone, term| {
         let votes = node.votes();
@@ -57,9 +49,9 @@ fn nrg_initialize_and_scale_up() {
     let mut node = waiting();
     node.ask_vote("n2", 1, 0, 0);
     assert_vote(&mut node, 1);
-    node.wait(node.config().timers.election_max * 3);
+    wait_out_elections(&mut node);
     assert_eq!(node.status().role, Some(Role::Follower), "a vote makes it no member");
-    node.hear(&add(Append::by("n2", 1), "n1").entry("a"));
+    node.hear(&add(after(0), "n1").entry("a"));
     assert_eq!((node.status().last.index, node.acks()), (Index::new(1), vec![(1, 1)]));
     assert_members(&node, &["n1", "n2"], Some(1));
     // Its log is gone, and its disk says that nothing was promised on it.
@@ -67,7 +59,7 @@ fn nrg_initialize_and_scale_up() {
     node.ask_vote("n2", 2, 0, 0);
     assert_vote(&mut node, 2);
     node.hear(&add(Append::by("n2", 2), "n1").entry("a"));
-    becomes_candidate(node);
+    await_campaign(&mut node);
 
     let mut node = waiting();
     node.hear(&Append::by("n2", 2).after(1, 1).commit(1));
@@ -75,7 +67,7 @@ fn nrg_initialize_and_scale_up() {
     assert_members(&node, &["n1", "n2"], None);
     node.restart();
     assert_members(&node, &["n1", "n2"], None);
-    becomes_candidate(node);
+    await_campaign(&mut node);
 }
 
 /// A change of the members counts while its record is in the log, and is gone with it.
@@ -84,8 +76,8 @@ fn nrg_initialize_and_scale_up() {
 #[test]
 fn nrg_uncommitted_membership_change_gets_truncated() {
     let mut node = member();
-    node.hear(&Append::by("n2", 1).entry("a"));
-    node.hear(&add(Append::by("n2", 1).after(1, 1), "n4"));
+    node.hear(&after(0).entry("a"));
+    node.hear(&add(after(1), "n4"));
     assert_members(&node, &["n1", "n2", "n3", "n4"], Some(2));
 
     // Another leader has the record as well: it stays, and so does the change.
@@ -115,7 +107,7 @@ fn nrg_replay_add_peer_keeps_cluster_size() {
     for _ in 0..2 {
         node.restart();
         assert_members(&node, &MEMBERS, None);
-        node.wait(node.config().timers.election_max * 3);
+        wait_out_elections(&mut node);
         assert_eq!(node.status().role, Some(Role::Candidate), "its own vote is not enough");
     }
     node.elect(&["n2"]);
@@ -143,7 +135,7 @@ fn nrg_signal_lead_change_false_if_campaign_immediately() {
         node
     };
     let mut node = campaigning();
-    node.hear(&Append::by("n2", 1).entry("a"));
+    node.hear(&after(0).entry("a"));
     follows(&mut node, 1);
 
     let mut node = campaigning();
@@ -151,7 +143,7 @@ fn nrg_signal_lead_change_false_if_campaign_immediately() {
     let early = node.propose("early");
     assert!(node.answer_to(early).is_some(), "nothing is committed, so it is refused");
     assert_eq!(node.status().last.index, Index::new(1));
-    node.hear(&Append::by("n2", 1).entry("a"));
+    node.hear(&after(0).entry("a"));
     follows(&mut node, 1);
     assert_eq!(node.log(), [(1, "a".into())], "its own record of that term and index is gone");
 }

@@ -18,26 +18,6 @@ mod membership;
 mod snapshots;
 mod startup;
 
-use jetwake::config::GroupKind;
-use jetwake::ids::ByteCount;
-use jetwake_sim::lone::{self, Lone, LoneDisk};
-
-/// The node under test is `n1`; the others are played.
-const MEMBERS: [&str; 3] = ["n1", "n2", "n3"];
-
-/// A member with an empty disk.
-fn member() -> Lone {
-    Lone::plain(&MEMBERS)
-}
-
-/// A member that keeps no live entry from beyond a gap, as upstream's do not: what it lacks comes by
-/// the catchup alone.
-fn member_that_holds_nothing() -> Lone {
-    let mut config = lone::config(&MEMBERS, GroupKind::Plain);
-    config.limits.follower_held = ByteCount::ZERO;
-    Lone::start(config, LoneDisk::default())
-}
-
 /// What a log is expected to hold.
 fn records(records: &[(u64, &str)]) -> Vec<(u64, String)> {
     records.iter().map(|(term, text)| (*term, (*text).into())).collect()

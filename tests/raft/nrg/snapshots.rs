@@ -7,26 +7,8 @@ use jetwake::ids::{CheckpointId, Index, LogSize};
 use jetwake::subject::Subject;
 use jetwake_sim::lone::{Append, Applied, Lone};
 
-use crate::nrg::{MEMBERS, member, records};
-
-fn entry(commit: u64, previous: (u64, u64), text: &'static str) -> Append {
-    Append::by("n2", 1).after(previous.0, previous.1).commit(commit).entry(text)
-}
-
-fn heartbeat(commit: u64, index: u64) -> Append {
-    Append::by("n2", 1).after(1, index).commit(commit)
-}
-
-/// A member whose machine says only what the test says.
-fn quiet_member() -> Lone {
-    let mut node = member();
-    node.hold_applies = true;
-    node
-}
-
-fn applied(node: &mut Lone, through: u64) {
-    node.machine_processed(through, through);
-}
+use crate::common::{MEMBERS, after, applied, commit, member, progress, quiet};
+use crate::nrg::records;
 
 /// Term and index of the snapshot on disk.
 fn snapshot(node: &Lone) -> Option<(u64, u64)> {
@@ -49,15 +31,15 @@ fn nothing_new(covered: u64) -> CheckpointUpdate {
 #[test]
 fn nrg_dont_remove_snapshot_if_truncate_to_applied() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
+    node.hear(&after(0).entry("a"));
     assert_eq!(node.log(), records(&[(1, "a")]));
-    node.hear(&heartbeat(1, 1));
-    assert_eq!(node.status().commit, Index::new(1));
+    node.hear(&after(1).commit(1));
+    assert_eq!(commit(&node), 1);
     node.take_snapshot(1, "");
     assert_eq!((snapshot(&node), node.log()), (Some((1, 1)), records(&[])));
 
     // A record that another leader replaces: the cut is right behind what is applied.
-    node.hear(&entry(1, (1, 1), "lost"));
+    node.hear(&after(1).commit(1).entry("lost"));
     node.hear(&Append::by("n3", 2).after(1, 1).commit(1).entry("kept"));
     assert_eq!((snapshot(&node), node.log()), (Some((1, 1)), records(&[(2, "kept")])));
     node.restart();
@@ -72,9 +54,9 @@ fn nrg_dont_remove_snapshot_if_truncate_to_applied() {
 #[test]
 fn nrg_snapshot_and_truncate_to_applied() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
+    node.hear(&after(0).entry("a"));
     assert_eq!((node.log(), node.status().commit.get()), (records(&[(1, "a")]), 0));
-    node.hear(&entry(1, (1, 1), "b"));
+    node.hear(&after(1).commit(1).entry("b"));
     assert_eq!((node.log().len(), node.status().commit.get()), (2, 1));
 
     node.elect(&["n3"]);
@@ -104,9 +86,9 @@ fn nrg_snapshot_and_truncate_to_applied() {
 #[test]
 fn nrg_ignore_double_snapshot() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&heartbeat(1, 1));
-    assert_eq!(node.status().commit.get(), 1);
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
+    assert_eq!(commit(&node), 1);
     node.hear(&Append::by("n2", 2).after(1, 1).commit(1).entry("b"));
     let status = node.status();
     assert_eq!((status.last.index.get(), status.last.term.get(), status.term.get()), (2, 2, 2));
@@ -127,9 +109,9 @@ fn nrg_ignore_double_snapshot() {
 #[test]
 fn nrg_truncate_down_to_committed_when_truncate_fails() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&entry(1, (1, 1), "b"));
-    assert_eq!((node.log(), node.status().commit.get()), (records(&[(1, "a"), (1, "b")]), 1));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1).entry("b"));
+    assert_eq!((node.log(), commit(&node)), (records(&[(1, "a"), (1, "b")]), 1));
     assert_eq!(node.acks(), [(1, 1), (1, 2)]);
     node.reports();
 
@@ -161,27 +143,27 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
 #[test]
 fn a_member_that_restarts_empty_gets_its_state_from_the_leader() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&heartbeat(1, 1));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
     node.take_snapshot(1, "old state");
     assert_eq!(node.acks().last(), Some(&(1, 1)));
 
     node.restart_after(|disk| disk.wipe());
-    node.hear(&heartbeat(2, 2));
+    node.hear(&after(2).commit(2));
     let request = node.responses().pop().expect("it requests a catchup");
     assert_eq!((request.success, request.index), (false, Index::ZERO), "from the start");
-    node.feed(&heartbeat(2, 2).snapshot("new state", &MEMBERS));
+    node.feed(&after(2).commit(2).snapshot("new state", &MEMBERS));
     let restored = Applied::Snapshot { index: Index::new(2), data: Bytes::from("new state") };
     assert_eq!(node.applied(), [restored]);
     assert_eq!(snapshot(&node), Some((1, 2)));
-    node.hear(&entry(2, (1, 2), "c"));
+    node.hear(&after(2).commit(2).entry("c"));
     assert_eq!(node.acks(), [], "it may have lost a vote in a newer term");
 
     node.answer_vote("n2", (1, false, false));
     node.answer_vote("n3", (1, false, false));
-    node.hear(&heartbeat(3, 3));
-    node.feed(&heartbeat(3, 3).led_in(1));
-    node.hear(&entry(3, (1, 3), "d"));
+    node.hear(&after(3).commit(3));
+    node.feed(&after(3).commit(3).led_in(1));
+    node.hear(&after(3).commit(3).entry("d"));
     assert_eq!(node.acks().last(), Some(&(1, 4)));
 }
 
@@ -191,13 +173,8 @@ fn a_member_that_restarts_empty_gets_its_state_from_the_leader() {
 /// Seen red without `self.machine.owe(…)` in `Raft::offer_newest`.
 #[test]
 fn nrg_snapshot_recovery() {
-    let mut node = quiet_member();
-    node.hear(&entry(1, (0, 0), "a"));
-    let progress = |node: &Lone| {
-        let status = node.status();
-        [status.last.index, status.commit, status.processed, status.machine_applied]
-            .map(|index| index.get())
-    };
+    let mut node = quiet(member());
+    node.hear(&after(0).commit(1).entry("a"));
     assert_eq!(progress(&node), [1, 1, 0, 0]);
     applied(&mut node, 1);
     assert_eq!(progress(&node), [1, 1, 1, 1]);
@@ -217,10 +194,10 @@ fn nrg_snapshot_recovery() {
 /// Seen red without `self.sizes.compact(through)` in `Log::compact`.
 #[test]
 fn nrg_size_and_applied() {
-    let mut node = quiet_member();
+    let mut node = quiet(member());
     let size = |node: &Lone| node.status().size;
     let frees = |node: &Lone| node.status().compactable;
-    let (one, two) = (entry(0, (0, 0), "a"), entry(0, (1, 1), "a"));
+    let (one, two) = (after(0).entry("a"), after(1).entry("a"));
     let bytes = one.to_bytes().len() as u64;
     let records = |records: u64| LogSize { records, bytes: records * bytes };
     assert_eq!(size(&node), records(0));
@@ -229,11 +206,11 @@ fn nrg_size_and_applied() {
     node.hear(&two);
     assert_eq!((size(&node), frees(&node)), (records(2), records(0)));
 
-    node.hear(&heartbeat(1, 2));
+    node.hear(&after(2).commit(1));
     assert_eq!(frees(&node), records(0), "handed out is not applied");
     applied(&mut node, 1);
     assert_eq!(frees(&node), records(1));
-    node.hear(&heartbeat(2, 2));
+    node.hear(&after(2).commit(2));
     applied(&mut node, 2);
     assert_eq!(frees(&node), records(2));
 
@@ -253,13 +230,14 @@ fn nrg_size_and_applied() {
 /// Seen red without `self.applied = index` in `Raft::replay_snapshot`.
 #[test]
 fn nrg_drain_and_replay_snapshot() {
-    let mut node = quiet_member();
+    let mut node = quiet(member());
     for (index, text) in [(0, "a"), (1, "b"), (2, "c")] {
-        node.hear(&entry(0, (u64::from(index > 0), index), text));
+        node.hear(&after(index).entry(text));
     }
-    node.hear(&heartbeat(3, 3));
+    node.hear(&after(3).commit(3));
     let place = |node: &Lone| (node.status().commit.get(), node.status().applied.get());
-    assert_eq!((place(&node), node.applied_texts()), ((3, 3), texts(&["a", "b", "c"])));
+    assert_eq!(place(&node), (3, 3));
+    assert_eq!(node.applied_texts(), ["a", "b", "c"]);
 
     node.machine_says(StateMachineEvent::NeedsSnapshot);
     assert_eq!((place(&node), node.applied().len()), ((3, 3), 3), "there is none");
@@ -278,22 +256,19 @@ fn nrg_drain_and_replay_snapshot() {
     assert_eq!(place(&node), (3, 1));
     node.machine_says(StateMachineEvent::Resumed);
     assert!(!node.status().paused);
-    assert_eq!((place(&node), node.applied_texts()), ((3, 3), texts(&["a", "b", "c", "b", "c"])));
+    assert_eq!(place(&node), (3, 3));
+    assert_eq!(node.applied_texts(), ["a", "b", "c", "b", "c"]);
 
     replayed(&mut node);
     let handed = node.applied().len();
-    node.hear(&entry(3, (1, 3), "d"));
-    node.hear(&heartbeat(4, 4));
+    node.hear(&after(3).commit(3).entry("d"));
+    node.hear(&after(4).commit(4));
     assert_eq!((place(&node), node.applied().len()), ((4, 1), handed));
     replayed(&mut node);
     assert_eq!(place(&node), (4, 1));
     node.machine_says(StateMachineEvent::Resumed);
     assert_eq!(place(&node), (4, 4));
     assert_eq!(node.applied_texts()[5..], ["b", "c", "d"]);
-}
-
-fn texts(texts: &[&str]) -> Vec<String> {
-    texts.iter().map(|text| (*text).into()).collect()
 }
 
 /// Begins a checkpoint: its number, what it covers and what the one before covers.
@@ -305,7 +280,7 @@ fn begin(node: &mut Lone) -> (CheckpointId, u64, u64) {
 }
 
 /// The data of the snapshot before a checkpoint.
-fn last(node: &mut Lone, id: CheckpointId) -> Option<Bytes> {
+fn previous(node: &mut Lone, id: CheckpointId) -> Option<Bytes> {
     match &node.checkpoint(CheckpointStep::LoadSnapshot(id))[..] {
         [CheckpointUpdate::Snapshot { data, .. }] => data.clone(),
         other => panic!("the snapshot before is not told: {other:?}"),
@@ -351,17 +326,17 @@ fn assert_over(node: &mut Lone, id: CheckpointId) {
 /// Seen red without `self.end_checkpoint(…)` in `Raft::receive_snapshot`.
 #[test]
 fn nrg_install_snapshot_from_checkpoint() {
-    let mut node = quiet_member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&entry(1, (1, 1), "b"));
+    let mut node = quiet(member());
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1).entry("b"));
     applied(&mut node, 1);
 
     let (id, index, before) = begin(&mut node);
-    assert_eq!((index, before, last(&mut node, id)), (1, 0, None));
+    assert_eq!((index, before, previous(&mut node, id)), (1, 0, None));
     assert_eq!(added(&mut node, id), [1]);
     let durable = install(&mut node, id, "old");
     let freed = |index: u64, records| {
-        let bytes = records * entry(0, (0, 0), "a").to_bytes().len() as u64;
+        let bytes = records * after(0).entry("a").to_bytes().len() as u64;
         (Index::new(index), LogSize { records, bytes })
     };
     let (index, size) = freed(1, 1);
@@ -370,8 +345,8 @@ fn nrg_install_snapshot_from_checkpoint() {
     assert_over(&mut node, id);
 
     // The next one: only one at a time, and one that is abandoned is over.
-    node.hear(&entry(2, (1, 2), "c"));
-    node.hear(&entry(3, (1, 3), "d"));
+    node.hear(&after(2).commit(2).entry("c"));
+    node.hear(&after(3).commit(3).entry("d"));
     applied(&mut node, 3);
     let (id, ..) = begin(&mut node);
     let under_way = [CheckpointUpdate::Refused(SnapshotRefusal::UnderWay)];
@@ -383,7 +358,7 @@ fn nrg_install_snapshot_from_checkpoint() {
     assert_eq!(snapshot(&node), Some((1, 1)), "nothing came of it");
 
     let (id, index, before) = begin(&mut node);
-    assert_eq!((index, before, last(&mut node, id)), (3, 1, Some(Bytes::from("old"))));
+    assert_eq!((index, before, previous(&mut node, id)), (3, 1, Some(Bytes::from("old"))));
     assert_eq!(added(&mut node, id), [2, 3]);
     let (index, size) = freed(3, 2);
     let durable = [CheckpointUpdate::Durable { id, index, freed: size }];
@@ -391,16 +366,16 @@ fn nrg_install_snapshot_from_checkpoint() {
     assert_eq!(snapshot(&node), Some((1, 3)));
 
     // While one is made, another in one piece is refused.
-    node.hear(&heartbeat(4, 4));
+    node.hear(&after(4).commit(4));
     applied(&mut node, 4);
     let (id, ..) = begin(&mut node);
     node.take_snapshot(4, "other");
     assert_eq!(node.news(), under_way);
-    assert_eq!(last(&mut node, id), Some(Bytes::from("new")));
+    assert_eq!(previous(&mut node, id), Some(Bytes::from("new")));
 
     // The leader's snapshot ends it: an older one never takes the place of a newer.
-    node.hear(&heartbeat(9, 9));
-    node.feed(&Append::by("n2", 1).after(1, 9).led_in(1).snapshot("leader's", &MEMBERS));
+    node.hear(&after(9).commit(9));
+    node.feed(&after(9).led_in(1).snapshot("leader's", &MEMBERS));
     let why = SnapshotRefusal::Replaced { index: Index::new(9) };
     assert_eq!(node.news(), [CheckpointUpdate::Ended { id, why }]);
     assert_over(&mut node, id);
@@ -415,8 +390,8 @@ fn nrg_install_snapshot_from_checkpoint() {
 #[test]
 fn nrg_install_snapshot_force() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&heartbeat(1, 1));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
     assert_eq!(node.status().machine_applied.get(), 1);
     node.elect(&["n2"]);
     node.ask_catchup("n3", (0, 0), &Subject::from(String::from("$NRG.CR.inbox")));
@@ -440,19 +415,19 @@ fn nrg_install_snapshot_force() {
 /// Seen red with `self.applied` for `self.machine_applied()` in `Raft::may_snapshot`.
 #[test]
 fn nrg_install_snapshot_from_checkpoint_after_truncate_to_snapshot() {
-    let mut node = quiet_member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&heartbeat(1, 1));
+    let mut node = quiet(member());
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(1));
     applied(&mut node, 1);
     node.take_snapshot(1, "");
     assert_eq!(snapshot(&node), Some((1, 1)));
 
-    node.hear(&heartbeat(100, 100));
-    node.feed(&Append::by("n2", 1).after(1, 100).led_in(1).snapshot("catchup", &MEMBERS));
+    node.hear(&after(100).commit(100));
+    node.feed(&after(100).led_in(1).snapshot("catchup", &MEMBERS));
     assert_eq!(snapshot(&node), Some((1, 100)));
     let begun = |node: &mut Lone| node.checkpoint(CheckpointStep::Begin { force: false });
     // An uncommitted record behind it goes again: the cut is at the snapshot.
-    node.hear(&entry(100, (1, 100), "lost"));
+    node.hear(&after(100).commit(100).entry("lost"));
     node.hear(&Append::by("n3", 2).after(1, 100).commit(100).entry("kept"));
     assert_eq!((node.log(), snapshot(&node)), (records(&[(2, "kept")]), Some((1, 100))));
     assert_eq!((node.status().processed.get(), node.status().machine_applied.get()), (1, 1));
@@ -465,7 +440,7 @@ fn nrg_install_snapshot_from_checkpoint_after_truncate_to_snapshot() {
     applied(&mut node, 101);
     let (id, index, before) = begin(&mut node);
     assert_eq!((index, before), (101, 100));
-    assert_eq!(last(&mut node, id), Some(Bytes::from("catchup")));
+    assert_eq!(previous(&mut node, id), Some(Bytes::from("catchup")));
     assert_eq!(added(&mut node, id), [101]);
 }
 
@@ -476,19 +451,19 @@ fn nrg_install_snapshot_from_checkpoint_after_truncate_to_snapshot() {
 #[test]
 fn defect_17_a_log_is_compacted_only_behind_a_durable_snapshot() {
     let mut node = member();
-    node.hear(&entry(0, (0, 0), "a"));
-    node.hear(&entry(2, (1, 1), "b"));
+    node.hear(&after(0).entry("a"));
+    node.hear(&after(1).commit(2).entry("b"));
     node.take_snapshot(1, "first");
     node.hold_writes();
     node.take_snapshot(2, "second");
     assert_eq!(snapshot(&node), Some((1, 1)));
     assert_eq!(node.status().first.get(), 2, "record 2 is still needed");
     assert_eq!(node.disk.waiting(), 1, "the snapshot alone is asked for");
-    node.hear(&entry(2, (1, 2), "c"));
+    node.hear(&after(2).commit(2).entry("c"));
     node.restart();
     assert_eq!((snapshot(&node), node.log()), (Some((1, 1)), records(&[(1, "b")])));
     node.release_writes();
-    node.hear(&heartbeat(2, 2));
+    node.hear(&after(2).commit(2));
     node.take_snapshot(2, "second");
     assert_eq!((snapshot(&node), node.log()), (Some((1, 2)), records(&[])));
 }

@@ -6,17 +6,16 @@
 
 use jetwake::event::{Loss, RecoveryStatus};
 use jetwake::ids::{Index, Term};
-use jetwake_sim::lone::{Append, Lone};
+use jetwake_sim::lone::Lone;
 
-use crate::nrg::{member, records};
+use crate::common::{after, last, lost, member, wait_out_elections};
+use crate::nrg::records;
 
 /// A member that has stored and acknowledged so many records of term 1.
-fn member_with(count: u64) -> Lone {
+fn with_records(count: u64) -> Lone {
     let mut node = member();
     for index in 0..count {
-        let previous_term = u64::from(index > 0);
-        let append = Append::by("n2", 1).after(previous_term, index).commit(index);
-        node.hear(&append.entry(TEXTS[index as usize]));
+        node.hear(&after(index).commit(index).entry(TEXTS[index as usize]));
     }
     assert_eq!(node.acks().last(), Some(&(1, count)));
     node
@@ -24,36 +23,28 @@ fn member_with(count: u64) -> Lone {
 
 const TEXTS: [&str; 3] = ["one", "two", "three"];
 
-fn lost(node: &Lone) -> Loss {
-    match node.status().standing {
-        RecoveryStatus::Impaired(impairment) => impairment.lost,
-        standing => panic!("it is {standing:?}"),
-    }
-}
-
 /// It takes part in nothing: no vote for somebody who may lack what it acknowledged.
 fn promises_nothing(node: &mut Lone) {
-    assert_eq!(lost(node), Loss::Records { promised: Term::new(1) });
+    assert_eq!(lost(node), Some(Loss::Records { promised: Term::new(1) }));
     node.sent();
     node.ask_vote("n3", 2, 2, 9);
     assert!(node.votes().iter().all(|vote| !vote.granted && !vote.empty));
-    node.wait(node.config().timers.election_max * 3);
+    wait_out_elections(node);
     assert_eq!(node.status().term, Term::new(1), "it does not campaign");
 }
 
 /// A leader brings what is lacking and says where its log ends: the member is whole.
 fn is_repaired(node: &mut Lone, from: u64, through: u64) {
-    node.hear(&Append::by("n2", 1).after(1, through).commit(through));
+    node.hear(&after(through).commit(through));
     assert_eq!(node.acks(), [], "nothing is acknowledged yet");
     for index in from..=through {
-        let append = Append::by("n2", 1).after(u64::from(index > 1), index - 1);
-        node.feed(&append.entry(TEXTS[index as usize - 1]).led_in(1));
+        node.feed(&after(index - 1).entry(TEXTS[index as usize - 1]).led_in(1));
     }
     assert_eq!(node.acks(), [], "what comes by a catchup is not acknowledged");
     assert!(matches!(node.status().standing, RecoveryStatus::Impaired(_)));
-    node.feed(&Append::by("n2", 1).after(1, through).commit(through).led_in(1));
+    node.feed(&after(through).commit(through).led_in(1));
     assert_eq!(node.status().standing, RecoveryStatus::Whole);
-    node.hear(&Append::by("n2", 1).after(1, through).commit(through));
+    node.hear(&after(through).commit(through));
     assert_eq!(node.acks().last(), Some(&(1, through)));
     assert_eq!(node.status().last.index, Index::new(through));
     node.ask_vote("n3", 2, 1, through);
@@ -66,14 +57,14 @@ fn is_repaired(node: &mut Lone, from: u64, through: u64) {
 /// Seen red without `self.log.end_here(context.out)` in `Raft::end_log_at_damage`.
 #[test]
 fn nrg_truncate_on_startup() {
-    let mut node = member_with(2);
+    let mut node = with_records(2);
     node.restart_after(|disk| disk.spoil_record(2));
     assert_eq!(node.log(), records(&[(1, "one")]));
     assert_eq!(node.disk.durable_log().last(), Index::new(1), "the second is cut on disk, too");
     promises_nothing(&mut node);
     is_repaired(&mut node, 2, 2);
 
-    let misplaced = Append::by("n2", 1).entry("two").to_bytes();
+    let misplaced = after(0).entry("two").to_bytes();
     node.restart_after(|disk| disk.replace_record(2, misplaced));
     assert_eq!(node.log(), records(&[(1, "one")]));
     promises_nothing(&mut node);
@@ -87,12 +78,12 @@ fn nrg_truncate_on_startup() {
 /// Seen red with `joins` always true in `Raft::open_log`.
 #[test]
 fn nrg_truncate_log_with_misaligned_snapshot_gap() {
-    let mut node = member_with(3);
+    let mut node = with_records(3);
     node.take_snapshot(1, "state");
     assert_eq!(node.disk.durable_log().range(), Some((Index::new(2), Index::new(3))));
     node.restart_after(|disk| disk.remove_through(2));
     assert_eq!(node.log(), []);
-    assert_eq!(node.status().last.index, Index::new(1), "all that is left is the snapshot's");
+    assert_eq!(last(&node), 1, "all that is left is the snapshot's");
     let on_disk = node.disk.durable_log();
     assert_eq!((on_disk.range(), on_disk.last()), (None, Index::new(1)), "it is cut on disk, too");
     promises_nothing(&mut node);
@@ -105,7 +96,7 @@ fn nrg_truncate_log_with_misaligned_snapshot_gap() {
 /// Seen red with `joins` always true in `Raft::open_log`.
 #[test]
 fn nrg_truncate_log_with_missing_snapshot() {
-    let mut node = member_with(3);
+    let mut node = with_records(3);
     node.restart_after(|disk| disk.remove_through(1));
     assert_eq!(node.log(), []);
     assert_eq!(node.status().last.index, Index::ZERO);

@@ -1,5 +1,5 @@
 //! Batches in the records of the log, however they were cut, left or mixed there:
-//! `jetstream_batching_test.go` of upstream.
+//! `jetstream_batching_test.go` of nats-server.
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{Index, Sequence};
@@ -67,7 +67,7 @@ fn next_is(pair: &mut Pair, sequence: u64) {
     pair.assert_same();
 }
 
-/// Red when a message of another kind in the same record disturbs a batch.
+/// Fails if a message of another kind in the same record disturbs a batch.
 #[test]
 fn jetstream_atomic_batch_publish_propose_one() {
     for combined in [false, true] {
@@ -85,7 +85,7 @@ fn jetstream_atomic_batch_publish_propose_one() {
     }
 }
 
-/// Red when a batch that goes on in another record counts from one again.
+/// Fails if a batch that goes on in another record counts from one again.
 #[test]
 fn jetstream_atomic_batch_publish_propose_multiple() {
     for (partial, combined) in [(true, false), (true, true), (false, false), (false, true)] {
@@ -112,7 +112,7 @@ fn jetstream_atomic_batch_publish_propose_multiple() {
     }
 }
 
-/// Red when `Contents::stage` takes up a batch that lacks a message.
+/// Fails if `Contents::stage` takes up a batch that lacks a message.
 #[test]
 fn jetstream_atomic_batch_publish_propose_one_partial_batch() {
     for left_out in 1..=4 {
@@ -127,7 +127,7 @@ fn jetstream_atomic_batch_publish_propose_one_partial_batch() {
     }
 }
 
-/// Red when a batch that is begun again, or another, goes on with what is left of the first.
+/// Fails if a batch that is begun again, or another, goes on with what is left of the first.
 #[test]
 fn jetstream_atomic_batch_publish_propose_multiple_partial_batches() {
     for (first, second) in [("ID_1", "ID_2"), ("uuid", "uuid")] {
@@ -149,8 +149,8 @@ fn jetstream_atomic_batch_publish_propose_multiple_partial_batches() {
     }
 }
 
-/// Upstream looks at where the batch began, and here at the store's mark, which stays before it.
-/// Red when the first of two batches in one record is stored with the second.
+/// nats-server looks at where the batch began, and here at the store's mark, which stays before it.
+/// Fails if the first of two batches in one record is stored with the second.
 #[test]
 fn jetstream_atomic_batch_publish_partial_batch_in_shared_append_entry() {
     for commit in [false, true] {
@@ -176,7 +176,7 @@ fn jetstream_atomic_batch_publish_partial_batch_in_shared_append_entry() {
     }
 }
 
-/// Red when a record that has nothing for the stream leaves half a batch waiting.
+/// Fails if a record that has nothing for the stream leaves half a batch waiting.
 #[test]
 fn jetstream_atomic_batch_publish_reject_partial_batch_on_leader_change() {
     let mut pair = Pair::new(&atomic());
@@ -197,7 +197,7 @@ fn jetstream_atomic_batch_publish_reject_partial_batch_on_leader_change() {
     next_is(&mut pair, 1);
 }
 
-/// Red when the store's mark waits for a batch after the batch before it was stored.
+/// Fails if the store's mark waits for a batch after the batch before it was stored.
 #[test]
 fn jetstream_atomic_batch_publish_continuous_batches_still_move_applied_up() {
     for large in [false, true] {

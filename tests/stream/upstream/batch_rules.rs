@@ -1,5 +1,5 @@
 //! What the messages of a batch expect, and what is checked of them one behind the other:
-//! `jetstream_batching_test.go` of upstream.
+//! `jetstream_batching_test.go` of nats-server.
 
 use jetwake::wire::{DiscardPolicy, StreamConfig};
 
@@ -329,9 +329,9 @@ fn rollup_cases() -> Vec<Case> {
     ]
 }
 
-/// Upstream calls one function for each message, and here the whole batch is published. A stream that
-/// schedules takes rollups here, as upstream's does once its configuration is checked.
-/// Red when `Staged::add` forgets subjects, ids, bytes or what was expected.
+/// nats-server calls one function for each message, and here the whole batch is published. A stream that
+/// schedules takes rollups here, as nats-server's does once its configuration is checked.
+/// Fails if `Staged::add` forgets subjects, ids, bytes or what was expected.
 #[test]
 fn jetstream_atomic_batch_publish_stage_and_commit() {
     let cases = [
@@ -345,7 +345,7 @@ fn jetstream_atomic_batch_publish_stage_and_commit() {
     cases.iter().flatten().for_each(Case::play);
 }
 
-/// Red when a message may expect what another of its batch changes.
+/// Fails if a message may expect what another of its batch changes.
 #[test]
 fn jetstream_atomic_batch_publish_expected_per_subject() {
     let expects = "Nats-Expected-Last-Subject-Sequence: 1";
@@ -368,8 +368,8 @@ fn jetstream_atomic_batch_publish_expected_per_subject() {
     }
 }
 
-/// Upstream looks at its counters after each message, and here the next one tells that none was lost.
-/// Red when `check_expected` counts a batch twice.
+/// nats-server looks at its counters after each message, and here the next one tells that none was lost.
+/// Fails if `check_expected` counts a batch twice.
 #[test]
 fn jetstream_atomic_batch_publish_expected_seq() {
     let mut pair = Pair::new(&atomic());
@@ -383,7 +383,7 @@ fn jetstream_atomic_batch_publish_expected_seq() {
     assert_eq!(next, ack(4));
 }
 
-/// Red when the last sequences of two subjects are mixed up.
+/// Fails if the last sequences of two subjects are mixed up.
 #[test]
 fn jetstream_atomic_batch_publish_expected_last_subject_sequence() {
     let mut pair = Pair::new(&atomic());

@@ -1,4 +1,4 @@
-//! Batches as publishers send them: `jetstream_batching_test.go` of upstream.
+//! Batches as publishers send them: `jetstream_batching_test.go` of nats-server.
 
 use jetwake::limits::Limits;
 use jetwake::time::Duration;
@@ -16,8 +16,8 @@ impl Pair {
     }
 }
 
-/// Upstream has retention policies besides, which our streams do not have.
-/// Red when `Stream::gather` takes up a batch that it did not see begin.
+/// nats-server has retention policies besides, which our streams do not have.
+/// Fails if `Stream::gather` takes up a batch that it did not see begin.
 #[test]
 fn jetstream_atomic_batch_publish() {
     for storage in STORAGES {
@@ -51,7 +51,7 @@ fn jetstream_atomic_batch_publish() {
     }
 }
 
-/// Red when `Batches::expire` gives nothing up, or the id's length is not looked at.
+/// Fails if `Batches::expire` gives nothing up, or the id's length is not looked at.
 #[test]
 fn jetstream_atomic_batch_publish_limits() {
     let batch_time = Duration::from_millis(500);
@@ -76,7 +76,7 @@ fn jetstream_atomic_batch_publish_limits() {
     assert_eq!(pair.one.kept(), [1, 2, 3], "and nothing of it is stored");
 }
 
-/// Red when a batch answers a duplicate as a message of its own does.
+/// Fails if a batch answers a duplicate as a message of its own does.
 #[test]
 fn jetstream_atomic_batch_publish_dedupe_not_allowed() {
     for storage in STORAGES {
@@ -101,8 +101,8 @@ enum End {
     Commit,
 }
 
-/// Upstream looks at its lists of batches, and here nothing waits for time and no bound is used up.
-/// Red when `Stream::reconfigure` leaves the batches of a stream that takes none any more.
+/// nats-server looks at its lists of batches, and here nothing waits for time and no bound is used up.
+/// Fails if `Stream::reconfigure` leaves the batches of a stream that takes none any more.
 #[test]
 fn jetstream_atomic_batch_publish_cleanup() {
     for end in [End::Disable, End::StepDown, End::Delete, End::Commit] {
@@ -154,7 +154,7 @@ fn jetstream_atomic_batch_publish_config_opts() {
     assert_eq!(large, error(400, 10199, why));
 }
 
-/// Red when `Stream::commit` does not look for the field.
+/// Fails if `Stream::commit` does not look for the field.
 #[test]
 fn jetstream_atomic_batch_publish_deny_headers() {
     let mut pair = Pair::new(&atomic());
@@ -166,8 +166,8 @@ fn jetstream_atomic_batch_publish_deny_headers() {
     assert!(pair.one.kept().is_empty());
 }
 
-/// Upstream looks at its maps; here what is refused leaves its id and its subject free.
-/// Red when `check_id` or `check_expected` marks before the whole is taken.
+/// nats-server looks at its maps; here what is refused leaves its id and its subject free.
+/// Fails if `check_id` or `check_expected` marks before the whole is taken.
 #[test]
 fn jetstream_atomic_batch_publish_high_level_rollback() {
     let mut pair = Pair::new(&StreamConfig { max_msgs: 1, ..config() });
@@ -180,8 +180,8 @@ fn jetstream_atomic_batch_publish_high_level_rollback() {
     pair.assert_same();
 }
 
-/// Upstream tells by advisories, and ours by reports.
-/// Red when `Batches::expire` gives up in silence.
+/// nats-server tells by advisories, and ours by reports.
+/// Fails if `Batches::expire` gives up in silence.
 #[test]
 fn jetstream_atomic_batch_publish_advisories() {
     let mut pair = Pair::new(&atomic());
@@ -198,7 +198,7 @@ fn jetstream_atomic_batch_publish_advisories() {
     assert_eq!(pair.one.reports[2..], [told("timeout")]);
 }
 
-/// Red when an empty value ends a batch as if there was none, or what was required is stored.
+/// Fails if an empty value ends a batch as if there was none, or what was required is stored.
 #[test]
 fn jetstream_atomic_batch_publish_commit_unsupported() {
     let mut pair = Pair::new(&StreamConfig { storage: STORAGES[1], ..atomic() });
@@ -218,9 +218,9 @@ fn jetstream_atomic_batch_publish_commit_unsupported() {
     assert!(!pair.one.header(1).contains("Nats-Required-Api-Level"));
 }
 
-/// The power is cut between any two changes of the store, in a group and on a server that is alone, which upstream
+/// The power is cut between any two changes of the store, in a group and on a server that is alone, which nats-server
 /// plays as `…SingleServerRecovery` and `…SingleServerRecoveryCommitEob`.
-/// Red when a batch is handed to the store in more than one change.
+/// Fails if a batch is handed to the store in more than one change.
 #[test]
 fn jetstream_atomic_batch_publish_partially_applied_batch_on_recovery() {
     for (payload, end) in [("", "1"), ("", "eob"), (&*"x".repeat(20_000), "1")] {

@@ -1,4 +1,4 @@
-//! Replicas that lack what the log no longer has: `jetstream_cluster_*_test.go` of upstream.
+//! Replicas that lack what the log no longer has: `jetstream_cluster_*_test.go` of nats-server.
 
 use bytes::Bytes;
 use jetwake::ids::Sequence;
@@ -25,9 +25,9 @@ fn caught_up(pair: &mut Pair) -> Vec<Bytes> {
     sent
 }
 
-/// Upstream sends one skipped message where it is asked for one that is gone, and ours the range of it,
+/// nats-server sends one skipped message where it is asked for one that is gone, and ours the range of it,
 /// which the asker says that it reads.
-/// Red when what is gone is passed over in silence.
+/// Fails if what is gone is passed over in silence.
 #[test]
 fn jetstream_cluster_catchup_load_next_msg_too_many_deletes() {
     for end_is_gone in [false, true] {
@@ -62,7 +62,7 @@ fn jetstream_cluster_catchup_load_next_msg_too_many_deletes() {
 }
 
 /// A follower is away, the leader compacts its log, and all is purged while the follower comes back.
-/// Red when the purge is done to what the follower lacks, or not at all.
+/// Fails if the purge is done to what the follower lacks, or not at all.
 #[test]
 fn jetstream_cluster_stream_snapshot_catchup_with_purge() {
     let mut pair = Pair::plain();
@@ -78,7 +78,7 @@ fn jetstream_cluster_stream_snapshot_catchup_with_purge() {
 }
 
 /// The logs of both and the state of one are gone; here the one that has its store makes a snapshot of it.
-/// Red when a replica with nothing takes a hole for messages that were deleted.
+/// Fails if a replica with nothing takes a hole for messages that were deleted.
 #[test]
 fn jetstream_cluster_stream_catchup_no_state() {
     let mut pair = Pair::plain();
@@ -91,7 +91,7 @@ fn jetstream_cluster_stream_catchup_no_state() {
     assert_eq!((next, pair.two.span()), (ack(101), (101, 1, 101)));
 }
 
-/// Red when a message of no bytes is taken for one that is gone.
+/// Fails if a message of no bytes is taken for one that is gone.
 #[test]
 fn jetstream_cluster_stream_catchup_interior_nil_msgs() {
     let mut pair = Pair::plain();
@@ -106,7 +106,7 @@ fn jetstream_cluster_stream_catchup_interior_nil_msgs() {
 }
 
 /// Between servers of ours the end says too what the follower has to remove.
-/// Red when what was purged is sent one by one.
+/// Fails if what was purged is sent one by one.
 #[test]
 fn jetstream_cluster_snapshot_before_purge_and_catchup() {
     let mut pair = Pair::plain();
@@ -132,7 +132,7 @@ fn jetstream_cluster_snapshot_before_purge_and_catchup() {
     pair.assert_same();
 }
 
-/// Red when sequences that never were are sent as deleted.
+/// Fails if sequences that never were are sent as deleted.
 #[test]
 fn jetstream_cluster_stream_reset_with_large_first_seq() {
     let mut pair = Pair::plain();
@@ -147,7 +147,7 @@ fn jetstream_cluster_stream_reset_with_large_first_seq() {
     pair.assert_same();
 }
 
-/// Red when lives that come by a catchup are not heard.
+/// Fails if lives that come by a catchup are not heard.
 #[test]
 fn jetstream_cluster_message_ttl_catchup() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, ..config() });
@@ -168,8 +168,8 @@ fn jetstream_cluster_message_ttl_catchup() {
     pair.assert_same();
 }
 
-/// Upstream's follower was reset; here nobody leads, twenty times in a row, and its messages stay.
-/// Red when a catchup that nobody serves empties the store.
+/// nats-server's follower was reset; here nobody leads, twenty times in a row, and its messages stay.
+/// Fails if a catchup that nobody serves empties the store.
 #[test]
 fn jetstream_cluster_desync_after_error_during_catchup() {
     let mut pair = Pair::plain();
@@ -199,8 +199,8 @@ fn jetstream_cluster_desync_after_error_during_catchup() {
     pair.assert_same();
 }
 
-/// Upstream's store tells which messages were loaded, and here none is sent after the error.
-/// Red when an error does not end a catchup, or a follower says nothing of a wrong sequence.
+/// nats-server's store tells which messages were loaded, and here none is sent after the error.
+/// Fails if an error does not end a catchup, or a follower says nothing of a wrong sequence.
 #[test]
 fn jetstream_cluster_leader_aborts_catchup_on_follower_error() {
     let mut pair = Pair::plain();

@@ -1,4 +1,4 @@
-//! Counters: `jetstream_test.go` and `jetstream_cluster_4_test.go` of upstream.
+//! Counters: `jetstream_test.go` and `jetstream_cluster_4_test.go` of nats-server.
 
 use jetwake::ids::ByteCount;
 use jetwake::wire::StreamConfig;
@@ -15,7 +15,7 @@ fn value(replica: &Replica, sequence: u64) -> String {
 
 /// Ours cannot recreate a stream under its name, so the two kinds are two streams, and what cannot be
 /// changed is refused in `jetstream_allow_msg_counter_incompatible_settings`.
-/// Red when `Stream::count` adds to another sum, or a duplicate counts.
+/// Fails if `Stream::count` adds to another sum, or a duplicate counts.
 #[test]
 fn jetstream_allow_msg_counter() {
     let mut pair = Pair::plain();
@@ -58,7 +58,7 @@ fn jetstream_allow_msg_counter() {
 }
 
 /// The bound of a server is a field of `Limits` here.
-/// Red when `Stream::count` does not check the size of what it made.
+/// Fails if `Stream::count` does not check the size of what it made.
 #[test]
 fn jetstream_allow_msg_counter_max_payload_and_size() {
     let mut pair = Pair::new(&counting());
@@ -82,7 +82,7 @@ fn jetstream_allow_msg_counter_max_payload_and_size() {
 }
 
 /// A mirror's refusal is in `tests/meta`; here is what it stores, as a source brings it.
-/// Red when what a source brings is counted where nothing is counted.
+/// Fails if what a source brings is counted where nothing is counted.
 #[test]
 fn jetstream_allow_msg_counter_source_verbatim() {
     let mut pair = Pair::plain();
@@ -94,7 +94,7 @@ fn jetstream_allow_msg_counter_source_verbatim() {
 }
 
 /// Nothing pulls here: what the sources would bring is handed over.
-/// Red when `take_up` keeps one sum for all streams.
+/// Fails if `take_up` keeps one sum for all streams.
 #[test]
 fn jetstream_allow_msg_counter_source_aggregates() {
     let mut pair = Pair::new(&counting());
@@ -105,7 +105,7 @@ fn jetstream_allow_msg_counter_source_aggregates() {
 }
 
 /// Nothing pulls here: what the sources would bring is handed over.
-/// Red when `take_up` adds the increment that the message says, and not the sum that it makes.
+/// Fails if `take_up` adds the increment that the message says, and not the sum that it makes.
 #[test]
 fn jetstream_allow_msg_counter_source_starting_above_zero() {
     let mut pair = Pair::new(&counting());
@@ -123,8 +123,8 @@ fn jetstream_allow_msg_counter_source_starting_above_zero() {
     pair.assert_same();
 }
 
-/// Upstream sets its running total to ten, and here a message in flight does.
-/// Red when a sum in flight is not added to, or one that was applied is believed for ever.
+/// nats-server sets its running total to ten, and here a message in flight does.
+/// Fails if a sum in flight is not added to, or one that was applied is believed forever.
 #[test]
 fn jetstream_cluster_msg_counter_running_total_consistency() {
     let mut pair = Pair::new(&counting());

@@ -1,4 +1,4 @@
-//! Message ids that are stored once: `jetstream_test.go`, `jetstream_cluster_*_test.go` of upstream.
+//! Message ids that are stored once: `jetstream_test.go`, `jetstream_cluster_*_test.go` of nats-server.
 
 use jetwake::time::Duration;
 use jetwake::wire::{StreamConfig, StreamMessageView};
@@ -12,7 +12,7 @@ impl Pair {
 }
 
 /// A window cannot be changed while a stream runs here, so each is a stream of its own.
-/// Red when a window is not that of the configuration, or a purge or a restart forgets ids.
+/// Fails if a window is not that of the configuration, or a purge or a restart forgets ids.
 #[test]
 fn jetstream_publish_de_dupe() {
     let mut pair = Pair::plain();
@@ -41,7 +41,7 @@ fn jetstream_publish_de_dupe() {
     pair.assert_same();
 }
 
-/// Red when the second of two ids is taken for the first.
+/// Fails if the second of two ids is taken for the first.
 #[test]
 fn jetstream_cluster_msg_id_duplicate_bug() {
     let mut pair = Pair::plain();
@@ -51,7 +51,7 @@ fn jetstream_cluster_msg_id_duplicate_bug() {
 }
 
 /// Every third message both replicas start again, and the other leads.
-/// Red when a follower does not keep ids, or a restart forgets them.
+/// Fails if a follower does not keep ids, or a restart forgets them.
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe() {
     let window = StreamConfig { duplicate_window: 60_000_000_000, ..config() };
@@ -70,7 +70,7 @@ fn jetstream_cluster_pub_ack_sequence_dupe() {
     pair.assert_same();
 }
 
-/// Red when an id in flight is answered as one that is stored.
+/// Fails if an id in flight is answered as one that is stored.
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe_async() {
     let mut pair = Pair::plain();
@@ -87,8 +87,8 @@ fn jetstream_cluster_pub_ack_sequence_dupe_async() {
     }
 }
 
-/// Upstream writes into its map, and here the proposal never reaches a quorum.
-/// Red when `leadership_lost` keeps ids in flight, or drops the others.
+/// nats-server writes into its map, and here the proposal never reaches a quorum.
+/// Fails if `leadership_lost` keeps ids in flight, or drops the others.
 #[test]
 fn jetstream_cluster_pub_ack_sequence_dupe_reset_after_leader_change() {
     let mut pair = Pair::plain();
@@ -105,7 +105,7 @@ fn jetstream_cluster_pub_ack_sequence_dupe_reset_after_leader_change() {
     pair.assert_same();
 }
 
-/// Red when ids that come by a catchup are not kept.
+/// Fails if ids that come by a catchup are not kept.
 #[test]
 fn jetstream_cluster_duplicate_msg_ids_on_catchup_and_leader_takeover() {
     let mut pair = Pair::plain();
@@ -121,7 +121,7 @@ fn jetstream_cluster_duplicate_msg_ids_on_catchup_and_leader_takeover() {
 
 /// Each message is sent twice, over changes of the leader, a replica that lost all it had, and one that
 /// was away.
-/// Red when a duplicate is proposed and counted.
+/// Fails if a duplicate is proposed and counted.
 #[test]
 fn jetstream_cluster_stream_fail_tracking() {
     let mut pair = Pair::plain();
@@ -168,7 +168,7 @@ fn refuse_one(pair: &mut Pair) {
     pair.commit_alone();
 }
 
-/// Red when a catchup from a snapshot counts what failed otherwise than the log.
+/// Fails if a catchup from a snapshot counts what failed otherwise than the log.
 #[test]
 fn jetstream_cluster_stream_fail_tracking_snapshots() {
     let mut pair = Pair::plain();

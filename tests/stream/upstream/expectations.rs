@@ -1,5 +1,5 @@
 //! What publishers expect of a stream, and what stands in their headers: `jetstream_test.go` and
-//! `jetstream_cluster_*_test.go` of upstream.
+//! `jetstream_cluster_*_test.go` of nats-server.
 
 use jetwake::wire::{StreamConfig, StreamMessageView};
 
@@ -18,7 +18,7 @@ fn check(pair: &mut Pair, subject: &str, fields: &str, wrong: Option<u64>) {
     assert_eq!(answer, refusal.unwrap_or_else(|| ack(next)), "{subject} {fields}");
 }
 
-/// Red when `expected_stream` or a last sequence is not looked at, or forgotten by a restart.
+/// Fails if `expected_stream` or a last sequence is not looked at, or forgotten by a restart.
 #[test]
 fn jetstream_publish_expect() {
     let mut pair = Pair::plain();
@@ -41,7 +41,7 @@ fn jetstream_publish_expect() {
     pair.assert_same();
 }
 
-/// Red when a purge leaves the last sequence of a subject.
+/// Fails if a purge leaves the last sequence of a subject.
 #[test]
 fn jetstream_publish_expect_no_msg() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 5, ..config() });
@@ -53,7 +53,7 @@ fn jetstream_publish_expect_no_msg() {
     pair.assert_same();
 }
 
-/// Red when the last sequence of the stream is compared.
+/// Fails if the last sequence of the stream is compared.
 #[test]
 fn jetstream_last_sequence_by_subject() {
     for storage in STORAGES {
@@ -74,7 +74,7 @@ fn jetstream_last_sequence_by_subject() {
     }
 }
 
-/// Red when the subject that is named is not the one that is looked for.
+/// Fails if the subject that is named is not the one that is looked for.
 #[test]
 fn jetstream_last_sequence_by_subject_with_subject() {
     for storage in STORAGES {
@@ -117,7 +117,7 @@ fn jetstream_last_sequence_by_subject_with_subject() {
 }
 
 /// Many publishers come at once, each behind what the others have in flight.
-/// Red when what is in flight does not count.
+/// Fails if what is in flight does not count.
 #[test]
 fn jetstream_last_sequence_by_subject_concurrent() {
     for storage in STORAGES {
@@ -139,8 +139,8 @@ fn jetstream_last_sequence_by_subject_concurrent() {
     }
 }
 
-/// Upstream writes into its maps, and here messages are in flight.
-/// Red when `Leadership::take_off` or its counterpart forgets one of the two counts.
+/// nats-server writes into its maps, and here messages are in flight.
+/// Fails if `Leadership::take_off` or its counterpart forgets one of the two counts.
 #[test]
 fn jetstream_cluster_expected_per_subject_consistency() {
     let wrong = error(400, 10164, "wrong last sequence");
@@ -166,7 +166,7 @@ fn jetstream_cluster_expected_per_subject_consistency() {
     pair.assert_same();
 }
 
-/// What a client of the key-value store sends. Red when the answer names what was expected.
+/// What a client of the key-value store sends. Fails if the answer names what was expected.
 #[test]
 fn jetstream_cluster_key_value_last_seq_mismatch() {
     let mut pair = Pair::plain();
@@ -177,7 +177,7 @@ fn jetstream_cluster_key_value_last_seq_mismatch() {
 }
 
 /// A second create is refused before it is proposed, so no replica can store the put twice or never.
-/// Red when a start behind a refusal counts other than those that go on.
+/// Fails if a start behind a refusal counts other than those that go on.
 #[test]
 fn jetstream_cluster_key_value_desync_after_hard_kill() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..config() });
@@ -197,7 +197,7 @@ fn jetstream_cluster_key_value_desync_after_hard_kill() {
 }
 
 /// Five clients create a key at once, and who succeeds updates it.
-/// Red when two creates are taken, or what was refused is counted by one replica alone.
+/// Fails if two creates are taken, or what was refused is counted by one replica alone.
 #[test]
 fn jetstream_cluster_kv_multiple_concurrent_create() {
     let config = StreamConfig { max_msgs_per_subject: 1, max_age: 1_000_000_000, ..config() };
@@ -217,8 +217,8 @@ fn jetstream_cluster_kv_multiple_concurrent_create() {
 }
 
 /// A leader that had no quorum leads again: what it proposed then, and what it proposes now, follow on each
-/// other in the log. Who stores and elects is upstream's Raft, and here the records come late.
-/// Red when a leader counts from what is applied, and not from what is in its log.
+/// other in the log. Who stores and elects is nats-server's Raft, and here the records come late.
+/// Fails if a leader counts from what is applied, and not from what is in its log.
 #[test]
 fn jetstream_cluster_consistency_after_leader_change() {
     let mut pair = Pair::plain();
@@ -245,7 +245,7 @@ fn jetstream_cluster_consistency_after_leader_change() {
     pair.assert_same();
 }
 
-/// Red when a field is looked for anywhere in the header.
+/// Fails if a field is looked for anywhere in the header.
 #[test]
 fn jetstream_msg_id_header_collision() {
     let mut pair = Pair::plain();
@@ -262,7 +262,7 @@ fn jetstream_msg_id_header_collision() {
     pair.assert_same();
 }
 
-/// Red when the length of a header is clipped to its sixteen bits.
+/// Fails if the length of a header is clipped to its sixteen bits.
 #[test]
 fn jetstream_cluster_large_headers() {
     let mut pair = Pair::plain();

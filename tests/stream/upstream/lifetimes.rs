@@ -1,4 +1,4 @@
-//! Messages that live only so long: `jetstream_test.go` and `jetstream_cluster_4_test.go` of upstream.
+//! Messages that live only so long: `jetstream_test.go` and `jetstream_cluster_4_test.go` of nats-server.
 
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
@@ -12,7 +12,7 @@ fn timed() -> StreamConfig {
     StreamConfig { allow_msg_ttl: true, ..config() }
 }
 
-/// Red when `Lifetimes::added` does not hear the header.
+/// Fails if `Lifetimes::added` does not hear the header.
 #[test]
 fn jetstream_message_ttl() {
     for storage in STORAGES {
@@ -27,8 +27,8 @@ fn jetstream_message_ttl() {
 }
 
 /// Ours has no file of lives that could be lost: a restart always reads them from the messages, which is
-/// upstream's `TestJetStreamMessageTTLRecovered` too.
-/// Red when `Contents::add` hears the header only of what is applied.
+/// nats-server's `TestJetStreamMessageTTLRecovered` too.
+/// Fails if `Contents::add` hears the header only of what is applied.
 #[test]
 fn jetstream_message_ttl_restart() {
     let mut pair = Pair::new(&timed());
@@ -43,7 +43,7 @@ fn jetstream_message_ttl_restart() {
     pair.assert_same();
 }
 
-/// Red when less than a second is taken for none.
+/// Fails if less than a second is taken for none.
 #[test]
 fn jetstream_message_ttl_invalid() {
     for storage in STORAGES {
@@ -55,7 +55,7 @@ fn jetstream_message_ttl_invalid() {
     }
 }
 
-/// Red when `Lifetimes::ended` purges past a message that never ends.
+/// Fails if `Lifetimes::ended` purges past a message that never ends.
 #[test]
 fn jetstream_message_ttl_never_expire() {
     for storage in STORAGES {
@@ -69,7 +69,7 @@ fn jetstream_message_ttl_never_expire() {
     }
 }
 
-/// Red when `check_plain` asks for nothing.
+/// Fails if `check_plain` asks for nothing.
 #[test]
 fn jetstream_message_ttl_disabled() {
     for storage in STORAGES {
@@ -81,7 +81,7 @@ fn jetstream_message_ttl_disabled() {
 
 /// Nothing pulls here: what the source would bring is handed over. A stream that hears no lives keeps
 /// what it is brought, and one that hears them does not.
-/// Red when a life that a source brings is refused, or heard where none are.
+/// Fails if a life that a source brings is refused, or heard where none are.
 #[test]
 fn jetstream_message_ttl_when_sourcing() {
     let source = "Nats-TTL: 1s\r\nNats-Stream-Source: O 1 > > s.a";
@@ -94,8 +94,8 @@ fn jetstream_message_ttl_when_sourcing() {
     }
 }
 
-/// Upstream counts what is to end, and here nothing is proposed when it would have.
-/// Red when `Lifetimes::ended` names what is gone.
+/// nats-server counts what is to end, and here nothing is proposed when it would have.
+/// Fails if `Lifetimes::ended` names what is gone.
 #[test]
 fn jetstream_remove_ttl_on_remove_msg() {
     for storage in STORAGES {
@@ -112,7 +112,7 @@ fn jetstream_remove_ttl_on_remove_msg() {
     }
 }
 
-/// Red when a message that ends later takes the place of the next end.
+/// Fails if a message that ends later takes the place of the next end.
 #[test]
 fn jetstream_message_ttl_not_expiring() {
     for storage in STORAGES {
@@ -133,7 +133,7 @@ fn jetstream_message_ttl_not_expiring() {
     }
 }
 
-/// Red when the id of a refused message stays known.
+/// Fails if the id of a refused message stays known.
 #[test]
 fn jetstream_cluster_ttl_and_dedupe() {
     let mut pair = Pair::plain();
@@ -144,7 +144,7 @@ fn jetstream_cluster_ttl_and_dedupe() {
     assert_eq!(pair.publish_with("s.a", "Nats-Msg-Id: msgId", "").commit(), ack(1));
 }
 
-/// Red when the id of a refused message stays known.
+/// Fails if the id of a refused message stays known.
 #[test]
 fn jetstream_cluster_invalid_ttl_and_dedupe() {
     let mut pair = Pair::new(&timed());
@@ -155,8 +155,8 @@ fn jetstream_cluster_invalid_ttl_and_dedupe() {
     assert_eq!(pair.publish_ttl("10s\r\nNats-Msg-Id: msgId").commit(), ack(1));
 }
 
-/// Upstream's store removes by its own clock; here the leader proposes it.
-/// Red when deletes in the middle keep `Lifetimes` from what comes behind them.
+/// nats-server's store removes by its own clock; here the leader proposes it.
+/// Fails if deletes in the middle keep `Lifetimes` from what comes behind them.
 #[test]
 fn file_store_age_limit() {
     let mut pair = Pair::new(&StreamConfig { max_age: SECOND, ..config() });
@@ -173,9 +173,9 @@ fn file_store_age_limit() {
     pair.assert_same();
 }
 
-/// Upstream's follower removes by its own clock while it is away, and may begin elsewhere; here the
+/// nats-server's follower removes by its own clock while it is away, and may begin elsewhere; here the
 /// follower that was away has what the log says, whenever it comes back.
-/// Red when a replica removes what has ended by itself.
+/// Fails if a replica removes what has ended by itself.
 #[test]
 fn jetstream_cluster_first_seq_mismatch() {
     let mut pair = Pair::new(&StreamConfig { max_age: 2 * SECOND, ..config() });

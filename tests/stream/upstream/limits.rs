@@ -1,5 +1,5 @@
 //! What a stream keeps at most, and what it takes no more: `jetstream_test.go`,
-//! `jetstream_cluster_*_test.go`, `filestore_test.go` and `store_test.go` of upstream.
+//! `jetstream_cluster_*_test.go`, `filestore_test.go` and `store_test.go` of nats-server.
 
 use jetwake::ids::PeerId;
 use jetwake::wire::{DiscardPolicy, StorageType, StreamConfig, StreamMessageView};
@@ -22,7 +22,7 @@ fn one_of_each(storage: StorageType) -> StreamConfig {
 }
 
 /// That the configuration needs both bounds is in `tests/meta`.
-/// Red when `check_room` does not look at the subject.
+/// Fails if `check_room` does not look at the subject.
 #[test]
 fn jetstream_cluster_discard_new_and_max_msgs_per_subject() {
     for storage in STORAGES {
@@ -33,7 +33,7 @@ fn jetstream_cluster_discard_new_and_max_msgs_per_subject() {
     }
 }
 
-/// Red when a message that the bound refuses is proposed and fails.
+/// Fails if a message that the bound refuses is proposed and fails.
 #[test]
 fn jetstream_cluster_discard_new_per_subject_rejects_without_clfs_bump() {
     let mut pair = Pair::new(&one_of_each(StorageType::File));
@@ -46,7 +46,7 @@ fn jetstream_cluster_discard_new_per_subject_rejects_without_clfs_bump() {
     pair.assert_same();
 }
 
-/// Red when one of the two bounds is looked at alone.
+/// Fails if one of the two bounds is looked at alone.
 #[test]
 fn file_store_max_msgs_and_max_msgs_per_subject() {
     let mut pair = Pair::new(&StreamConfig { max_msgs: 100, ..one_of_each(StorageType::File) });
@@ -63,7 +63,7 @@ fn file_store_max_msgs_and_max_msgs_per_subject() {
     pair.assert_same();
 }
 
-/// The server's answer in a cluster is the same. Red when a bound of bytes takes out too much.
+/// The server's answer in a cluster is the same. Fails if a bound of bytes takes out too much.
 #[test]
 fn file_store_bytes_limit() {
     let body = "0".repeat(512);
@@ -97,9 +97,9 @@ fn propose_raw(pair: &mut Pair) {
     pair.commit();
 }
 
-/// Where a subject replaces its message, upstream's store has room for it and its leaders of a cluster
+/// Where a subject replaces its message, nats-server's store has room for it and its leaders of a cluster
 /// refuse it, as ours do.
-/// Red when a follower refuses, or takes out, what the leader took.
+/// Fails if a follower refuses, or takes out, what the leader took.
 #[test]
 fn store_discard_new() {
     let new = StreamConfig { discard: DiscardPolicy::New, ..config() };
@@ -138,7 +138,7 @@ fn store_discard_new() {
     }
 }
 
-/// Red when either bound of a stream that discards new messages is not looked at.
+/// Fails if either bound of a stream that discards new messages is not looked at.
 #[test]
 fn jetstream_add_stream_discard_new() {
     for storage in STORAGES {
@@ -154,7 +154,7 @@ fn jetstream_add_stream_discard_new() {
     }
 }
 
-/// Red when `check_size` does not look at the stream's own bound.
+/// Fails if `check_size` does not look at the stream's own bound.
 #[test]
 fn jetstream_add_stream_max_msg_size() {
     for storage in STORAGES {
@@ -166,7 +166,7 @@ fn jetstream_add_stream_max_msg_size() {
     }
 }
 
-/// Red when a bound of one subject takes out too few, or too many.
+/// Fails if a bound of one subject takes out too few, or too many.
 #[test]
 fn jetstream_message_per_subject_keep_bug() {
     for storage in STORAGES {
@@ -182,7 +182,7 @@ fn jetstream_message_per_subject_keep_bug() {
 }
 
 /// That the denials cannot be taken back is in `tests/meta`.
-/// Red when a leader proposes what its stream denies.
+/// Fails if a leader proposes what its stream denies.
 #[test]
 fn jetstream_cluster_append_only() {
     let deny = StreamConfig { deny_delete: true, deny_purge: true, ..config() };
@@ -198,7 +198,7 @@ fn jetstream_cluster_append_only() {
 }
 
 /// Ours chooses by a fixed rule and not at random, and has nobody that reads.
-/// Red when a rollup takes out messages of other subjects, or leaves some of its own.
+/// Fails if a rollup takes out messages of other subjects, or leaves some of its own.
 #[test]
 fn jetstream_cluster_rollups() {
     let config = StreamConfig { max_msgs_per_subject: 10, allow_rollup_hdrs: true, ..config() };
@@ -221,7 +221,7 @@ fn jetstream_cluster_rollups() {
 }
 
 /// There is no consumer of a stream's replica to ask: what waits for one is what the stream has.
-/// Red when a rollup of a subject takes out the message that brings it.
+/// Fails if a rollup of a subject takes out the message that brings it.
 #[test]
 fn jetstream_rollup() {
     let mut pair = Pair::new(&StreamConfig { allow_rollup_hdrs: true, ..config() });

@@ -1,5 +1,5 @@
 //! Markers where the last message of a subject has ended: `jetstream_test.go`, `jetstream_cluster_2_test.go` and
-//! `jetstream_cluster_4_test.go` of upstream.
+//! `jetstream_cluster_4_test.go` of nats-server.
 
 use jetwake::stream::check_config;
 use jetwake::time::Duration;
@@ -25,7 +25,7 @@ fn marker(life: &str) -> String {
 
 /// `TestJetStreamClusterSubjectDeleteMarkers` and `…ClusteredProposal`: what is published behind a marker has the
 /// sequence behind it.
-/// Red when messages end when others are applied.
+/// Fails if messages end when others are applied.
 #[test]
 fn jetstream_cluster_subject_delete_markers() {
     for storage in STORAGES {
@@ -44,7 +44,7 @@ fn jetstream_cluster_subject_delete_markers() {
 }
 
 /// With and without an age of the stream: `…TTLRollupWithMaxAge`, `…TTLRollupWithoutMaxAge`.
-/// Red when `Lifetimes::ended` names what ended by its age alone.
+/// Fails if `Lifetimes::ended` names what ended by its age alone.
 #[test]
 fn jetstream_cluster_subject_delete_markers_ttl_rollup() {
     for (age, ttl) in [(1, "2s"), (0, "1s")] {
@@ -59,7 +59,7 @@ fn jetstream_cluster_subject_delete_markers_ttl_rollup() {
     }
 }
 
-/// Red when the header keeps a life that is shorter than a marker's, or when one message a subject changes it.
+/// Fails if the header keeps a life that is shorter than a marker's, or if one message a subject changes it.
 #[test]
 fn jetstream_cluster_subject_delete_markers_minimum_ttl() {
     let mut pair = Pair::new(&marking(0, 3));
@@ -75,7 +75,7 @@ fn jetstream_cluster_subject_delete_markers_minimum_ttl() {
     pair.assert_same();
 }
 
-/// Red when `Markers::of` looks at no bound.
+/// Fails if `Markers::of` looks at no bound.
 #[test]
 fn jetstream_cluster_subject_delete_markers_minimum_ttl_exception_max_msgs_per() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..marking(0, 3600) });
@@ -87,7 +87,7 @@ fn jetstream_cluster_subject_delete_markers_minimum_ttl_exception_max_msgs_per()
     }
 }
 
-/// Red when a message without an end gets that of markers.
+/// Fails if a message without an end gets that of markers.
 #[test]
 fn jetstream_cluster_subject_delete_markers_no_msg_ttl_set() {
     let mut pair = Pair::new(&marking(0, 1));
@@ -96,7 +96,7 @@ fn jetstream_cluster_subject_delete_markers_no_msg_ttl_set() {
     assert_eq!(pair.two.span(), (1, 1, 1));
 }
 
-/// Red when a start, or a new leader, takes out what has ended without a marker.
+/// Fails if a start, or a new leader, takes out what has ended without a marker.
 #[test]
 fn jetstream_cluster_sdm_max_age_on_recover() {
     let mut pair = Pair::new(&marking(1, 1));
@@ -136,7 +136,7 @@ fn jetstream_cluster_sdm_remove_msg_proposal() {
 }
 
 /// Nothing is committed for a while: the ends are proposed once.
-/// Red when the leader proposes again what is in flight.
+/// Fails if the leader proposes again what is in flight.
 #[test]
 fn jetstream_cluster_sdm_max_age_remove_msg_proposal_limit_retries() {
     let mut pair = Pair::new(&marking(1, 1));
@@ -148,7 +148,7 @@ fn jetstream_cluster_sdm_max_age_remove_msg_proposal_limit_retries() {
     assert_eq!((proposed, pair.two.span()), (2, (2, 3, 4)));
 }
 
-/// Red when only the first message of a subject is ended with its last.
+/// Fails if only the first message of a subject is ended with its last.
 #[test]
 fn jetstream_cluster_sdm_inflight_ttl() {
     let mut pair = Pair::new(&marking(0, 2));
@@ -209,7 +209,7 @@ fn jetstream_cluster_sdm_reset_last() {
 }
 
 /// What purges a key is a marker itself.
-/// Red when `is_marker` looks for a reason alone, or for a rollup beside it.
+/// Fails if `is_marker` looks for a reason alone, or for a rollup beside it.
 #[test]
 fn jetstream_kv_no_subject_delete_marker_on_purge_marker() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..marking(2, 60) });
@@ -223,7 +223,7 @@ fn jetstream_kv_no_subject_delete_marker_on_purge_marker() {
     assert_eq!(pair.two.span().2, 3, "no marker came");
 }
 
-/// Red when the record can never be applied, by any replica.
+/// Fails if the record can never be applied, by any replica.
 #[test]
 fn a_header_without_room_for_a_longer_life_keeps_its_own() {
     let mut pair = Pair::new(&marking(0, 3600));
@@ -239,7 +239,7 @@ fn a_header_without_room_for_a_longer_life_keeps_its_own() {
     }
 }
 
-/// Red when a leader without room for a marker looks for what has ended at once, again and again.
+/// Fails if a leader without room for a marker looks for what has ended at once, again and again.
 #[test]
 fn markers_wait_in_peace_while_the_leader_is_full() {
     let mut pair = Pair::new(&marking(1, 1));
@@ -272,7 +272,7 @@ fn a_full_stream_that_takes_nothing_new_leaves_markers() {
     assert_eq!(pair.two.span(), (0, 5, 4));
 }
 
-/// Red when a marker stands where the next increment looks for the last sum.
+/// Fails if a marker stands where the next increment looks for the last sum.
 #[test]
 fn a_counter_that_has_ended_begins_anew() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_counter: true, ..marking(1, 1) });

@@ -1,5 +1,5 @@
 //! Situations of nats-server's own tests, played by a stream's replicas: each test has the name of
-//! upstream's in snake case, and says what is different here. `docs/parity.md` lists them.
+//! nats-server's in snake case, and says what is different here. `docs/parity.md` lists them.
 
 mod batch_records;
 mod batch_rules;
@@ -16,5 +16,5 @@ mod schedules;
 
 use jetwake::wire::StorageType;
 
-/// Both kinds of storage, in which upstream plays most of its tests.
+/// Both kinds of storage, in which nats-server plays most of its tests.
 const STORAGES: [StorageType; 2] = [StorageType::File, StorageType::Memory];

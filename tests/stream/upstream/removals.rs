@@ -1,5 +1,5 @@
 //! Deletes and purges, and what is left of them after a start: `jetstream_cluster_*_test.go`,
-//! `jetstream_test.go`, `filestore_test.go`, `memstore_test.go` and `store_test.go` of upstream.
+//! `jetstream_test.go`, `filestore_test.go`, `memstore_test.go` and `store_test.go` of nats-server.
 
 use jetwake::wire::StreamConfig;
 
@@ -22,9 +22,9 @@ fn deleted(replica: &Replica) -> u64 {
     replica.stream.state().deleted_count
 }
 
-/// Upstream's file store tells what lies outside its ends from what is gone between them; its memory
+/// nats-server's file store tells what lies outside its ends from what is gone between them; its memory
 /// store does not.
-/// Red when a message before the first is looked for as one between the ends.
+/// Fails if a message before the first is looked for as one between the ends.
 #[test]
 fn jetstream_cluster_delete_msg_eof() {
     for storage in STORAGES {
@@ -50,7 +50,7 @@ fn jetstream_cluster_delete_msg_eof() {
     }
 }
 
-/// Red when a delete does not reach the store, or its mark.
+/// Fails if a delete does not reach the store, or its mark.
 #[test]
 fn jetstream_cluster_delete_msg_and_restart() {
     let mut pair = Pair::plain();
@@ -63,7 +63,7 @@ fn jetstream_cluster_delete_msg_and_restart() {
     pair.assert_same();
 }
 
-/// Red when a purge does not reach the store, or is done again by a start.
+/// Fails if a purge does not reach the store, or is done again by a start.
 #[test]
 fn jetstream_cluster_purge_replay_after_restart() {
     let mut pair = Pair::plain();
@@ -81,7 +81,7 @@ fn jetstream_cluster_purge_replay_after_restart() {
     pair.assert_same();
 }
 
-/// Red when a purge with a subject, or with what it keeps, is done otherwise by a start.
+/// Fails if a purge with a subject, or with what it keeps, is done otherwise by a start.
 #[test]
 fn jetstream_cluster_purge_ex_replay_after_restart() {
     let mut pair = Pair::plain();
@@ -110,7 +110,7 @@ fn jetstream_cluster_purge_ex_replay_after_restart() {
     }
 }
 
-/// Ours has no reader: what would be read is what is kept. Red when the bound of a purge counts itself.
+/// Ours has no reader: what would be read is what is kept. Fails if the bound of a purge counts itself.
 #[test]
 fn jetstream_cluster_purge_by_sequence() {
     for storage in STORAGES {
@@ -125,7 +125,7 @@ fn jetstream_cluster_purge_by_sequence() {
     }
 }
 
-/// Red when a purge up to a sequence leaves sequences that count as deleted.
+/// Fails if a purge up to a sequence leaves sequences that count as deleted.
 #[test]
 fn jetstream_purge_ex_seq_simple() {
     for storage in STORAGES {
@@ -137,7 +137,7 @@ fn jetstream_purge_ex_seq_simple() {
     }
 }
 
-/// Red when the first sequence is that of the purge, where a gap is.
+/// Fails if the first sequence is that of the purge, where a gap is.
 #[test]
 fn jetstream_purge_ex_seq_in_interior_delete_gap() {
     for storage in STORAGES {
@@ -153,7 +153,7 @@ fn jetstream_purge_ex_seq_in_interior_delete_gap() {
     }
 }
 
-/// The account's usage is what the stream holds. Red when a purge of a subject keeps its bytes.
+/// The account's usage is what the stream holds. Fails if a purge of a subject keeps its bytes.
 #[test]
 fn jetstream_purge_ex_and_accounting() {
     for storage in STORAGES {
@@ -170,7 +170,7 @@ fn jetstream_purge_ex_and_accounting() {
     }
 }
 
-/// Its blocks and files are not ours. Red when the ends of an empty stream are lost by a start.
+/// Its blocks and files are not ours. Fails if the ends of an empty stream are lost by a start.
 #[test]
 fn file_store_purge() {
     let mut pair = Pair::plain();
@@ -186,7 +186,7 @@ fn file_store_purge() {
     pair.assert_same();
 }
 
-/// Red when a purge beyond the end does not move the first sequence.
+/// Fails if a purge beyond the end does not move the first sequence.
 #[test]
 fn file_store_compact() {
     let mut pair = Pair::plain();
@@ -198,7 +198,7 @@ fn file_store_compact() {
     assert_eq!(pair.two.restart().span(), (0, 100, 99));
 }
 
-/// Red when the messages that a subject keeps are counted over all subjects.
+/// Fails if the messages that a subject keeps are counted over all subjects.
 #[test]
 fn file_store_purge_ex_keep_one_bug() {
     let mut pair = Pair::plain();
@@ -213,8 +213,8 @@ fn file_store_purge_ex_keep_one_bug() {
 }
 
 /// The index is not a file here: each start makes it from the messages and the store's mark. A bound of one
-/// is none for upstream, and below it is nothing for ours: all of a subject goes without a bound.
-/// Red when a start takes what a purge left for what was never there.
+/// is none for nats-server, and below it is nothing for ours: all of a subject goes without a bound.
+/// Fails if a start takes what a purge left for what was never there.
 #[test]
 fn file_store_purge_ex_with_subject() {
     let mut pair = Pair::plain();
@@ -233,7 +233,7 @@ fn file_store_purge_ex_with_subject() {
     assert_same(&crashed, &pair.one);
 }
 
-/// Red when deletes at the front leave the first sequence where it was, after a start too.
+/// Fails if deletes at the front leave the first sequence where it was, after a start too.
 #[test]
 fn file_store_remove_partial_recovery() {
     let mut pair = Pair::plain();
@@ -247,7 +247,7 @@ fn file_store_remove_partial_recovery() {
 }
 
 /// Ours says how many are gone, and which in its snapshots.
-/// Red when the front does not move past what is gone already.
+/// Fails if the front does not move past what is gone already.
 #[test]
 fn file_store_stream_state_deleted() {
     let mut pair = Pair::plain();
@@ -265,7 +265,7 @@ fn file_store_stream_state_deleted() {
     assert_same(&pair.one.restart(), &pair.two);
 }
 
-/// Red when an emptied stream begins at its last message.
+/// Fails if an emptied stream begins at its last message.
 #[test]
 fn mem_store_delete_all_first_sequence_check() {
     let mut pair = Pair::new(&StreamConfig { storage: STORAGES[1], ..config() });
@@ -277,7 +277,7 @@ fn mem_store_delete_all_first_sequence_check() {
     pair.assert_same();
 }
 
-/// Red when a purge counts what was gone, or begins at a sequence that is.
+/// Fails if a purge counts what was gone, or begins at a sequence that is.
 #[test]
 fn mem_store_purge_ex_with_deleted_msgs() {
     let mut pair = Pair::new(&StreamConfig { storage: STORAGES[1], ..config() });

@@ -1,4 +1,4 @@
-//! Messages that send others: `jetstream_cluster_1_test.go` and `jetstream_test.go` of upstream.
+//! Messages that send others: `jetstream_cluster_1_test.go` and `jetstream_test.go` of nats-server.
 
 use jetwake::time::Duration;
 use jetwake::wire::StreamConfig;
@@ -16,7 +16,7 @@ fn refuse(pair: &mut Pair, fields: &str, (err_code, why): (i32, &str)) {
 }
 
 /// That schedules cannot be turned off again is in `tests/meta`.
-/// Red when what is sent keeps a field of its schedule, or the schedule stays.
+/// Fails if what is sent keeps a field of its schedule, or the schedule stays.
 #[test]
 fn jetstream_cluster_scheduled_delayed_message() {
     for storage in STORAGES {
@@ -71,7 +71,7 @@ fn jetstream_cluster_scheduled_delayed_message() {
     }
 }
 
-/// Red when the schedule's own body or fields are sent.
+/// Fails if the schedule's own body or fields are sent.
 #[test]
 fn jetstream_cluster_scheduled_message_subject_sourcing() {
     for storage in STORAGES {
@@ -95,7 +95,7 @@ fn jetstream_cluster_scheduled_message_subject_sourcing() {
     }
 }
 
-/// Red when a field is looked for by the beginning of its name.
+/// Fails if a field is looked for by the beginning of its name.
 #[test]
 fn jetstream_cluster_scheduled_delayed_message_reversed_header_order() {
     for storage in STORAGES {
@@ -109,7 +109,7 @@ fn jetstream_cluster_scheduled_delayed_message_reversed_header_order() {
     }
 }
 
-/// Red when a schedule that was deleted goes on.
+/// Fails if a schedule that was deleted goes on.
 #[test]
 fn jetstream_cluster_scheduled_interval_message() {
     for storage in STORAGES {
@@ -128,7 +128,7 @@ fn jetstream_cluster_scheduled_interval_message() {
     }
 }
 
-/// Red when a schedule that sends later takes the place of the next one.
+/// Fails if a schedule that sends later takes the place of the next one.
 #[test]
 fn jetstream_scheduled_message_not_triggering() {
     for storage in STORAGES {
@@ -148,7 +148,7 @@ fn jetstream_scheduled_message_not_triggering() {
     }
 }
 
-/// Red when a message that is no schedule leaves the one of its subject.
+/// Fails if a message that is no schedule leaves the one of its subject.
 #[test]
 fn jetstream_scheduled_message_not_deactivated() {
     for storage in STORAGES {
