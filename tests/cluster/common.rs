@@ -3,9 +3,10 @@
 use jetwake::command::Answer;
 use jetwake::event::Request;
 use jetwake::ids::{GroupId, PeerId};
-use jetwake::node::Node;
+
 use jetwake::raft::Status;
 use jetwake::time::Duration;
+use jetwake_sim::numbers::Member;
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
 
@@ -59,7 +60,7 @@ pub(crate) fn led(seed: u64, setup: Setup) -> (Cluster, Machine) {
     (cluster, leader)
 }
 
-pub(crate) fn node(cluster: &Cluster, machine: Machine) -> &Node {
+pub(crate) fn node(cluster: &Cluster, machine: Machine) -> &Member {
     cluster.process(machine).node.as_deref().expect("the node runs")
 }
 

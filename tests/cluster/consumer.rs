@@ -10,9 +10,9 @@ use jetwake_sim::{Cluster, Setup};
 use crate::common::{GROUP, milliseconds, seconds};
 
 /// Seed 1064 of three machines, before: a leader that was cut off said that a message was acknowledged of whose
-/// delivery it did not know. The message waited for ever.
+/// delivery it did not know. The message waited forever.
 #[test]
-fn who_leads_no_longer_acknowledges_nothing() {
+fn a_deposed_leader_acknowledges_nothing() {
     let config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..ConsumerConfig::default() };
     let mut setup = Setup::plain(3);
     (setup.groups, setup.timers) = (vec![GroupKind::Consumer(config)], quick_timers());
@@ -20,7 +20,7 @@ fn who_leads_no_longer_acknowledges_nothing() {
     let old = cluster.wait_for_leader(GROUP);
     let (one, moment) = (Sequence::new(1), milliseconds(100));
     cluster.run_for(moment);
-    // Its clock stands still: it does not notice for how long it has heard nobody.
+    // Its clock stands still, so it does not notice how long it was isolated.
     cluster.drift_clock(old, -1_000_000);
     cluster.isolate(old);
     cluster.wait("another leads", seconds(5), |cluster| cluster.leader(GROUP) != Some(old));
@@ -29,8 +29,8 @@ fn who_leads_no_longer_acknowledges_nothing() {
         cluster.ask(new, GROUP, Request::Consumer(ConsumerAction::Deliver { sequence: one }));
     cluster.run_for(moment);
     assert!(cluster.answer_to(delivery).is_some());
-    let wish = ConsumerAction::Acknowledge { sequence: one, delivery: one };
-    let acknowledgement = cluster.ask(old, GROUP, Request::Consumer(wish));
+    let action = ConsumerAction::Acknowledge { sequence: one, delivery: one };
+    let acknowledgement = cluster.ask(old, GROUP, Request::Consumer(action));
     cluster.run_for(moment);
     assert_eq!(cluster.answer_to(acknowledgement), None, "nobody stands behind it");
 }

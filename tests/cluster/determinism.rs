@@ -22,7 +22,7 @@ fn the_same_seed_gives_the_same_commands_of_many_groups() {
     same(Groups::Mixed, SHORT);
 }
 
-/// Here machines tell of what they applied together, and logs are compacted in time.
+/// Here machines report their progress in batches, and logs are compacted in time.
 #[test]
 fn the_same_seed_gives_the_same_commands_of_a_long_run() {
     same(Groups::Plain, Duration::from_secs(121));

@@ -22,14 +22,14 @@ fn busy(seed: u64, setup: Setup) -> Cluster {
     cluster
 }
 
-/// What a damaged follower goes through, and that the others go on meanwhile.
+/// Corrupts a follower, and checks that it is repaired while the others continue.
 fn follower_is_repaired(cluster: &mut Cluster, rot: Rot) {
     let follower = cluster.followers(GROUP)[0];
     cluster.crash(follower);
     assert!(cluster.spoil(follower, GROUP, rot), "{rot:?} had something to spoil");
     cluster.run_for(seconds(1));
     let before = acknowledged(cluster);
-    // Cut off, it has nobody to take anything from: it waits, and says so.
+    // While isolated, it has no source for a repair: it waits, and reports that.
     cluster.isolate(follower);
     cluster.restart(follower);
     cluster.run_for(seconds(2));
@@ -89,7 +89,7 @@ fn assigned(seed: u64) -> Cluster {
     let setup = Setup::of(3, vec![GroupKind::Meta(meta)]);
     let mut cluster = Cluster::new(seed, quick(setup));
     cluster.wait_for_leader(GROUP);
-    // Nothing is removed, and nobody let go: whatever is erased is lost by mistake.
+    // No group or member is removed, so any erasure is a mistake.
     let plan = AdministrationPlan { machines: 3, removes: 0, consumers: 0, resizes: false };
     let interval = milliseconds(100);
     cluster.add_client(ClientPlan { interval, administers: Some(plan), ..ClientPlan::default() });
@@ -104,7 +104,7 @@ fn streams_held(cluster: &Cluster, machine: Machine) -> Vec<(GroupId, Index)> {
     streams.map(|group| (group, disk.log(group).map_or(Index::ZERO, |log| log.last()))).collect()
 }
 
-/// What the leader of the meta group or a follower goes through whose copy of that goes bad.
+/// Corrupts the meta log of its leader or a follower, and checks the repair.
 fn assigned_streams_stay(cluster: &mut Cluster, rot: Rot, leads: bool) {
     let leader = cluster.wait_for_leader(GROUP);
     let machine = if leads { leader } else { cluster.followers(GROUP)[0] };
@@ -162,7 +162,7 @@ fn report_7549_bits_flip_on_the_leader_again_and_again() {
     }
 }
 
-/// What a follower goes through whose store lost messages, while clients publish, delete and purge.
+/// Makes a follower's store lose messages while clients publish, delete and purge.
 fn messages_are_mended(cluster: &mut Cluster, rot: Rot) {
     let follower = cluster.followers(GROUP)[0];
     cluster.crash(follower);
@@ -218,8 +218,8 @@ fn report_7549_messages_go_bad_on_the_leader_again_and_again() {
     }
 }
 
-/// An old copy of a disk looks like the disk as it once was, and nobody can tell. As long as somebody
-/// leads who has the rest, nothing is lost.
+/// A restored old copy of a disk is undetectable. Nothing is lost as long as the leader has the
+/// rest.
 #[test]
 fn an_old_copy_of_a_disk_costs_nothing_while_the_leader_lives() {
     for (seed, setup) in (800..).zip([Setup::plain(3), Setup::stream(3)]) {
@@ -264,7 +264,8 @@ fn a_log_goes_when_its_messages_are_on_disk() {
         let (change, downtime) = (RareChange::Reset, seconds(1));
         cluster.crash_at_change(follower, ChangeDoom { change, before: false, downtime });
         cluster.wait("its log goes", seconds(2), |cluster| !cluster.is_up(follower));
-        // Nothing in the log tells that its last record is committed, unless the leader is the same.
+        // Nothing in the log shows that its last record is committed, unless the leader is the
+        // same.
         let after = messages(&cluster);
         assert!(after + usize::from(new_leader) >= before, "{after} of {before} are on disk");
         cluster.settle_soundly();
@@ -303,7 +304,7 @@ fn a_log_outlasts_a_newer_snapshot_while_its_member_catches_up() {
     cluster.settle_soundly();
 }
 
-/// Two of three lost something: they elect nobody, and say so, until the third is back.
+/// Two of three lost data: they elect no leader, and report that, until the third is back.
 #[test]
 fn a_quorum_of_impaired_members_waits_for_one_that_is_whole() {
     let mut cluster = busy(500, Setup::plain(3));

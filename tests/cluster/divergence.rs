@@ -1,4 +1,4 @@
-//! Replicas of running clusters that differ, though no checksum says so: they find it out, and mend it.
+//! Replicas of running clusters that differ, though no checksum says so: they find it out, and repair it.
 
 use jetwake::time::Duration;
 use jetwake_sim::{ClientPlan, Cluster, Machine, Setup};
@@ -8,7 +8,7 @@ use crate::common::{
     GROUP, busy_client, info, milliseconds, quick, seconds, snapshot_all, status, with_client,
 };
 
-/// How long after a leader's last comparison its next one begins.
+/// The interval between a leader's comparisons.
 const REST: Duration = Duration::from_secs(2);
 
 fn busy_cluster(seed: u64, machines: usize) -> Cluster {
@@ -32,7 +32,7 @@ fn falsifies(cluster: &mut Cluster, machine: Machine) -> bool {
 }
 
 #[test]
-fn a_follower_that_differs_mends_itself_with_clients_at_work() {
+fn a_diverged_follower_repairs_itself_under_load() {
     for seed in 0..3 {
         let mut cluster = busy_cluster(seed, 3);
         let follower = cluster.followers(GROUP)[0];
@@ -50,7 +50,7 @@ fn a_follower_that_differs_mends_itself_with_clients_at_work() {
 }
 
 #[test]
-fn a_leader_that_differs_hands_over_and_mends_itself() {
+fn a_diverged_leader_hands_over_and_repairs_itself() {
     for seed in 0..3 {
         let mut cluster = busy_cluster(10 + seed, 5);
         let leader = cluster.wait_for_leader(GROUP);
@@ -71,7 +71,7 @@ fn nothing_is_falsified_that_a_crash_takes_from_another_member() {
     assert!(falsifies(&mut cluster, follower));
 }
 
-/// Who leads leaves a stream alone that has not changed since it was compared.
+/// The leader skips a stream that has not changed since it was compared.
 #[test]
 fn a_message_that_changes_in_an_idle_stream_is_found_by_the_next_leader() {
     let mut cluster = busy_cluster(30, 3);

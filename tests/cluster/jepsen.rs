@@ -1,4 +1,4 @@
-//! What Jepsen found in nats-server 2.12.1 and before, played on simulated clusters: each situation
+//! Jepsen's findings in nats-server 2.12.1 and before, played on simulated clusters: each situation
 //! under the number of its report. Nothing acknowledged may be lost, and replicas end identical.
 //!
 //! Flipped bits and short files (`report_7549_…`, `report_7556_…`, `report_4410_…`) are in
@@ -61,14 +61,14 @@ fn report_7567_the_one_that_lost_power_forms_the_next_quorum() {
             let leader = cluster.wait_for_leader(GROUP);
             let followers = cluster.followers(GROUP);
             let (behind, victim) = (followers[0], followers[1]);
-            // What is acknowledged now is on the leader and on the victim alone.
+            // Messages acknowledged now are only on the leader and the victim.
             cluster.pause(behind);
             cluster.run_for(milliseconds(300));
             cluster.pause(leader);
             cluster.crash(victim);
             cluster.resume(behind);
             cluster.restart(victim);
-            // The victim must not help the one that lacks it to lead without it.
+            // The victim must not help elect the member that misses them.
             cluster.run_for(seconds(3));
             cluster.resume(leader);
             cluster.run_for(milliseconds(500));

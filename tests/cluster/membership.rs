@@ -1,4 +1,4 @@
-//! What a group does when its members change, and when leadership changes hands on purpose.
+//! Membership changes and leadership transfers.
 
 use jetwake::command::Role;
 use jetwake::event::Request;
@@ -24,7 +24,7 @@ fn cluster(seed: u64, machines: usize, founders: usize) -> Cluster {
     let setup = Setup { founders, ..quick(Setup::plain(machines)) };
     let mut cluster = Cluster::new(seed, setup);
     cluster.wait_for_leader(GROUP);
-    // What the leader begins with is committed, so it takes proposals.
+    // The leader's first record is committed, so it takes proposals.
     cluster.run_for(milliseconds(100));
     cluster
 }
@@ -51,7 +51,7 @@ fn lead(cluster: &mut Cluster, machine: Machine) {
         cluster.wait("it leads", seconds(2), |cluster| cluster.leader(GROUP) == Some(machine));
         assert_eq!(cluster.wait_for_leader(GROUP), machine);
     }
-    // What it inherited is committed, so it takes proposals.
+    // Its inherited records are committed, so it takes proposals.
     cluster.run_for(milliseconds(100));
 }
 
@@ -125,7 +125,7 @@ fn a_member_joins_from_a_snapshot() {
     cluster.crash(N4);
     cluster.restart(N4);
     cluster.run_for(seconds(1));
-    // The snapshot that it has told whose group it is.
+    // Its snapshot lists the members.
     assert_members(&cluster, &[N1, N2, N4]);
     cluster.settle_soundly();
 }
@@ -269,7 +269,7 @@ fn a_leader_may_die_at_any_moment_of_a_change() {
     }
 }
 
-/// Upstream defects 28 and 29.
+/// nats-server defects 28 and 29.
 #[test]
 fn defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_adds() {
     let mut cluster = under_n1(8, 5, 3);
@@ -296,7 +296,7 @@ fn defect_28_and_29_a_leader_that_is_cut_off_makes_no_majority_of_those_that_it_
     assert_members(&cluster, &[N1, N2, N3]);
 }
 
-/// Upstream defect 33, and 20: a snapshot of that time has no trace of the change.
+/// nats-server defect 33, and 20: a snapshot of that time has no trace of the change.
 #[test]
 fn defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum() {
     let mut cluster = busy_under_n1(9, 3, 3);
@@ -325,7 +325,7 @@ fn defect_20_a_change_that_is_truncated_restores_the_members_and_the_quorum() {
     cluster.settle_soundly();
 }
 
-/// Upstream defects 30 and 32.
+/// nats-server defects 30 and 32.
 #[test]
 fn defect_30_members_are_the_same_after_a_restart() {
     let mut cluster = busy_under_n1(10, 4, 3);
@@ -351,7 +351,7 @@ fn defect_30_members_are_the_same_after_a_restart() {
     cluster.settle_soundly();
 }
 
-/// Upstream defect 31.
+/// nats-server defect 31.
 #[test]
 fn defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again() {
     let mut cluster = cluster(11, 3, 3);
@@ -376,9 +376,9 @@ fn defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again() {
     cluster.settle_soundly();
 }
 
-/// Upstream defect 34.
+/// nats-server defect 34.
 #[test]
-fn defect_34_the_vote_of_a_removed_member_elects_nobody() {
+fn defect_34_the_vote_of_a_removed_member_elects_no_leader() {
     let mut cluster = under_n1(12, 3, 3);
     cluster.isolate(N3);
     cluster.change_members(GROUP, Change::Remove(N3));
@@ -394,7 +394,7 @@ fn defect_34_the_vote_of_a_removed_member_elects_nobody() {
     cluster.restart(N2);
     let leader = cluster.wait_for_leader(GROUP);
     assert_ne!(leader, N3);
-    // Whoever comes back with an old term is taken in again when that is wanted.
+    // A member that returns with an old term is added again on request.
     cluster.change_members(GROUP, Change::Add(N3));
     cluster.run_for(seconds(1));
     assert_members(&cluster, &[N1, N2, N3]);
@@ -416,7 +416,7 @@ fn a_removed_member_learns_it_and_asks_for_no_votes() {
 #[test]
 fn a_member_whose_removal_is_not_committed_may_be_the_one_that_is_needed() {
     let mut cluster = under_n1(14, 4, 4);
-    // Only the one that is to go hears of it, and then the leader dies.
+    // Only the leaving member receives it, and then the leader crashes.
     cluster.part(&[N1], &[N2, N3]);
     cluster.ask(N1, GROUP, Request::RemovePeer { peer: peer(N4) });
     cluster.run_for(milliseconds(50));
@@ -431,9 +431,9 @@ fn a_member_whose_removal_is_not_committed_may_be_the_one_that_is_needed() {
     cluster.settle_soundly();
 }
 
-/// Upstream defect 27.
+/// nats-server defect 27.
 #[test]
-fn a_member_that_was_cut_off_deposes_nobody_when_it_returns() {
+fn a_partitioned_member_deposes_no_leader_when_it_returns() {
     let mut cluster = busy_under_n1(15, 3, 3);
     for cut_off in [N2, N3, N2] {
         cluster.run_for(milliseconds(300));
@@ -457,7 +457,7 @@ fn a_member_that_was_cut_off_deposes_nobody_when_it_returns() {
 }
 
 #[test]
-fn leadership_goes_to_who_is_fit_for_it() {
+fn leadership_is_transferred_to_a_fit_member() {
     let mut cluster = busy_under_n1(16, 5, 4);
     cluster.change_members(GROUP, Change::Remove(N4));
     cluster.crash(N2);
@@ -485,7 +485,7 @@ fn observers_follow_and_count_but_do_not_lead() {
         assert_eq!(status(&cluster, machine).role, Some(Role::Observer));
     }
     assert!(acknowledged_in(&mut cluster, seconds(1)) > 100, "they acknowledge");
-    // Offered leadership is not taken; whoever offered it leads again.
+    // The transfer is declined, and the old leader leads again.
     cluster.step_down(GROUP, Some(N2));
     cluster.run_for(quick_timers().election_max * 2);
     assert_eq!(cluster.wait_for_leader(GROUP), N1);
@@ -504,7 +504,7 @@ fn observers_follow_and_count_but_do_not_lead() {
 }
 
 #[test]
-fn a_campaign_can_be_asked_for_while_nobody_leads() {
+fn a_campaign_can_be_requested_without_a_leader() {
     let mut cluster = under_n1(18, 3, 3);
     cluster.run_for(milliseconds(300));
     let asked = cluster.ask(N2, GROUP, Request::Campaign);
@@ -527,7 +527,7 @@ fn entries_and_removals_are_forwarded_to_the_leader() {
         let asked = cluster.ask(machine, GROUP, forward(text));
         assert_eq!(cluster.told(asked), Some(Told::Done));
     }
-    // Who waits to be added knows no leader, and is none.
+    // A node waiting to be added knows no leader, and is none.
     let asked = cluster.ask(N4, GROUP, forward("four\n"));
     assert!(matches!(cluster.told(asked), Some(Told::Refused { .. })));
     cluster.run_for(seconds(1));
@@ -537,14 +537,14 @@ fn entries_and_removals_are_forwarded_to_the_leader() {
             assert!(entries.contains_key(id.as_bytes()), "{machine} lacks {id}");
         }
     }
-    // Who is no member would be gone at once.
+    // A non-member would be gone at once.
     let asked = cluster.ask(N2, GROUP, Request::RemovePeer { peer: peer(N4) });
     assert!(matches!(cluster.told(asked), Some(Told::Refused { code: 10040, .. })));
     let asked = cluster.ask(N2, GROUP, Request::RemovePeer { peer: peer(N3) });
     cluster.run_for(seconds(1));
     assert_eq!(cluster.told(asked), Some(Told::Done));
     assert_eq!(cluster.members_of(GROUP), [N1, N2]);
-    // What the leader refuses, or never hears, ends as well.
+    // Requests that the leader refuses, or never receives, end as well.
     let asked = cluster.ask(N2, GROUP, Request::RemovePeer { peer: peer(N1) });
     cluster.run_for(seconds(2));
     assert_eq!(cluster.told(asked), Some(Told::Done));
@@ -556,7 +556,7 @@ fn entries_and_removals_are_forwarded_to_the_leader() {
 }
 
 #[test]
-fn status_and_info_tell_of_the_members() {
+fn status_and_info_list_the_members() {
     let setup = Setup { founders: 2, ..quick(Setup::stream(3)) };
     let (mut cluster, leader) = led(20, setup);
     let standing = status(&cluster, leader);
@@ -600,10 +600,10 @@ fn a_single_server_does_not_depend_on_a_second_before_that_has_the_messages() {
     cluster.settle_soundly();
 }
 
-/// Who leads is removed, and loses the record with the tail of its disk. The member that has it has
-/// the longer log, and lacks what only the one who goes has.
+/// The leader is removed, and loses the record with the tail of its disk. The member that has it
+/// has the longer log, but misses messages that only the leaving member has.
 #[test]
-fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
+fn defect_43_the_remaining_member_fetches_missing_messages_from_the_leaving_one() {
     let mut cluster = Cluster::new(21, quick(Setup::stream(3)));
     lead(&mut cluster, N1);
     cluster.crash(N2);
@@ -635,7 +635,7 @@ fn defect_43_who_is_left_gets_what_it_lacks_from_who_goes() {
 }
 
 #[test]
-fn nobody_is_removed_who_would_leave_a_group_without_a_majority() {
+fn a_removal_that_would_lose_the_majority_is_refused() {
     let mut cluster = under_n1(11, 3, 3);
     cluster.crash(N2);
     cluster.run_for(milliseconds(500));
@@ -675,7 +675,7 @@ fn an_entry_that_no_peer_takes_is_refused() {
     assert!(matches!(cluster.told(small), Some(Told::Committed(_))));
 }
 
-/// Whoever is far away is always behind by what was sent since.
+/// A distant member is always behind by the records in flight.
 #[test]
 fn a_distant_machine_is_added_while_much_is_written() {
     let stream = Setup { founders: 1, ..quick(Setup::stream(4)) };

@@ -1,5 +1,5 @@
-//! What a group does when machines, links and disks fail: scenarios with a plain group, whose
-//! entries the core hands out as they are.
+//! Failures of machines, links and disks: scenarios with a plain group, whose entries the core
+//! hands out as they are.
 
 use jetwake::ids::{ByteCount, Index};
 use jetwake_sim::client::{Told, told};
@@ -83,13 +83,13 @@ fn a_leader_in_the_minority_acknowledges_nothing() {
 }
 
 #[test]
-fn a_member_that_hears_nothing_does_not_disturb_the_rest_when_it_returns() {
+fn a_member_that_receives_nothing_does_not_disturb_the_rest_when_it_returns() {
     let mut cluster = busy_cluster(4);
     cluster.run_for(seconds(1));
     let leader = cluster.wait_for_leader(GROUP);
     let cut_off = cluster.followers(GROUP)[0];
     let elections = cluster.coverage().get("elections won");
-    // It asks for votes again and again, and is heard, but hears nothing.
+    // It keeps asking for votes: its messages arrive, but it receives none.
     for other in cluster.machines() {
         if other != cut_off {
             cluster.cut(other, cut_off);
@@ -210,7 +210,7 @@ fn a_follower_behind_a_quiet_leader_catches_up_from_heartbeats_alone() {
 }
 
 #[test]
-fn a_transfer_goes_to_whom_it_names() {
+fn a_transfer_goes_to_the_named_member() {
     let mut cluster = busy_cluster(7);
     for _ in 0..4 {
         cluster.run_for(seconds(1));
@@ -228,7 +228,7 @@ fn a_transfer_goes_to_whom_it_names() {
 }
 
 #[test]
-fn a_failed_write_makes_a_member_stand_aside_until_it_is_restarted() {
+fn a_failed_write_halts_a_member_until_it_is_restarted() {
     let mut cluster = busy_cluster(8);
     cluster.run_for(seconds(1));
     let leader = cluster.wait_for_leader(GROUP);

@@ -1,6 +1,7 @@
-//! Random schedules: clusters under load, with faults that the seed draws, held against every rule.
+//! Random schedules: clusters under load, with faults that the seed draws, checked against every
+//! rule.
 //!
-//! `JETWAKE_SEED=17` plays one seed and tells its story (`JETWAKE_STORY=messages` tells every
+//! `JETWAKE_SEED=17` plays one seed and prints its story (`JETWAKE_STORY=messages` prints every
 //! message too); `JETWAKE_SEEDS=1000` plays so many, `JETWAKE_FIRST_SEED=5000` from there on, and
 //! `JETWAKE_SECONDS=600` for so long.
 
@@ -51,7 +52,7 @@ fn play_from(
     coverage
 }
 
-/// What never happened was not tested; one seed alone need not see everything.
+/// An event that never happened was not tested. A single seed need not cover everything.
 fn assert_covers(coverage: &Coverage, names: &[&str]) {
     if number("JETWAKE_SEED").is_none() {
         for name in names {

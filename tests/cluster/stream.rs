@@ -1,5 +1,5 @@
-//! What a replicated stream does when machines, links and disks fail: every acknowledged message is
-//! held against the client's own record, and the replicas against each other.
+//! A replicated stream under failures of machines, links and disks: every acknowledged message is
+//! checked against the client's own record, and the replicas against each other.
 
 use jetwake::command::Answer;
 use jetwake::config::GroupKind;
@@ -44,7 +44,7 @@ fn busy_cluster(seed: u64, setup: Setup) -> Cluster {
     cluster
 }
 
-/// Asks, until somebody leads who takes it.
+/// Retries until a leader accepts the request.
 fn have_done(cluster: &mut Cluster, request: &Request) {
     for _ in 0..10 {
         let leader = cluster.wait_for_leader(GROUP);
@@ -99,7 +99,7 @@ fn defect_53_a_stream_is_healthy_when_group_and_messages_are_there() {
     cluster.settle_soundly();
 }
 
-/// Whether a machine's stream lacks messages.
+/// Whether a machine's stream has missing messages.
 fn lacks_messages(cluster: &Cluster, machine: Machine) -> bool {
     let node = cluster.process(machine).node.as_ref();
     let health = node.and_then(|node| node.health(GROUP, cluster.now()));
@@ -223,7 +223,7 @@ fn a_leader_that_dies_in_the_middle_of_serving_a_catchup_is_replaced() {
 fn a_leader_killed_while_publishing_keeps_each_message_once() {
     for seed in 0..5 {
         let mut cluster = busy_cluster(20 + seed, setup());
-        // A second client repeats what it was told is stored.
+        // A second client repeats acknowledged messages.
         cluster.add_client(ClientPlan {
             interval: milliseconds(7),
             repeats: 500_000,
@@ -342,12 +342,12 @@ fn a_transfer_under_load_costs_no_acknowledged_message() {
     cluster.settle_soundly();
 }
 
-/// The two that lack messages have the longer logs, so only they can be elected; and only the third
-/// has the messages.
+/// The two with missing messages have the longer logs, so only they can be elected; and only the
+/// third has the messages.
 #[test]
-fn members_that_lack_messages_get_them_from_a_member_that_cannot_be_elected() {
+fn missing_messages_are_fetched_from_a_member_that_cannot_be_elected() {
     let mut setup = setup();
-    // What the third has not synced when it dies would make its log the longest.
+    // The third's unsynced records would make its log the longest.
     setup.disk.crash_keeps = Some(0);
     let mut cluster = busy_cluster(65, setup);
     let leader = cluster.wait_for_leader(GROUP);
@@ -377,8 +377,8 @@ fn members_that_lack_messages_get_them_from_a_member_that_cannot_be_elected() {
     cluster.settle_soundly();
 }
 
-/// The one that lacks messages has the longer log, and the other does not know, since it was started, how
-/// much of its own is committed. Who led is gone.
+/// The one with missing messages has the longer log, and the other does not know, since it was
+/// started, how much of its own is committed. The leader is gone.
 #[test]
 fn a_member_that_was_restarted_serves_what_the_asker_knows_to_be_committed() {
     let mut setup = setup();
@@ -404,9 +404,9 @@ fn a_member_that_was_restarted_serves_what_the_asker_knows_to_be_committed() {
     cluster.settle_soundly();
 }
 
-/// Bounds take out other messages on a replica that lacks some, unless it knows better.
+/// Limits would remove different messages on a replica that misses some.
 #[test]
-fn replicas_of_a_stream_with_bounds_end_the_same_whoever_was_behind() {
+fn replicas_of_a_stream_with_limits_converge_whichever_was_behind() {
     for seed in 0..6 {
         let config = StreamConfig {
             max_msgs: 60,
@@ -429,8 +429,9 @@ fn replicas_of_a_stream_with_bounds_end_the_same_whoever_was_behind() {
     }
 }
 
-/// A message that is larger than all that its stream may have goes with the record that brought it. The
-/// store need not be told; the sequence is taken all the same, also when the log is applied anew.
+/// A message that is larger than all that its stream may have goes with the record that brought it.
+/// The store need not be involved; the sequence is taken all the same, also when the log is applied
+/// again.
 #[test]
 fn a_message_that_a_stream_has_no_room_for_takes_a_sequence_on_every_replica() {
     let config = StreamConfig { max_bytes: 100, ..StreamConfig::new("S", ["s.*".to_string()]) };
@@ -478,8 +479,8 @@ fn the_newest_message_of_some_subjects_is_found_on_every_replica() {
     }
 }
 
-/// A batch is cut by a record of the group's own that comes into the middle of it: nobody would be
-/// answered, and nothing of it be stored.
+/// A batch is cut by a record of the group's own that comes into the middle of it: no client would
+/// be answered, and nothing of it be stored.
 #[test]
 fn a_batch_that_is_on_its_way_when_members_change_is_stored_whole() {
     let mut setup = setup();
@@ -504,7 +505,7 @@ fn a_batch_that_is_on_its_way_when_members_change_is_stored_whole() {
     assert_eq!(cluster.told(last.expect("it was sent")), Some(stored));
 }
 
-/// Red when each stream has as many batches open as the whole server may.
+/// Fails if each stream has as many batches open as the whole server may.
 #[test]
 fn a_server_has_so_many_batches_open_whichever_streams_they_are_for() {
     let stream = |name: &str| {
@@ -530,9 +531,9 @@ fn a_server_has_so_many_batches_open_whichever_streams_they_are_for() {
     assert_eq!(send(second, "B.1", begins), "");
 }
 
-/// Red when a stream counts for itself alone.
+/// Fails if a stream counts for itself alone.
 #[test]
-fn what_an_account_and_a_server_may_store_counts_all_their_streams() {
+fn account_and_server_limits_count_all_their_streams() {
     for (account, node, refusal) in [(1_000, u64::MAX, "10002"), (u64::MAX, 1_000, "10023")] {
         let stream = |name: &str| GroupKind::Stream(StreamConfig::new(name, [format!("{name}.*")]));
         let mut setup = Setup::of(1, vec![stream("A"), stream("B")]);

@@ -1,8 +1,9 @@
-//! How much memory a state of a gigabyte takes: it goes from the machine of a leader to its disk, to a
-//! follower, to the follower's disk and to the follower's machine, and is never in memory as a whole.
+//! The memory use of a state of a gigabyte: it goes from the machine of a leader to its disk, to a
+//! follower, to the follower's disk and to the follower's machine, and is never in memory as a
+//! whole.
 //!
-//! The state is made on the fly wherever it is needed, and held against that wherever it arrives, so
-//! what is measured is what the two cores take, with all that is on its way between them.
+//! The state is made on the fly wherever it is needed, and compared with that wherever it arrives,
+//! so what is measured is what the two cores take, with all that is on its way between them.
 
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -36,7 +37,8 @@ fn state(from: u64, bytes: u64) -> Vec<u8> {
     state
 }
 
-/// That these bytes are those of the state from there on. A number that a border cuts is not looked at.
+/// Checks that these bytes are those of the state from there on. A number that a border cuts is not
+/// looked at.
 fn assert_state(from: u64, bytes: &[u8]) {
     let expected = state(from, bytes.len() as u64);
     if bytes == expected {

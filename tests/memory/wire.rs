@@ -1,5 +1,4 @@
-//! How much memory decoders take: nothing for what they share with the input, and never much
-//! for little input.
+//! The memory use of decoders: none for data shared with the input, and little for little input.
 
 use crate::formats::{ANSWERS, FORMATS, others};
 use crate::golden::vectors;
@@ -25,7 +24,7 @@ fn shared(bytes: &[u8]) -> (Bytes, Bytes) {
     (bytes.clone(), bytes)
 }
 
-/// That a decoder takes no memory for these bytes.
+/// Checks that a decoder allocates nothing for these bytes.
 fn takes_none<T, E: std::fmt::Debug>(bytes: &[u8], decode: impl Fn(&Bytes) -> Result<T, E>) {
     let (bytes, _other_owner) = shared(bytes);
     let mut result = None;
@@ -51,7 +50,7 @@ fn ending(state: &[u8]) -> Vec<u8> {
     end
 }
 
-/// What one member of a stream might tell another of its messages.
+/// A comparison message between two members of a stream.
 fn comparison() -> Comparison {
     let digest = RangeDigest { messages: 4096, sum: 1 << 50 };
     let says = ComparisonMessage::Has { digest, applied: Index::new(9) };
@@ -199,7 +198,7 @@ fn allowed(format: &str, input: usize) -> u64 {
     }
 }
 
-/// That no format takes more than it may.
+/// Checks that no format exceeds its memory bound.
 fn within_bounds(bytes: &[u8]) {
     let limits = tight();
     for format in FORMATS.iter().chain(&ANSWERS) {
@@ -302,7 +301,7 @@ fn a_snapshot_of_streams_that_say_nothing_takes_little_more_than_it_has() {
     }
 }
 
-/// That a snapshot takes what is stated, under the least limit that lets its document in.
+/// Checks a snapshot's memory bound, under the smallest limit that admits its document.
 fn snapshot_within_bounds(document: &str) {
     let length = document.len() as u64;
     let limits = Limits { decompressed: ByteCount::new(length), ..Limits::default() };
@@ -367,7 +366,7 @@ fn a_stream_of_chunks_takes_what_it_unpacks_to() {
     }
 }
 
-/// What a nats-server wrote, and many times more: as long as it may unpack to.
+/// Snapshots by nats-server, repeated up to the decompression limit.
 #[test]
 fn a_snapshot_of_as_many_streams_as_there_may_be_is_read() {
     let group = GroupName::new("_meta_").expect("a name");

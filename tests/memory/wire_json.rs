@@ -1,5 +1,5 @@
-//! How much memory the JSON formats take: a stated multiple of the document's length, whatever
-//! the document says.
+//! The memory use of the JSON formats: a stated multiple of the document's length, whatever the
+//! document says.
 
 use crate::golden::vectors;
 use allocation_counter::measure;
@@ -87,7 +87,7 @@ fn long_lists_take_a_stated_multiple() {
         assert!(decode(&document, &limits).is_ok(), "{before}");
         assert!(taken(&document, &limits, decode) <= BASE + FACTOR * document.len() as u64);
     }
-    // As many fields as there can be that nobody knows.
+    // As many unknown fields as possible.
     let fields: Vec<String> = (0..20_000).map(|field| format!(r#""{field}":0"#)).collect();
     let unknown = Bytes::from(format!(r#"{{"account":"A",{}}}"#, fields.join(",")));
     let found = taken(&unknown, &limits, AssignmentReport::decode);
@@ -147,7 +147,7 @@ fn an_answer_of_an_unknown_type_takes_little() {
 }
 
 #[test]
-fn what_is_too_deep_or_too_long_takes_nothing() {
+fn too_deep_or_too_long_documents_allocate_nothing() {
     let deep = Bytes::from("[".repeat(1_000_000));
     let long = Bytes::from(" ".repeat(9 << 20));
     for document in [deep, long] {

@@ -1,4 +1,4 @@
-//! Where else a client may read.
+//! Alternates: other streams that a client may read from.
 
 use jetwake::cluster::alternates::stream_alternates;
 use jetwake::cluster::assignments::Assignments;

@@ -79,7 +79,7 @@ fn a_server_that_was_away_catches_up_with_what_was_assigned() {
     }
     create(&mut servers, "ANEW");
     create(&mut servers, "NEW");
-    // What the others have is in a snapshot, and no longer in their log.
+    // The others have compacted their logs into snapshots.
     servers.snapshot_meta(servers.others(away));
     servers.start(away);
     servers.wait(Duration::from_secs(20));
@@ -104,7 +104,7 @@ fn a_server_that_was_away_catches_up_with_what_was_assigned() {
 ///
 /// Fails if `Meta::install` leaves until later what a snapshot says to be gone.
 #[test]
-fn what_is_gone_is_erased_by_a_server_that_starts_twice() {
+fn removed_groups_are_erased_by_a_server_that_restarts_twice() {
     let mut servers = Servers::led(3);
     create(&mut servers, "GONE");
     servers.wait(Duration::from_secs(2));
@@ -127,7 +127,7 @@ fn what_is_gone_is_erased_by_a_server_that_starts_twice() {
 
 /// Fails if a snapshot that a running server is sent erases nothing, or closes nothing.
 #[test]
-fn a_server_that_was_cut_off_is_told_by_a_snapshot_what_is_gone() {
+fn a_partitioned_server_learns_of_removals_from_a_snapshot() {
     let mut servers = Servers::led(3);
     create(&mut servers, "KEPT");
     create(&mut servers, "GONE");
@@ -147,7 +147,7 @@ fn a_server_that_was_cut_off_is_told_by_a_snapshot_what_is_gone() {
 
 /// Fails if `Meta::apply` does each step at once during a recovery.
 #[test]
-fn what_was_created_and_removed_again_is_never_opened_by_a_restart() {
+fn a_restart_never_opens_a_stream_that_was_created_and_removed() {
     let mut servers = Servers::led(3);
     create(&mut servers, "A");
     create(&mut servers, "B");
@@ -166,7 +166,7 @@ fn what_was_created_and_removed_again_is_never_opened_by_a_restart() {
 
 /// Fails if a removal that was committed and not performed before a crash is forgotten.
 #[test]
-fn what_was_removed_while_a_server_was_dying_is_erased_when_it_comes_back() {
+fn groups_removed_during_a_crash_are_erased_after_the_restart() {
     let mut servers = Servers::led(3);
     create(&mut servers, "A");
     servers.wait(Duration::from_secs(2));
@@ -209,9 +209,9 @@ fn a_server_alone_begins_with_what_its_log_says_to_be_committed() {
     assert!(servers.group(0, "A").is_some(), "no later record says so of B");
 }
 
-/// Fails if a stream that was changed is not told.
+/// Fails if a running stream is not notified of an update.
 #[test]
-fn what_a_leader_checks_is_changed_while_a_stream_runs() {
+fn leader_side_checks_can_be_updated_while_a_stream_runs() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
     assert_eq!(servers.publish("S", "S.a", "one")["seq"], 1);
@@ -270,7 +270,7 @@ fn a_new_stream_takes_a_message_as_soon_as_it_is_led() {
 
 /// Fails if decisions do not see what is in flight.
 #[test]
-fn two_wishes_that_come_together_do_not_both_come_true() {
+fn two_conflicting_concurrent_requests_do_not_both_succeed() {
     let mut servers = Servers::led(3);
     let leader = servers.meta_leader();
     // The followers are gone: nothing is committed.
@@ -293,9 +293,9 @@ fn two_wishes_that_come_together_do_not_both_come_true() {
     assert!(servers.group(leader, "A").is_none());
 }
 
-/// Fails if a client is told what became of somebody else's entry.
+/// Fails if a client gets the outcome of another client's entry.
 #[test]
-fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
+fn a_client_gets_the_outcome_of_its_own_request() {
     let mut servers = Servers::led(3);
     let leader = servers.meta_leader();
     let others = servers.others(leader);
@@ -309,9 +309,9 @@ fn who_waits_is_told_of_its_own_wish_whatever_others_propose() {
     assert_eq!(response["did_create"], true, "{response}");
 }
 
-/// Fails if a client that waits is not told that leadership ended.
+/// Fails if a waiting client is not answered when leadership ends.
 #[test]
-fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
+fn a_waiting_client_is_answered_when_the_leader_loses_its_followers() {
     let mut servers = Servers::led(3);
     let leader = servers.meta_leader();
     servers.stop_each(servers.others(leader));
@@ -326,7 +326,7 @@ fn who_waits_for_a_leader_that_lost_its_followers_is_told_so() {
 
 /// Fails if a forwarded entry is not checked before it is proposed.
 #[test]
-fn what_no_member_could_apply_is_not_proposed() {
+fn an_entry_that_no_member_could_apply_is_not_proposed() {
     let mut servers = Servers::led(3);
     let leader = servers.meta_leader();
     for entry in [&b"\x04nothing of mine"[..], b"\x00{", b"", b"\xff"] {
@@ -463,9 +463,9 @@ fn a_consumer_knows_what_it_delivered_wherever_it_goes_on() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Fails if a consumer that delivers once tells of messages that were delivered again.
+/// Fails if a consumer that delivers once reports redeliveries.
 #[test]
-fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
+fn a_message_terminated_after_one_delivery_is_not_counted_as_redelivered() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
     for (most, again) in [(1, 0), (2, 1)] {
@@ -482,9 +482,9 @@ fn what_was_given_up_after_one_delivery_was_not_delivered_again() {
     }
 }
 
-/// Fails if a running consumer is not told of its pause.
+/// Fails if a running consumer is not notified of its pause.
 #[test]
-fn a_consumer_pauses_until_it_is_told_to_go_on() {
+fn a_consumer_pauses_until_it_is_resumed() {
     let mut servers = Servers::led(3);
     create(&mut servers, "S");
 
@@ -524,7 +524,7 @@ fn a_consumer_pauses_until_it_is_told_to_go_on() {
 
 /// Fails if the preferred server waits for as long as the others.
 #[test]
-fn a_new_stream_is_led_by_whom_its_assignment_prefers_and_soon() {
+fn a_new_stream_quickly_elects_its_preferred_leader() {
     let mut leaders = std::collections::BTreeSet::new();
     let mut servers = Servers::led(3);
     for number in 0..8 {

@@ -420,7 +420,7 @@ fn a_faulty_backup_is_refused_with_its_place_and_leaves_no_stream() {
 }
 
 #[test]
-fn an_incomplete_stream_is_hidden_and_is_removed_whoever_dies() {
+fn an_incomplete_stream_is_hidden_and_removed_whichever_server_crashes() {
     let archive = archive(20, 40_000);
     for victim in ["client", "leader", "only replica", "all"] {
         let config = config(json!({"num_replicas": if victim == "only replica" { 1 } else { 3 }}));

@@ -1,4 +1,4 @@
-//! What each step does to the state of a consumer: situations of nats-server's tests of its stores.
+//! The effect of each step on a consumer's state, after nats-server's store tests.
 
 use jetwake::consumer::Consumer;
 use jetwake::event::ConsumerAction;
@@ -69,7 +69,7 @@ fn a_floor_moves_up_to_the_next_message_that_waits() {
         apply(&mut consumer, &[delivered(delivery, stream, 1)]);
     }
     assert_eq!(standing(&consumer), ([5, 165, 0, 0], vec![100, 110, 130, 150, 165]));
-    // What was never delivered, or is acknowledged already, changes nothing.
+    // An ack of an undelivered or already acknowledged message changes nothing.
     apply(&mut consumer, &[acks(3, 101), acks(9, 200)]);
     assert_eq!(standing(&consumer).0, [5, 165, 0, 0]);
     apply(&mut consumer, &[acks(1, 100)]);
@@ -85,7 +85,7 @@ fn a_floor_moves_up_to_the_next_message_that_waits() {
 /// `TestFileStoreConsumer`: all before a message goes with it.
 /// Fails if `all_acknowledged` takes the one message out.
 #[test]
-fn who_acknowledges_all_acknowledges_what_came_before() {
+fn an_ack_all_acknowledges_earlier_messages() {
     let mut consumer = of(AckPolicy::All);
     for delivery in 1..=6 {
         apply(&mut consumer, &[delivered(delivery, delivery * 10, 1)]);
@@ -144,7 +144,7 @@ fn whether_a_message_waits_does_not_depend_on_a_bound_that_has_changed() {
 
 /// Fails if a replay of old records moves anything.
 #[test]
-fn what_a_replay_brings_again_changes_nothing() {
+fn replayed_steps_change_nothing() {
     let steps =
         [delivered(1, 10, 1), delivered(2, 20, 1), delivered(3, 10, 2), acks(1, 10), acks(2, 20)];
     let mut consumer = of(AckPolicy::Explicit);
@@ -156,7 +156,7 @@ fn what_a_replay_brings_again_changes_nothing() {
 }
 
 #[test]
-fn what_is_skipped_was_delivered_and_a_reset_forgets_all() {
+fn skipped_messages_count_as_delivered_and_a_reset_clears_the_state() {
     let mut consumer = of(AckPolicy::Explicit);
     apply(&mut consumer, &[delivered(1, 1, 1), ConsumerOp::Skip { stream: seq(10) }]);
     assert_eq!(standing(&consumer), ([1, 9, 0, 0], vec![1]));
@@ -172,7 +172,7 @@ fn what_is_skipped_was_delivered_and_a_reset_forgets_all() {
     assert_eq!(standing(&silent).0, [0, 9, 0, 9]);
 }
 
-/// Real servers tell their group of each pull request that waits, and of its end.
+/// nats-server replicates each waiting pull request, and its end.
 #[test]
 fn requests_that_wait_change_nothing() {
     let mut consumer = of(AckPolicy::Explicit);
@@ -266,7 +266,7 @@ fn a_leader_decides_by_what_it_has_proposed() {
         assert_eq!(decided.expect("who asked waits").request, RequestId::new(number));
     }
     assert_eq!(leader.decide(&acknowledge(5)), Ok(Some(acks(0, 5))), "a quorum has to say so");
-    // What was proposed and not committed is forgotten with the leadership.
+    // Uncommitted proposals are forgotten when leadership ends.
     leader.propose(acknowledge(7));
     assert_eq!(leader.0.leadership_lost().collect::<Vec<_>>(), [RequestId::new(5)]);
     assert_eq!(leader.decide(&acknowledge(7)), Err(ApiError::CLUSTER_NOT_LEADER));
@@ -274,9 +274,9 @@ fn a_leader_decides_by_what_it_has_proposed() {
     assert_eq!(leader.propose(acknowledge(7)), acks(2, 7));
 }
 
-/// Fails if a second request is told that it is done before the first is committed.
+/// Fails if a second request succeeds before the first is committed.
 #[test]
-fn what_is_passed_over_is_done_when_it_is_committed() {
+fn a_skip_takes_effect_when_it_is_committed() {
     let mut leader = Leader::of(explicit());
     let skip = ConsumerAction::Skip { sequence: seq(9) };
     let step = leader.propose(skip.clone());
@@ -362,9 +362,9 @@ fn a_reset_to_the_floor_goes_no_further_back_than_the_first_delivery() {
     assert_eq!(leader.decide(&to_floor), Ok(Some(to(50))), "what is before is not wanted");
 }
 
-/// Fails if a client can bring a consumer into a state whose snapshots nobody can read.
+/// Fails if a client can bring a consumer into a state whose snapshots are unreadable.
 #[test]
-fn what_no_snapshot_could_say_is_refused() {
+fn a_state_that_no_snapshot_could_encode_is_refused() {
     let (last, beyond) = (seq((1 << 63) - 1), seq(1 << 63));
     let requests = [
         |sequence| ConsumerAction::Deliver { sequence },
@@ -389,7 +389,7 @@ fn what_no_snapshot_could_say_is_refused() {
 
 /// Fails if a message that was given up counts as delivered again forever.
 #[test]
-fn what_was_given_up_is_forgotten_when_it_is_acknowledged_or_passed() {
+fn a_terminated_message_is_forgotten_when_acknowledged_or_passed() {
     let mut leader = Leader::of(explicit());
     let mut replica = Consumer::new(explicit());
     let mut go = |action| {
@@ -428,7 +428,7 @@ fn a_consumer_whose_clients_acknowledge_nothing_goes_on_and_remembers_only_so_mu
     assert_eq!(replica.state().redelivered.len(), 10_000);
     let to_first = ConsumerOp::ResetSequence { stream: seq(1), reply: <_>::default() };
     assert_eq!(leader.decide(&ConsumerAction::Reset { sequence: seq(0) }), Ok(Some(to_first)));
-    // What is still to be acknowledged is counted whatever else is remembered.
+    // Pending messages are counted regardless of other state.
     let waits = [leader.propose(deliver(12_001)), delivered(12_002, 12_001, 2)];
     apply(&mut replica, &waits);
     assert_eq!(replica.state().redelivered.get(&seq(12_001)), Some(&1));
@@ -437,11 +437,11 @@ fn a_consumer_whose_clients_acknowledge_nothing_goes_on_and_remembers_only_so_mu
     assert!(replica.state().redelivered.is_empty(), "the floor has passed them");
 }
 
-/// nats-server's stores take the end of its deliveries for an old step then, and let the message wait.
+/// nats-server's stores treat the termination as a stale step, and leave the message pending.
 ///
-/// Fails if ours do, whose leaders know nothing else.
+/// Fails if jetwake does the same: its leaders have no other state.
 #[test]
-fn what_waits_is_given_up_though_a_later_delivery_of_another_message_was_acknowledged() {
+fn a_pending_message_can_be_terminated_after_a_later_delivery_was_acknowledged() {
     let config = ConsumerConfig { ack_policy: AckPolicy::All, ..explicit() };
     let (mut leader, mut replica) = (Leader::of(config.clone()), Consumer::new(config));
     let mut go = |action| {
@@ -493,7 +493,7 @@ proptest! {
                 prop_assert!(other.install(Index::new(1), &whole.snapshot()).is_ok());
                 from_snapshot = Some(other);
             }
-            // What a leader makes of it, so that only what a leader proposes is applied.
+            // Goes through a leader, so that only valid proposals are applied.
             let action = match step {
                 ConsumerOp::Delivered { stream, .. } => ConsumerAction::Deliver { sequence: *stream },
                 ConsumerOp::Acks { stream, consumer } => {

@@ -1,4 +1,4 @@
-//! What becomes of a request for a consumer.
+//! The outcome of a request for a consumer.
 
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_check::ConsumerBounds;
@@ -114,7 +114,7 @@ fn durable(name: &str) -> ConsumerConfig {
 }
 
 #[test]
-fn what_a_client_left_out_is_filled_in() {
+fn omitted_consumer_fields_get_defaults() {
     let mut cluster = Cluster::new(|_| {});
     let made = cluster.make(durable("d")).expect("it may be made");
     assert_eq!(made.name, "d");
@@ -137,7 +137,7 @@ fn what_a_client_left_out_is_filled_in() {
 }
 
 #[test]
-fn a_pedantic_client_is_refused_where_its_wish_would_be_changed() {
+fn a_pedantic_request_is_refused_instead_of_adjusted() {
     let mut cluster = Cluster::new(|config| {
         config.consumer_limits =
             StreamConsumerLimits { max_ack_pending: 5, ..StreamConsumerLimits::default() };
@@ -218,7 +218,7 @@ fn what_is_in_flight_counts() {
 }
 
 #[test]
-fn with_a_stream_go_the_wishes_for_its_consumers() {
+fn removing_a_stream_cancels_the_requests_for_its_consumers() {
     let mut cluster = Cluster::new(|_| {});
     let other = key("OTHER");
     for stream in [key("S"), other.clone()] {
@@ -233,7 +233,7 @@ fn with_a_stream_go_the_wishes_for_its_consumers() {
 }
 
 #[test]
-fn a_stream_that_is_made_anew_has_none_of_the_old_consumers() {
+fn a_recreated_stream_has_none_of_the_old_consumers() {
     let mut cluster = Cluster::new(|_| {});
     cluster.made(durable("d"));
     let stream = cluster.assignments.stream(&key("S")).expect("it is there").assignment.clone();
@@ -249,9 +249,9 @@ fn a_stream_that_is_made_anew_has_none_of_the_old_consumers() {
     assert_eq!(seen(&cluster), (true, 1));
 }
 
-/// What was proposed first is applied, and took what was proposed since with it.
+/// The first proposal is applied, and invalidates the later ones.
 #[test]
-fn what_was_proposed_last_is_in_flight_until_it_is_applied() {
+fn the_last_proposal_is_in_flight_until_it_is_applied() {
     let mut cluster = Cluster::new(|_| {});
     let consumer = cluster.make(durable("d")).expect("it may be made");
     let updated = ConsumerAssignment { reply: "other".into(), ..consumer.clone() };
@@ -266,7 +266,7 @@ fn what_was_proposed_last_is_in_flight_until_it_is_applied() {
 }
 
 #[test]
-fn nobody_is_changed_who_is_not_there_or_offline() {
+fn a_missing_or_offline_consumer_cannot_be_updated() {
     let mut cluster = Cluster::new(|_| {});
     let error = cluster.ask(Action::Update, false, durable("d"));
     assert_eq!(error, Err(ApiError::CONSUMER_DOES_NOT_EXIST));
@@ -341,7 +341,7 @@ fn each_message_of_a_work_queue_goes_to_one_consumer() {
 }
 
 #[test]
-fn what_cannot_be_changed_is_refused() {
+fn immutable_fields_cannot_be_updated() {
     let mut cluster = Cluster::new(|_| {});
     cluster.made(ConsumerConfig { deliver_subject: "out".into(), ..durable("d") });
     let mut refused = |config: ConsumerConfig| {
@@ -434,7 +434,7 @@ fn refusals_are_upstreams() {
 
 /// Fails if a limit is not written as Go writes a duration.
 #[test]
-fn the_limit_of_inactivity_is_told_as_upstream_tells_it() {
+fn the_inactivity_limit_is_reported_as_in_nats_server() {
     for (limit, response) in [
         (7, "7ns"),
         (1_050, "1.05µs"),

@@ -1,4 +1,5 @@
-//! How groups that are assigned begin: a server that knows that a group is new to its disk does not wait for others.
+//! The start of assigned groups: a server that knows that a group is new to its disk does not wait
+//! for the others.
 
 use jetwake::cluster::meta::Meta;
 use jetwake::config::MetaConfig;
@@ -31,7 +32,8 @@ fn wait_for_all(servers: &mut Servers, messages: usize) {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Also the one that was down when they began counts as soon as it hears of them: one of the others dies then.
+/// A server that was down at their creation counts as soon as it learns of them: another one
+/// crashes then.
 ///
 /// Fails if a new group waits for all of its members.
 #[test]
@@ -89,11 +91,12 @@ fn a_lost_disk_is_no_new_one_for_a_group_that_had_begun() {
     wait_for_all(&mut servers, 5);
 }
 
-/// What the disk has of the meta group names the stream then, so it may have had more of it.
+/// The meta log on disk then names the stream, so the server may have had data of it.
 ///
-/// Fails if who has written nothing for a group begins it after another start, or if who has does not.
+/// Fails if a server that wrote nothing for a group bootstraps it after a restart, or if one that
+/// wrote does not.
 #[test]
-fn who_starts_again_waits_for_all_unless_its_disk_says_that_the_group_was_new() {
+fn a_restarted_member_waits_for_all_unless_its_disk_marks_the_group_as_new() {
     for written in [false, true] {
         let mut servers = Servers::led(3);
         let (dead, others) = follower(&servers);
@@ -147,7 +150,7 @@ fn a_group_is_new_where_the_disk_forgot_nothing_since_before_it_was_made() {
     let entry = [of_consumer.encode_assign()].into_iter();
     meta.apply(Index::new(4), entry, false, &Limits::default()).expect("it can be applied");
     assert_eq!(["c", "d", "e"].map(|group| founders(&meta, group)), [Some(2), None, Some(1)]);
-    // What comes next is another request for the same group: it may have been here, and moved away.
+    // Another request for the same group follows: it may have been here, and moved away.
     assert!(meta.take_changes().is_some());
     assert_eq!(meta.take_changes(), None);
     apply(&mut meta, 5, &[stream("C", group("c", &["n1", "n3"]))]);
@@ -170,7 +173,7 @@ fn a_group_begins_with_those_that_it_was_made_with() {
 
 /// Fails if a snapshot makes a group new that a record of the disk names, or that was made without this server.
 #[test]
-fn a_snapshot_tells_of_new_groups_what_the_disk_did_not_name() {
+fn groups_in_a_snapshot_count_as_new_unless_the_disk_names_them() {
     let mut meta = meta(&[]);
     meta.open(Time::ZERO);
     let known = stream("A", group("a", &["n1", "n2"]));
@@ -219,7 +222,7 @@ fn a_new_group_has_a_leader_once_a_majority_has_opened_it() {
 
 /// nats-server counts a new member as soon as it has the log.
 #[test]
-fn a_growing_stream_admits_no_member_that_lacks_messages() {
+fn a_growing_stream_admits_no_member_with_missing_messages() {
     let mut servers = Servers::serving(5);
     create(&mut servers);
     servers.fill("S", 5);

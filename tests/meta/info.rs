@@ -1,4 +1,4 @@
-//! Who of a stream's members answers when all are asked.
+//! Which member of a stream answers an info request that is sent to all.
 
 use bytes::Bytes;
 use jetwake::cluster::info_request::info_subject;
@@ -93,7 +93,7 @@ fn the_domain_of_the_server_is_named() {
     assert_eq!(alone.responses[0].1.domain, "hub");
 }
 
-/// Fails if `InfoRequests::asked` does not look who leads, or for how long nobody does.
+/// Fails if `InfoRequests::asked` ignores the leader, or how long there has been none.
 #[test]
 fn others_answer_half_a_second_later_and_only_when_nobody_leads_for_long() {
     let mut member = Member::of(3);
@@ -118,7 +118,7 @@ fn others_answer_half_a_second_later_and_only_when_nobody_leads_for_long() {
     assert_eq!(member.responses.len(), 2, "who follows leaves it to the leader");
 }
 
-/// Fails if a leader that is lost is waited for like the first one, or nobody is named.
+/// Fails if a lost leader is awaited like the first one, or no server is listed.
 #[test]
 fn who_lost_its_leader_tells_of_all_servers_half_a_second_later() {
     let mut member = Member::of(3);
@@ -132,7 +132,7 @@ fn who_lost_its_leader_tells_of_all_servers_half_a_second_later() {
     let response: Vec<_> =
         cluster.replicas.iter().map(|one| (one.name.as_str(), one.current, one.offline)).collect();
     assert_eq!(response, [("n1", false, false), ("n2", false, true), ("n3", false, true)]);
-    // Whoever leads by then has been asked as well.
+    // A leader elected in the meantime has received the request too.
     member.request_info();
     member.receive_heartbeat();
     member.wait(Duration::from_secs(1));

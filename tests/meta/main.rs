@@ -64,7 +64,7 @@ fn consumer(stream: &str, name: &str) -> ConsumerAssignment {
     }
 }
 
-/// What the bytes of an entry mean, as every member reads them.
+/// The decoding of meta entries, which is the same on every member.
 fn op(entry: &Bytes) -> MetaOp {
     MetaOp::decode(entry, &Limits::default()).expect("an entry of the meta group")
 }

@@ -1,5 +1,5 @@
-//! Many consumers of one stream: what one of them costs does not depend on the others. Costs are counted in
-//! allocations, as whoever is looked at is copied.
+//! Many consumers of one stream: the cost of one does not depend on the others. Costs are counted
+//! in allocations, as each visited consumer is copied.
 
 use allocation_counter::measure;
 use bytes::Bytes;
@@ -36,7 +36,7 @@ fn on(name: &str, servers: std::ops::RangeInclusive<usize>, resizes: u64) -> Raf
     RaftGroup { name: name.into(), peers, resizes, ..RaftGroup::default() }
 }
 
-/// What it costs the leader of the meta group that so many consumers follow their stream to other servers.
+/// The cost to the meta leader of moving this many consumers with their stream.
 fn cost_of_following(consumers: usize) -> u64 {
     let (limits, mut random, mut index) = (Limits::default(), Random::new(1), Index::ZERO);
     let mut meta = Meta::new(PeerId::from_name("n1"), MetaConfig::default());

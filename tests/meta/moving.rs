@@ -66,7 +66,7 @@ pub(super) fn wait_for_places(servers: &mut Servers, count: usize, messages: usi
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Fails if nobody is added, when nobody is removed, or if the meta group is not told of it.
+/// Fails if no member is added or removed, or if the meta group is not notified.
 #[test]
 fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
     for shorten in [false, true] {
@@ -88,9 +88,9 @@ fn a_stream_gets_more_replicas_and_fewer_and_keeps_every_message() {
     }
 }
 
-/// Fails if who stays needs no more than the log (nats-server's defect 43).
+/// Fails if the remaining replicas need only the log (nats-server's defect 43).
 #[test]
-fn nobody_goes_before_those_that_stay_have_the_messages() {
+fn no_replica_is_removed_before_the_remaining_ones_have_the_messages() {
     for replicas in [1, 3] {
         let mut servers = started(6, replicas);
         ok(place(&mut servers, replicas, "low"));
@@ -131,9 +131,9 @@ fn nobody_goes_before_those_that_stay_have_the_messages() {
     }
 }
 
-/// Who comes asks every member what it may have promised before it counts.
+/// Before a new member counts, it asks all others what it may have promised.
 #[test]
-fn a_server_that_is_gone_for_good_keeps_nobody_from_taking_its_place() {
+fn a_permanently_lost_server_does_not_block_its_replacement() {
     let mut servers = on_low_servers(6, 5);
     servers.compact("S");
     servers.stop(servers.follower("S"));
@@ -156,7 +156,7 @@ fn a_server_that_is_gone_for_good_keeps_nobody_from_taking_its_place() {
     servers.fill("S", 1);
 }
 
-/// Nobody waits for it.
+/// The change does not wait for it.
 #[test]
 fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
     let mut servers = on_low_servers(8, 5);
@@ -172,9 +172,10 @@ fn a_silent_server_stays_while_those_that_are_to_come_say_nothing() {
     assert_eq!(servers.members_of_stream("S"), Some(3));
 }
 
-/// Fails if a snapshot of the meta group, which has only the end of it, is taken for somebody else's doing.
+/// Fails if a meta snapshot, which has only the result of the change, is taken for a foreign
+/// change.
 #[test]
-fn who_was_away_when_it_was_let_go_erases_its_copy() {
+fn a_replica_removed_while_offline_erases_its_copy() {
     for by_snapshot in [false, true] {
         let mut servers = filled(3);
         let away = servers.follower("S");
@@ -243,7 +244,7 @@ fn a_move_to_a_server_that_is_gone_for_good_can_be_changed() {
     }
 }
 
-/// Fails if who takes back a placement has to name another.
+/// Fails if clearing a placement requires naming another.
 #[test]
 fn a_move_to_a_server_that_is_gone_for_good_ends_when_any_will_do() {
     let mut servers = waiting_for_one_that_is_gone();
@@ -288,10 +289,10 @@ fn consumers_follow_their_stream() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// The number tells the end of a change from that of a later one. Who was drawn to lead a new group has no say
-/// once it is changed.
+/// The number distinguishes the completion of a change from that of a later one. The preferred
+/// leader of a new group no longer applies after a change.
 #[test]
-fn each_change_of_servers_has_a_number_and_names_nobody_to_lead() {
+fn each_placement_change_is_numbered_and_has_no_preferred_leader() {
     let mut servers = started(3, 3);
     let request = r#"{"stream_name":"S","config":{"durable_name":"d","num_replicas":3}}"#;
     ok(servers.api("CONSUMER.CREATE.S.d", request));
@@ -327,7 +328,7 @@ fn a_change_of_mind_in_the_middle_is_followed() {
 
 /// Fails if what the meta group says of the past erases a copy that counts again.
 #[test]
-fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
+fn a_late_removal_keeps_a_copy_that_is_assigned_again() {
     let mut servers = filled(3);
     // The last server stays, so a follower is one that goes.
     let stays = servers.assigned_servers(0, "S")[2];
@@ -352,7 +353,7 @@ fn who_hears_late_that_it_was_let_go_keeps_a_copy_that_is_wanted_again() {
 ///
 /// Fails if what the meta group says of the past erases a copy on which a leader counts.
 #[test]
-fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
+fn a_joining_replica_keeps_its_copy_when_an_old_removal_arrives() {
     let mut servers = Servers::led(4);
     tag(&mut servers);
     let low = r#","placement":{"tags":["low"]}"#;
@@ -376,12 +377,12 @@ fn who_is_being_added_and_hears_only_then_that_it_was_let_go_keeps_its_copy() {
     assert_eq!(servers.erased(late), 0);
 }
 
-/// A server that starts without a leader of the meta group goes on with what it had, and hears again what
-/// it did before.
+/// A server that starts without a meta leader continues with its state on disk, and replays earlier
+/// entries.
 ///
-/// Fails if it does that again.
+/// Fails if it acts on them again.
 #[test]
-fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
+fn a_restart_does_not_repeat_an_earlier_removal() {
     let mut servers = filled(3);
     servers.snapshot_meta(0..3);
     want(&mut servers, 1);
@@ -401,12 +402,12 @@ fn who_starts_again_does_not_erase_what_it_was_let_go_of_before() {
     assert_eq!(servers.erased(late), 1);
 }
 
-/// What it knows of the meta group is from a time when it had been let go. It is a member since, and cannot read
+/// Its meta state dates from when it was removed. It has since been added again, and cannot read
 /// how far its copy goes.
 ///
 /// Fails if a copy is erased whose log was not read.
 #[test]
-fn who_cannot_read_its_copy_does_not_erase_it() {
+fn an_unreadable_copy_is_not_erased() {
     let mut servers = started(3, 3);
     want(&mut servers, 1);
     wait_for_places(&mut servers, 1, 0);
@@ -430,11 +431,11 @@ fn who_cannot_read_its_copy_does_not_erase_it() {
     wait_for_places(&mut servers, 3, 5);
 }
 
-/// A member that leads, and has not heard that another was let go, makes it a member again.
+/// A leader that missed the removal of a member adds it again.
 ///
-/// Fails if that one's copy is erased, or stays forever.
+/// Fails if that member's copy is erased, or stays forever.
 #[test]
-fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
+fn a_member_added_back_by_mistake_counts_until_it_is_removed_again() {
     for misses_it in [false, true] {
         let mut servers = filled(5);
         let meta = servers.meta_leader();
@@ -449,7 +450,7 @@ fn who_is_taken_back_by_mistake_counts_until_it_is_let_go_again() {
         servers.wait_for("three members", |servers| servers.members_of_stream("S") == Some(3));
         servers.wait(Duration::from_secs(5));
         hand_over(&mut servers, leads);
-        // It wants back who was let go, and one of them is there.
+        // It tries to add the removed members, and one of them is online.
         servers.wait_for("four members", |servers| servers.members_of_stream("S") == Some(4));
         servers.fill("S", 5);
         servers.behind.remove(&goes);
@@ -480,11 +481,11 @@ fn hand_over(servers: &mut Servers, to: usize) {
     panic!("{to} does not lead");
 }
 
-/// What a server knows before it hears a leader of the meta group may be old.
+/// A server's meta state may be stale until it reaches a meta leader.
 ///
-/// Fails if a stream that was removed is led again, with nothing in it.
+/// Fails if a removed stream comes back empty.
 #[test]
-fn what_was_removed_does_not_begin_anew_where_nobody_leads_the_meta_group() {
+fn a_removed_stream_does_not_restart_without_a_meta_leader() {
     let mut servers = started(3, 1);
     let [has_it] = servers.hosts("S")[..] else { panic!("it has one replica") };
     servers.snapshot_meta([has_it]);
@@ -499,11 +500,11 @@ fn what_was_removed_does_not_begin_anew_where_nobody_leads_the_meta_group() {
     servers.wait_for("the end of it", |servers| servers.copies("S-").is_empty());
 }
 
-/// Seed 4648 of three machines, before: a server was the only one of a group, was let go, and is to come back. It
-/// stops before the meta group's last records are on its disk, begins with what was assigned at first, and led a
-/// group of its own with nothing in it.
+/// Found by seed 4648 with three machines: the sole member of a group was removed and is being
+/// added again. It stopped before the last meta records were on its disk, restarted with the first
+/// assignment, and led an empty group of its own.
 #[test]
-fn who_was_alone_once_does_not_begin_the_group_anew() {
+fn a_former_sole_member_does_not_recreate_the_group() {
     let mut servers = started(4, 1);
     ok(place(&mut servers, 1, "n2"));
     servers.fill("S", 10);
@@ -518,7 +519,7 @@ fn who_was_alone_once_does_not_begin_the_group_anew() {
     ok(place(&mut servers, 2, "new"));
     servers.stop(2);
     servers.restore_meta(2, alone);
-    // It hears of nobody who leads the meta group for so long that it begins with what its disk says.
+    // It sees no meta leader for so long that it starts from its disk.
     servers.behind.insert(2);
     servers.start(2);
     servers.wait(Duration::from_secs(20));

@@ -1,13 +1,12 @@
-//! What else happens while a stream is moved: its consumers are changed, another server leads the meta group, or
-//! somebody wants it back.
+//! Events during a move: consumers are updated, the meta leader changes, or the move is reverted.
 
 use jetwake::time::Duration;
 
 use crate::moving::{on_low_servers, place, stream, wait_for_places, want};
 use crate::rig::{Servers, ok};
 
-/// Fails if a replica counts that is to go, or if nobody looks whether a consumer is where its stream is once
-/// it was changed.
+/// Fails if a leaving replica counts, or if an updated consumer is not checked against the
+/// placement of its stream.
 #[test]
 fn a_consumer_that_is_scaled_while_it_follows_its_stream_ends_where_that_is() {
     for (before, after) in [(1, 3), (3, 1), (1, 2)] {
@@ -53,7 +52,7 @@ fn a_move_to_another_cluster_that_is_taken_back_ends_in_the_first() {
     assert_eq!(cluster(&servers).as_deref(), Some("C"));
 }
 
-/// Another server leads the meta group, and did not hear this one yet.
+/// The new meta leader has not had contact with this server yet.
 fn change_leader(servers: &mut Servers, unheard: usize) {
     let leads = servers.meta_leader();
     let next = (0..servers.count()).find(|at| ![leads, unheard].contains(at)).expect("a third one");
@@ -61,7 +60,7 @@ fn change_leader(servers: &mut Servers, unheard: usize) {
     servers.transfer_meta(next);
 }
 
-/// Fails if whoever had no time to answer a new leader counts as lost, or if nobody ever does.
+/// Fails if a server counts as lost before it had time to answer a new leader, or never does.
 #[test]
 fn a_server_is_lost_once_it_had_the_time_to_answer_a_new_leader() {
     let mut servers = Servers::led(3);
@@ -83,7 +82,7 @@ fn a_server_is_lost_once_it_had_the_time_to_answer_a_new_leader() {
     assert_eq!(servers.refused("STREAM.UPDATE.S", &request), None);
 }
 
-/// Fails if a move is taken back as one of the servers that it goes to was not heard yet.
+/// Fails if a move is reverted because a target server has not answered yet.
 #[test]
 fn a_move_goes_on_where_another_server_leads_the_meta_group() {
     let mut servers = on_low_servers(6, 5);

@@ -1,4 +1,4 @@
-//! What a newer server assigned: kept, offline, and answered so.
+//! Assignments by a newer server are kept, offline, and reported as such.
 
 use bytes::Bytes;
 use jetwake::ids::ByteCount;
@@ -85,8 +85,7 @@ fn unsupported(level: i64) -> String {
     format!("unsupported - required API level: {level}, current API level: 3")
 }
 
-/// That a stream is offline for this reason, everywhere where one can ask, and that no server is
-/// unhealthy for that.
+/// Checks that every server reports the stream as offline for this reason, and stays healthy.
 fn expect_offline(servers: &mut Servers, stream: &str, reason: &str) {
     let info = servers.api(&format!("STREAM.INFO.{stream}"), "");
     let error = json!({
@@ -102,7 +101,7 @@ fn expect_offline(servers: &mut Servers, stream: &str, reason: &str) {
     assert!(servers.all_healthy());
 }
 
-/// That the consumer is offline for this reason, and its stream with it.
+/// Checks that the consumer is offline for this reason, and its stream with it.
 fn expect_consumer_offline(servers: &mut Servers, others: &[&str], reason: &str) {
     let info = servers.api(&format!("CONSUMER.INFO.{CONSUMER}.{CONSUMER}"), "");
     let error = json!({
@@ -155,7 +154,7 @@ fn jetstream_cluster_offline_stream_and_consumer_after_asset_create_or_update() 
     across_restart(&mut servers, |servers| expect_offline(servers, STREAM, &unsupported(HIGHEST)));
     assert_eq!(levels(&mut servers).0, HIGHEST.to_string());
 
-    // What cannot run can be removed.
+    // An offline stream can be removed.
     let removed = servers.api(&format!("STREAM.DELETE.{STREAM}"), "");
     assert_eq!(removed["success"], true, "{removed}");
     servers.wait(Duration::from_secs(1));
@@ -236,9 +235,9 @@ fn expect_online(servers: &mut Servers, stream: &str) {
     servers.wait_for("health", Servers::all_healthy);
 }
 
-/// Fails if a stream that ours cannot be is opened, or dropped.
+/// Fails if an unsupported stream is opened, or dropped.
 #[test]
-fn a_stream_of_a_kind_that_ours_cannot_be_is_kept_offline() {
+fn an_unsupported_kind_of_stream_is_kept_offline() {
     let mut servers = Servers::led(3);
     let mut stream = requiring(None);
     stream.config.subjects = vec!["a b".into()];
@@ -276,7 +275,7 @@ fn a_stream_that_its_log_could_not_describe_is_kept_offline() {
 
 /// Fails if a removal erases by the group's name alone.
 #[test]
-fn what_lies_under_a_name_that_was_given_twice_is_not_erased_with_one_of_them() {
+fn a_group_name_assigned_twice_survives_the_removal_of_one_assignment() {
     let mut servers = Servers::led(3);
     servers.propose(requiring(None).encode_assign());
     assert_eq!(servers.publish(STREAM, "DowngradeStreamTest.a", "kept")["seq"], 1);
@@ -290,10 +289,10 @@ fn what_lies_under_a_name_that_was_given_twice_is_not_erased_with_one_of_them() 
     assert!((0..3).all(|at| servers.on_disk(at) == ["S-R3F-x"]));
 }
 
-/// nats-server gives a group another name where it replaces its servers, and leaves some out at once where there
-/// are to be fewer; who holds messages that others lack is not asked.
+/// nats-server renames a group when it replaces its servers, and drops members at once when scaling
+/// down, without checking which of them hold messages that the others miss.
 ///
-/// Fails if that erases what the stream has, on servers that hear of it by the log or by a snapshot.
+/// Fails if that erases the stream's data, on servers that learn of it by the log or by a snapshot.
 #[test]
 fn a_stream_whose_servers_are_replaced_at_once_is_kept_offline() {
     let changes: [fn(&mut RaftGroup); 2] =
@@ -319,7 +318,7 @@ fn a_stream_whose_servers_are_replaced_at_once_is_kept_offline() {
 
 /// Fails if what the one before had stays on disks forever, since the other is on the same servers.
 #[test]
-fn what_a_stream_had_goes_when_another_takes_its_name() {
+fn a_streams_data_is_erased_when_another_takes_its_name() {
     let mut servers = Servers::led(3);
     let mut stream = requiring(None);
     servers.propose(stream.encode_assign());
@@ -332,7 +331,7 @@ fn what_a_stream_had_goes_when_another_takes_its_name() {
     assert!((0..3).all(|at| servers.on_disk(at) == ["S-R3F-y"]));
 }
 
-/// Fails if a server that hears of both by a snapshot takes the new stream for the one that it had.
+/// Fails if a server that learns of both from a snapshot takes the new stream for the old one.
 #[test]
 fn a_stream_that_has_the_name_of_one_that_was_offline_runs_on_all_its_servers() {
     let mut servers = Servers::led(3);
@@ -367,9 +366,10 @@ fn no_client_says_which_level_its_consumer_requires() {
     }
 }
 
-/// What is on the disk is what was written, and only this start may not read it.
+/// The disk is intact, and only this start cannot read it.
 ///
-/// Fails if it is taken for damage: all servers lose what is assigned, and none of them may vote any more.
+/// Fails if that is taken for corruption: all servers lose the assignments, and none may vote any
+/// more.
 #[test]
 fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
     let mut servers = Servers::led(3);
@@ -391,11 +391,11 @@ fn a_snapshot_that_is_too_large_for_the_limits_is_no_damage() {
     assert_eq!(servers.publish("S", "S", "more")["seq"], 2);
 }
 
-/// What an entry did that cannot be read is not known, so that those behind it may seem to speak of nothing.
+/// The effect of an unreadable entry is unknown, so later entries may seem to refer to nothing.
 ///
-/// Fails if servers go on behind it: they take the stream for gone, and erase it, all of them.
+/// Fails if servers continue after it: they all take the stream for removed, and erase it.
 #[test]
-fn what_an_unreadable_entry_assigned_is_kept() {
+fn assignments_of_an_unreadable_entry_are_kept() {
     let mut servers = Servers::led(3);
     let request = |metadata: usize| {
         let metadata = "x".repeat(metadata);
@@ -409,7 +409,7 @@ fn what_an_unreadable_entry_assigned_is_kept() {
     assert!((0..3).all(|at| servers.on_disk(at).len() == 1), "{:?}", servers.complaints);
     assert!(servers.complaints.iter().any(|response| response.contains("StoodAside")));
 
-    // Once it can be read, nothing is lacking.
+    // Once it is readable, nothing is missing.
     servers.restart_within(&Limits::default());
     expect_online(&mut servers, "S");
     assert_eq!(servers.publish("S", "S", "more")["seq"], 2);

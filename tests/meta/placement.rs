@@ -1,4 +1,4 @@
-//! Where replicas go.
+//! The placement of replicas.
 
 use jetwake::cluster::assignments::Assignments;
 use jetwake::cluster::consumer_group::{create_group_for_consumer, replicas};
@@ -107,7 +107,7 @@ fn those_with_fewer_replicated_streams_come_before_those_with_more_room() {
 }
 
 #[test]
-fn who_stays_comes_first_and_who_is_ignored_does_not_come() {
+fn placement_keeps_existing_peers_and_skips_ignored_ones() {
     let chosen = place(&servers(), &stream(3), "", &[id("n1")], &[id("n5")]).expect("room");
     assert_eq!(chosen, ["n1", "n4", "n3"]);
     let stay = ["n1", "n2", "n3"].map(id);
@@ -159,7 +159,7 @@ fn replicas_differ_in_the_unique_tag() {
 }
 
 #[test]
-fn nobody_is_asked_for_more_than_there_is() {
+fn placement_respects_available_storage() {
     let large = StreamConfig { max_bytes: 4 << 30, ..stream(1) };
     assert_eq!(place(&servers(), &large, "", &[], &[]).expect("n5 and n4 have it"), ["n5"]);
     let replicated = StreamConfig { num_replicas: 3, ..large.clone() };

@@ -1,4 +1,4 @@
-//! What a restart gathers of the log before anything starts.
+//! The changes that a restart collects from the log before any group starts.
 
 use bytes::Bytes;
 use jetwake::cluster::assignments::{Assignments, Change, StreamKey};
@@ -15,8 +15,7 @@ pub(crate) fn stage(recovery: &mut Recovery, entry: &Bytes) {
     recovery.stage(op(entry)).expect("an operation of the meta group");
 }
 
-/// How many streams are to be made, to be removed, and how many consumers of TEST are to be made,
-/// to be removed.
+/// The numbers of streams to create and remove, and of consumers of TEST to create and remove.
 fn counts(recovery: &Recovery) -> [usize; 4] {
     let test = key("TEST");
     [
@@ -95,7 +94,7 @@ fn a_stream_goes_from_file_to_memory_and_back_within_one_recovery() {
         stage(&mut recovery, &entry);
     }
     assert_eq!(counts(&recovery), [1, 1, 1, 0]);
-    // What a snapshot had of the first one is gone, though the last one has its storage.
+    // The first one's state from the snapshot is dropped, though the last one has the same storage.
     let mut assignments = Assignments::default();
     assignments.assign_stream(first);
     assignments.assign_consumer(consumer("TEST", "of-first"));
@@ -130,7 +129,7 @@ fn jetstream_cluster_meta_recovery_consumer_create_and_remove() {
     }
 }
 
-/// What a first assignment says of its beginning is over when a server starts again.
+/// The bootstrap hints of a first assignment no longer apply after a restart.
 #[test]
 fn a_recovery_forgets_how_groups_were_to_begin() {
     let preferred = Some(PeerId::from_name("n1"));
@@ -186,7 +185,7 @@ fn a_recovery_ends_where_doing_each_step_at_once_ends() {
         resized("four", 1, &["n3"]).to_bytes(ConsumerChange::Resized),
         // Of a group that it no longer has: a removal that came late.
         in_group("two", "g9").encode_remove(),
-        // What was meant for a stream that is gone by then does not count for the next one of its name.
+        // Changes for a removed stream do not apply to the next one of its name.
         stream("G", StorageType::File).encode_assign(),
         stream("G", StorageType::File).encode_remove(),
         consumer("G", "late").encode_assign(),
@@ -258,7 +257,7 @@ fn a_recovery_ends_where_doing_each_step_at_once_ends() {
 }
 
 #[test]
-fn what_is_not_the_meta_groups_is_given_back() {
+fn a_request_for_another_group_is_handed_back() {
     let mut recovery = Recovery::default();
     for byte in [4, 19, 255] {
         let unknown = op(&Bytes::copy_from_slice(&[byte, 1, 2]));

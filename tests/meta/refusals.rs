@@ -1,4 +1,4 @@
-//! What is wrong with a request is said by nats-server's numbers and texts.
+//! Invalid requests are refused with nats-server's codes and texts.
 
 use bytes::Bytes;
 use jetwake::cluster::api::ApiRequest;
@@ -13,9 +13,9 @@ use serde_json::Value;
 
 use crate::rig::{META, Servers, api, consumer_request};
 
-/// Fails if a client gets a stream that lacks what it asked for.
+/// Fails if a client gets a stream without a feature that it requested.
 #[test]
-fn a_request_that_asks_for_what_nobody_knows_is_refused() {
+fn a_request_with_unknown_fields_is_refused() {
     let mut servers = Servers::led(1);
     servers.api("STREAM.CREATE.THERE", r#"{"name":"THERE"}"#);
     for (subject, payload, field) in [
@@ -39,7 +39,7 @@ fn a_request_that_asks_for_what_nobody_knows_is_refused() {
         assert_eq!((&error["err_code"], &error["description"]), (&10025.into(), &why.into()));
     }
     assert_eq!(servers.api("STREAM.NAMES", "")["total"], 1);
-    // What stands beside a configuration is known.
+    // The request fields beside a configuration are known.
     servers.create_stream("S", r#"{"name":"S","pedantic":false}"#);
 }
 
@@ -60,11 +60,11 @@ const OF_A_CONSUMER: &str = "\
     max_bytes deliver_subject deliver_group idle_heartbeat inactive_threshold num_replicas \
     mem_storage direct metadata pause_until priority_groups priority_policy priority_timeout";
 
-/// What a Go server takes for absent: clients write `null` for lists and the like that they have not.
+/// Go treats `null` as absent, and clients write it for empty lists and maps.
 ///
-/// Fails if a field is refused that has it, or if one is taken that a nats-server refuses.
+/// Fails if such a field is refused, or if one is accepted that nats-server refuses.
 #[test]
-fn what_is_null_in_a_request_is_not_said() {
+fn null_in_a_request_means_absent() {
     let asked = |subject: &str, payload: String| {
         ApiRequest::parse(subject.as_bytes(), &payload.into(), &Limits::default())
     };
@@ -130,7 +130,7 @@ fn a_stream_allows_its_consumers_what_they_have() {
 
 /// Each request, and the code of its refusal; none where it comes true.
 #[test]
-fn wishes_for_streams_are_refused_by_upstreams_numbers() {
+fn stream_requests_are_refused_with_nats_server_codes() {
     let mut servers = Servers::led(3);
     for (subject, payload, code) in [
         ("STREAM.CREATE.S", "{", Some(10025)),
@@ -214,13 +214,12 @@ fn a_refusal_has_the_type_of_its_answer_and_says_why() {
     assert_eq!(response["type"], "io.nats.jetstream.api.v1.stream_delete_response");
 }
 
-/// Some characters take six times as many bytes in an entry as a client sent, and a name stands there more than
-/// once.
+/// Some characters take six times as many bytes in an entry as a client sent, and a name stands
+/// there more than once.
 ///
-/// Fails if something is proposed that nobody can read: every member halts then, and again after each
-/// start.
+/// Fails if an unreadable entry is proposed: every member halts then, and again after each start.
 #[test]
-fn a_wish_that_nobody_could_read_is_refused() {
+fn a_request_whose_entry_would_be_unreadable_is_refused() {
     let mut servers = Servers::led(3);
     servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     for (field, length, code) in [("name", 700_000, 10102), ("filter_subject", 1_500_000, 10025)] {
@@ -234,11 +233,12 @@ fn a_wish_that_nobody_could_read_is_refused() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Whoever follows its stream, or is removed, is named once more, with more said of it.
+/// A consumer that follows its stream, or is removed, is written again with more fields.
 ///
-/// Fails if a client fills an entry up to the last byte: its consumer could not follow, nor those of other streams.
+/// Fails if a client can fill an entry to the last byte: its consumer could not follow, nor those
+/// of other streams.
 #[test]
-fn a_wish_leaves_room_for_what_is_said_of_it_later() {
+fn an_assignment_leaves_room_for_later_additions() {
     let mut servers = Servers::led(3);
     servers.create_stream("S", r#"{"name":"S","subjects":["a.>"]}"#);
     let request = |length: usize| {
@@ -318,7 +318,7 @@ proptest! {
     /// Fails if a number of a client's leaves its range, or if something that is proposed cannot be
     /// applied.
     #[test]
-    fn whatever_clients_ask_is_answered_and_no_group_stands_aside(
+    fn every_request_is_answered_and_no_group_halts(
         requests in proptest::collection::vec(any_request(), 1..20),
         entries in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 0..40), 0..4),
     ) {
@@ -329,7 +329,7 @@ proptest! {
         for (subject, payload) in requests {
             let id = servers.ask(0, META, api(&subject, &payload));
             let answer = servers.answer(id).or_else(|| {
-                // What was just created tells of itself once somebody leads it.
+                // A new group answers info requests once it has a leader.
                 servers.wait(Duration::from_secs(4));
                 servers.answer(id)
             });

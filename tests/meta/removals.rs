@@ -22,7 +22,7 @@ fn started(count: usize) -> Servers {
 
 /// Fails if a snapshot takes the place of what names a copy before the copy is erased.
 #[test]
-fn a_server_that_dies_while_it_hears_of_a_removal_by_a_snapshot_keeps_nothing() {
+fn a_crash_during_a_removal_by_snapshot_leaves_nothing() {
     for runs in [false, true] {
         for commands in 0.. {
             let mut servers = started(3);
@@ -94,7 +94,7 @@ fn a_server_that_lost_its_leader_keeps_what_names_its_copies() {
 
 /// Fails if it is said to be gone before all was applied that the disk had, or if a snapshot does not wait for that.
 #[test]
-fn what_is_gone_is_known_once_all_was_applied_that_the_disk_had() {
+fn removals_are_known_once_the_whole_log_on_disk_is_applied() {
     let me = PeerId::from_name("n1");
     let on_me = |name: &str| StreamAssignment {
         group: group(name, &["n1"]),

@@ -48,7 +48,7 @@ fn let_another_lead(servers: &mut Servers, but: usize) {
     }
 }
 
-/// Fails if nobody is added, when nobody is removed, or if the meta group is not told of it.
+/// Fails if no member is added or removed, or if the meta group is not notified.
 #[test]
 fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
     let mut servers = started(5, 1);
@@ -71,10 +71,10 @@ fn a_consumer_gets_more_replicas_and_fewer_and_knows_what_it_delivered() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// The one that is to stay alone lacks what the others have: they keep it until it has it, although
-/// they are started again meanwhile. It is chosen by a server that has no replica, and does not know who leads.
+/// The remaining replica misses messages: the others keep them until it has them, even across
+/// restarts. It is chosen by a server without a replica, which does not know the leader.
 ///
-/// Fails if the assignment leaves out at once who is to go.
+/// Fails if the assignment drops the leaving members at once.
 #[test]
 fn nobody_goes_before_those_that_stay_have_everything() {
     let mut servers = started(4, 3);
@@ -132,7 +132,7 @@ fn servers_that_come_decide_nothing_without_the_one_that_has_the_state() {
 
 /// Fails if the first server that does not answer is tried again and again.
 #[test]
-fn who_does_not_answer_keeps_nobody_else_from_coming() {
+fn an_unresponsive_server_does_not_block_other_additions() {
     let mut servers = started(5, 1);
     // In which order they are added is drawn each time.
     for _ in 0..4 {
@@ -155,9 +155,9 @@ fn who_does_not_answer_keeps_nobody_else_from_coming() {
     }
 }
 
-/// Fails if somebody who answers is let go first: those who are left would be no quorum.
+/// Fails if an online member is removed first: the rest would be no quorum.
 #[test]
-fn who_is_down_and_to_go_is_let_go_first() {
+fn an_offline_member_is_removed_first() {
     for down in 0..2 {
         let mut servers = started(3, 3);
         wait_for_places(&mut servers, 3);
@@ -200,9 +200,9 @@ fn a_change_of_mind_in_the_middle_is_followed() {
 
 /// Another leader would have to be elected.
 ///
-/// Fails if whoever decides does not ask its own replica of the consumer who leads.
+/// Fails if the meta leader does not ask its own replica of the consumer for the leader.
 #[test]
-fn who_leads_stays_when_there_are_to_be_fewer() {
+fn the_leader_stays_when_scaling_down() {
     let mut servers = started(3, 3);
     for leads in [0, 1, 2] {
         wait_for_places(&mut servers, 3);

@@ -310,7 +310,7 @@ fn an_interest_stream_keeps_a_message_while_some_consumer_needs_it() {
 }
 
 #[test]
-fn a_leader_that_has_not_heard_of_a_consumer_keeps_its_messages() {
+fn a_leader_unaware_of_a_consumer_keeps_its_messages() {
     let mut servers = with_stream("interest");
     while servers.stream_leader("S") == servers.leader() {
         servers.js("STREAM.LEADER.STEPDOWN.S", "");

@@ -50,7 +50,7 @@ fn no_more_is_assigned_than_a_snapshot_can_have() {
     servers.snapshot_meta([leader]);
     assert!(servers.has_meta_snapshot(leader) && servers.refused_snapshots == 0);
 
-    // What takes no more than before is taken, and what goes makes room.
+    // An update that needs no more room is accepted, and a removal makes room.
     let mut request = |name: &str, metadata: usize| {
         let (subject, request) = consumer(name, metadata);
         code(&servers.api(&subject, &request))

@@ -14,12 +14,12 @@ use crate::rig::{META, Servers, api, published, stream_config};
 
 const NAMES: [&str; 4] = ["A", "B", "C", "D"];
 
-/// What was asked of one stream, in order, and what is known of it.
+/// The requests for one stream, in order, and its known state.
 #[derive(Debug, Default)]
 struct History {
     /// The last request that came true, and whether it was a creation.
     last: Option<bool>,
-    /// Wishes whose end nobody knows.
+    /// Requests with an unknown outcome.
     open: Vec<(RequestId, bool)>,
     /// Whether an end stayed unknown since the last that is known.
     unknown: bool,
@@ -36,7 +36,7 @@ struct Play {
     histories: BTreeMap<&'static str, History>,
     /// The last message that was delivered by any consumer.
     sequence: u64,
-    /// Deliveries whose end nobody knows yet.
+    /// Deliveries whose outcome is not known yet.
     steps: Vec<(RequestId, Made, u64)>,
     /// The last message that each consumer said it has delivered.
     delivered: BTreeMap<Made, u64>,
@@ -128,8 +128,8 @@ impl Play {
         self.down.is_empty() && self.cut_off.is_none()
     }
 
-    /// Whether nothing is lost with a server's disk: everybody has all that there is, and nothing is on this one alone,
-    /// or on its way elsewhere.
+    /// Whether losing a server's disk loses nothing: all replicas are current, and no data is only
+    /// on this server or being moved.
     fn others_have_all_of(&self, at: usize) -> bool {
         let Some(leader) = self.servers.leader() else { return false };
         let me = self.servers.peer(at);
@@ -154,7 +154,7 @@ impl Play {
         self.servers.start_each(std::mem::take(&mut self.down));
     }
 
-    /// The next message of a consumer is delivered; the answer is heard later.
+    /// Delivers the next message of a consumer. The answer is collected later.
     fn deliver(&mut self, name: &'static str) {
         self.sequence += 1;
         let Some(at) = self.servers.consumer_leader(name, "d") else { return };
@@ -165,7 +165,7 @@ impl Play {
         self.steps.push((id, (name, consumer.created), self.sequence));
     }
 
-    /// Some messages; the answers are heard later.
+    /// Publishes some messages. The answers are collected later.
     fn publish(&mut self, name: &'static str) {
         let Some(leads) = self.servers.stream_leader(name) else { return };
         let group = self.servers.group(leads, name).expect("it leads it");
@@ -176,7 +176,7 @@ impl Play {
             self.published.push((id, (name, stream.created)));
         }
         if self.random.below(3) == 0 {
-            // Whoever comes has to ask for the messages.
+            // New replicas then have to fetch the messages.
             self.servers.ask(leads, group, Request::Snapshot);
         }
     }
@@ -242,7 +242,7 @@ impl Play {
         }
     }
 
-    /// What clients were told meanwhile; requests of one stream end in the order in which they were made.
+    /// Collects the answers to clients. The requests of one stream complete in order.
     fn hear(&mut self) {
         for history in self.histories.values_mut() {
             for (id, creates) in std::mem::take(&mut history.open) {
@@ -272,7 +272,7 @@ impl Play {
         let names = self.servers.api("STREAM.NAMES", "");
         let names: Vec<String> = serde_json::from_value(names["streams"].clone()).expect("a list");
         for (name, history) in &self.histories {
-            // Who died had no word for those who waited.
+            // A crashed server never answers its waiting clients.
             let known = !history.unknown && history.open.is_empty();
             if let Some(created) = history.last.filter(|_| known) {
                 let there = names.iter().any(|there| there == name);
@@ -311,8 +311,8 @@ impl Play {
     }
 }
 
-/// Fails if a removal is forgotten, when something is erased that is assigned, or if what a client
-/// was told does not hold.
+/// Fails if a removal is forgotten, assigned data is erased, or an answer to a client does not
+/// hold.
 #[test]
 fn all_servers_end_with_what_is_assigned_and_nothing_else() {
     let mut disks_lost = 0;

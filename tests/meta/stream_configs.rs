@@ -1,4 +1,4 @@
-//! What a stream may be like: what is filled in, and what is refused, in nats-server's words.
+//! The validation of stream configurations: defaults, and refusals with nats-server's texts.
 
 use jetwake::cluster::levels::note_stream_level;
 use jetwake::cluster::stream_check::check;
@@ -8,7 +8,7 @@ use jetwake::wire::{
 
 const SECOND: i64 = 1_000_000_000;
 
-/// What is different from a plain stream.
+/// The difference from a plain stream.
 type Change = fn(&mut StreamConfig);
 
 /// A changed configuration as it is after the check, or why it is refused.
@@ -40,7 +40,7 @@ fn names_are_bounded() {
 
 /// Each with the first value that is refused; the last that is not is in [`bounds_may_be_reached`].
 #[test]
-fn what_cannot_be_is_refused_in_upstreams_words() {
+fn invalid_configurations_are_refused_with_nats_server_texts() {
     let cases: [(Change, &str); 17] = [
         (
             |config| config.description = "x".repeat(4097),
@@ -132,7 +132,7 @@ fn bounds_may_be_reached() {
 }
 
 #[test]
-fn what_is_left_out_is_filled_in() {
+fn omitted_stream_fields_get_defaults() {
     let config = checked(true, |config| {
         config.subjects.clear();
         config.num_replicas = 0;
@@ -160,7 +160,7 @@ fn what_is_left_out_is_filled_in() {
 
 /// Fails if a pedantic client gets something else than it asked for, or others are refused it.
 #[test]
-fn what_a_feature_needs_is_switched_on_but_for_pedantic_clients() {
+fn prerequisites_of_a_feature_are_enabled_except_for_pedantic_clients() {
     let marks: Change = |config| config.subject_delete_marker_ttl = SECOND;
     let schedules: Change = |config| config.allow_msg_schedules = true;
     for change in [marks, schedules] {

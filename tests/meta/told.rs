@@ -1,4 +1,4 @@
-//! What clients are told of streams and consumers, wherever these are.
+//! Stream and consumer info for clients, wherever the replicas are.
 
 use jetwake::event::Request;
 use jetwake::time::Duration;
@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use crate::rig::{META, Servers, api, server_name, stream_config};
 
-/// Five servers with a stream `S` of ten messages and its consumer `d`, which has delivered one of them. Who
-/// leads the meta group has no part in either.
+/// Five servers with a stream `S` of ten messages and its consumer `d`, which has delivered one of
+/// them. The meta leader has a replica of neither.
 fn elsewhere(replicas: usize) -> Servers {
     let mut servers = Servers::led(5);
     let leader = servers.meta_leader();
@@ -28,7 +28,7 @@ fn name(at: Option<usize>) -> Value {
 
 /// Fails if the leader of the meta group answers with what it does not have.
 #[test]
-fn what_is_elsewhere_is_told_of_by_who_has_it() {
+fn info_of_remote_groups_comes_from_their_servers() {
     for replicas in [1, 3] {
         let mut servers = elsewhere(replicas);
         let response = servers.api("STREAM.INFO.S", "");
@@ -61,7 +61,7 @@ fn what_is_elsewhere_is_told_of_by_who_has_it() {
 
 /// Fails if a member that only follows is asked.
 #[test]
-fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
+fn stream_info_comes_from_the_leader_even_if_there_is_a_local_replica() {
     let mut servers = Servers::led(3);
     servers.api("STREAM.CREATE.S", r#"{"name":"S","num_replicas":3}"#);
     servers.await_stream_leader("S");
@@ -80,9 +80,9 @@ fn a_stream_is_told_of_by_its_leader_also_where_others_have_it() {
     assert!(replicas.iter().all(|one| one["current"] == true), "{cluster}");
 }
 
-/// Fails if a stream is told of without its messages, or a client waits forever.
+/// Fails if a stream is reported without its messages, or a client waits forever.
 #[test]
-fn what_nobody_tells_of_is_not_made_up() {
+fn unavailable_info_is_not_invented() {
     let mut servers = elsewhere(1);
     let leader = servers.meta_leader();
     let has = servers.stream_leader("S").expect("it has a leader");
@@ -138,7 +138,7 @@ fn what_is_on_lost_servers_is_listed_as_it_is_assigned() {
 
 /// Fails if the account is left out of where a server is asked about a stream.
 #[test]
-fn streams_of_one_name_in_two_accounts_are_told_apart() {
+fn streams_of_one_name_in_two_accounts_are_distinct() {
     let mut servers = Servers::led(1);
     for account in ["$G", "B"] {
         let about = format!(r#"{{"name":"S","description":"of {account}"}}"#);

@@ -9,9 +9,9 @@ use jetwake_sim::lone::{Append, Lone, Message, Sent};
 use jetwake_sim::workload::quick_timers;
 use jetwake_sim::{ClientPlan, Cluster, Setup};
 
-use crate::common::{fed, last, 
-    MEMBERS, after, lead, leader, member, member_of, member_that_holds_nothing, member_with,
-    member_without_cache, millis, record, record_bytes, seconds, stream,
+use crate::common::{
+    MEMBERS, after, fed, last, lead, leader, member, member_of, member_that_holds_nothing,
+    member_with, member_without_cache, millis, record, record_bytes, seconds, stream,
 };
 
 /// Ten thousand letters.
@@ -95,7 +95,7 @@ fn room_for_four(limits: &mut Limits) {
 
 /// A wrong number in one heartbeat: its leader has no such record.
 ///
-/// Red when the catchup lasts until that record comes.
+/// Fails if the catchup lasts until that record comes.
 #[test]
 fn a_catchup_ends_where_its_leader_says_that_the_log_does() {
     let mut node = member_that_holds_nothing();
@@ -117,7 +117,7 @@ fn a_follower_takes_no_more_than_its_disk_keeps_up_with() {
         node.hear(&record(1));
         node.hold_writes();
         node.sent();
-        // The disk stands still, and the leader goes on: heartbeats are heard, records are not taken.
+        // The disk stands still, and the leader goes on: heartbeats are accepted, records are not.
         for index in 2..=40 {
             node.hear(&record(index));
             node.wait(millis(300));
@@ -142,7 +142,7 @@ fn a_follower_takes_no_more_than_its_disk_keeps_up_with() {
     }
 }
 
-/// Found by random seeds: it waited for ever for what nobody sends twice.
+/// Found by random seeds: it waited forever for a record that is sent only once.
 #[test]
 fn a_follower_whose_disk_was_behind_asks_for_what_was_lost_meanwhile() {
     let mut node = member_with(room_for_four);
@@ -160,7 +160,7 @@ fn a_follower_whose_disk_was_behind_asks_for_what_was_lost_meanwhile() {
 /// Found by random seeds: a catchup of more than its disk keeps up with went on by a few records for
 /// each silence.
 #[test]
-fn what_a_catchup_brings_too_fast_is_asked_for_again_as_soon_as_there_is_room() {
+fn records_dropped_for_a_slow_disk_are_requested_again_when_there_is_room() {
     let mut node = member_with(|limits| {
         room_for_four(limits);
         limits.follower_held = ByteCount::ZERO;
@@ -179,7 +179,7 @@ fn what_a_catchup_brings_too_fast_is_asked_for_again_as_soon_as_there_is_room() 
 }
 
 #[test]
-fn a_leader_feeds_a_follower_within_its_window_and_keeps_nobody_waiting() {
+fn a_leader_feeds_a_follower_within_its_window_and_keeps_committing() {
     let mut node = member_with(|limits| {
         limits.log_catchup_in_flight = ByteCount::new(5 * record_bytes());
         limits.append_entries_in_flight = 1;
@@ -216,10 +216,10 @@ fn a_leader_feeds_a_follower_within_its_window_and_keeps_nobody_waiting() {
     assert_eq!(node.status().peers.iter().map(|peer| peer.last.get()).min(), Some(31));
 }
 
-/// Red when acknowledgements of live entries move the feed on: each record went to it twice as long as the
+/// Fails if acknowledgements of live entries move the feed on: each record went to it twice as long as the
 /// load lasted, and no snapshot could be taken.
 #[test]
-fn who_has_joined_the_live_entries_is_fed_no_longer() {
+fn a_follower_that_joined_the_live_entries_is_no_longer_fed() {
     let mut node = member();
     (1..=5).for_each(|index| node.hear(&record(index)));
     let (term, inbox) = (lead(&mut node, "n3"), Subject::from_static("$NRG.CR.lostone0"));
@@ -237,9 +237,9 @@ fn who_has_joined_the_live_entries_is_fed_no_longer() {
 
 /// Live entries that it had kept join what it was sent, and behind them others are missing again.
 ///
-/// Red when its acknowledgement of those ends the feed.
+/// Fails if its acknowledgement of those ends the feed.
 #[test]
-fn who_acknowledges_and_still_lacks_records_is_fed_on() {
+fn a_follower_that_acknowledges_with_records_missing_is_still_fed() {
     let mut node = member_with(|limits| {
         room_for_four(limits);
         limits.append_entries_in_flight = 4;
@@ -261,12 +261,12 @@ fn who_acknowledges_and_still_lacks_records_is_fed_on() {
     assert_eq!(first_fed(&mut node), 18, "and so on");
 }
 
-/// Red when each wait is as long as the first: what takes longer to arrive came where nobody listened any more.
+/// Fails if each wait is as long as the first: slow answers arrived at a closed inbox.
 ///
-/// Also red when the longest is as long as a leader goes on without a quorum: it heard nothing of a follower
-/// that heard it all the time, and stepped down.
+/// Also fails if the longest wait reaches the leader's quorum timeout: the leader got nothing from
+/// a connected follower, and stepped down.
 #[test]
-fn who_is_not_answered_waits_longer_each_time() {
+fn an_unanswered_catchup_backs_off() {
     let mut node = member_that_holds_nothing();
     node.hear(&record(9));
     let timers = node.config().timers.clone();
@@ -287,11 +287,12 @@ fn long_record(index: u64) -> Append {
     after(index - 1).entry(LONG)
 }
 
-/// NATS servers tell no progress: what they were sent they have, or ask for again two seconds later.
+/// nats-server reports no progress: it has what it was sent, or asks again two seconds later.
 ///
-/// Red when each feed begins as small as the first: a log that grew faster than that was never caught up with.
+/// Fails if each feed begins as small as the first: a log that grew faster than that was never
+/// caught up with.
 #[test]
-fn who_asks_anew_and_has_all_that_it_was_sent_is_sent_twice_as_much() {
+fn a_repeated_request_after_full_delivery_doubles_the_window() {
     let mut node = member();
     (1..=800).for_each(|index| node.hear(&long_record(index)));
     node.elect(&["n3"]);
@@ -314,8 +315,9 @@ fn who_asks_anew_and_has_all_that_it_was_sent_is_sent_twice_as_much() {
     assert_eq!(sent_after(has - 100), 53);
 }
 
-/// Red when a feed is given up while the leader's own disk reads for it, or when who asks anew meanwhile has it
-/// read anew: with a disk that needed three seconds a follower got nothing as long as that leader led.
+/// Fails if a feed is given up while the leader's own disk reads for it, or if a repeated request
+/// restarts the read: with a disk that needed three seconds a follower got nothing as long as that
+/// leader led.
 #[test]
 fn a_follower_is_sent_what_the_leaders_disk_reads_slowly() {
     for asks_again in [false, true] {
@@ -364,7 +366,7 @@ fn a_feed_that_begins_again_and_again_sends_little_in_vain() {
         assert!((10_000..50_000).contains(&bytes), "{bytes} are sent to who has asked anew");
         on_disk = number as u64;
     }
-    // What gets on is soon sent as much as it may be.
+    // A follower that makes progress soon gets the full window.
     let inbox = Subject::from_static("$NRG.CR.third000");
     let mut most = 0;
     while on_disk < 350 {
@@ -391,7 +393,7 @@ fn two_deadlines_of_one_moment_are_both_handled() {
 }
 
 #[test]
-fn progress_is_success_only_where_nothing_else_is_told() {
+fn progress_is_a_success_only_at_a_progress_inbox() {
     for (inbox, success) in [("$NRG.R.abcdefgh", false), ("$NRG.CP.abcdefgh", true)] {
         let mut node = member_that_holds_nothing();
         node.hear(&record(9));
@@ -438,7 +440,7 @@ fn progress_brings_more_and_counts_towards_no_quorum() {
 }
 
 #[test]
-fn who_wants_a_newer_snapshot_gets_that_and_counts_for_nothing() {
+fn a_snapshot_request_is_served_and_does_not_count_towards_a_commit() {
     let (mut node, _) = leader();
     let term = node.status().term;
     node.propose("kept");

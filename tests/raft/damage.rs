@@ -1,5 +1,5 @@
-//! What a damaged, an empty and an old disk may promise: one real node, message by message. The
-//! reasons stand in `docs/design/recovery.md`, in the order of these tests.
+//! Recovery from a corrupt, an empty and an old disk: one real node, message by message. The
+//! reasons are in `docs/design/recovery.md`, in the order of these tests.
 
 use bytes::Bytes;
 use jetwake::command::Report;
@@ -25,7 +25,7 @@ fn voter() -> Lone {
     node
 }
 
-/// Who is asked for its term by what the node sent.
+/// The number of term queries that the node sent.
 fn asks(node: &mut Lone) -> usize {
     let sent = node.sent();
     let questions = sent.iter().filter(
@@ -64,7 +64,7 @@ fn a_record_of_a_newer_term_proves_that_nothing_committed_is_missing() {
 }
 
 #[test]
-fn a_crash_in_the_middle_of_a_repair_begins_it_anew() {
+fn a_crash_in_the_middle_of_a_repair_restarts_it() {
     let mut node = voter();
     node.restart_after(|disk| disk.spoil_record(2));
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
@@ -82,7 +82,7 @@ fn a_crash_in_the_middle_of_a_repair_begins_it_anew() {
 }
 
 #[test]
-fn what_is_lost_is_on_disk_before_anything_is_discarded() {
+fn a_loss_is_recorded_before_anything_is_discarded() {
     let mut node = voter();
     node.restart_after(|disk| {
         disk.spoil_record(2);
@@ -95,7 +95,7 @@ fn what_is_lost_is_on_disk_before_anything_is_discarded() {
 }
 
 #[test]
-fn without_its_votes_it_hears_every_other_member_before_it_listens() {
+fn a_member_that_lost_its_votes_waits_for_all_other_members() {
     let mut node = voter();
     node.restart_after(|disk| disk.lose_votes());
     assert_eq!(lost(&node), Some(Loss::Votes));
@@ -116,7 +116,7 @@ fn without_its_votes_it_hears_every_other_member_before_it_listens() {
     node.answer_vote("n3", (7, false, false));
     assert_eq!(node.status().standing, RecoveryStatus::Whole, "its records are all there");
     assert_eq!(node.status().term, Term::new(7));
-    // In the terms that it may have voted in it listens to no older leader, and votes for nobody.
+    // In the terms that it may have voted in it follows no older leader, and grants no vote.
     node.sent();
     node.hear(&Append::by("n2", 6).after(4, 3).commit(3));
     assert!(node.acks().is_empty());
@@ -150,11 +150,12 @@ fn an_empty_disk_in_an_old_group_lost_everything() {
     assert!(node.reports().iter().any(|report| matches!(report, Report::Repaired { .. })));
 }
 
-/// The first records are from when it was the only member, so that after another start nobody is left to be asked.
+/// The first records are from when it was the only member, so after a restart there is no member to
+/// ask.
 ///
-/// Red when only what others tell says up to which term it may have promised something.
+/// Fails if only the answers of others bound the terms in which it may have promised something.
 #[test]
-fn who_lost_everything_is_not_whole_by_records_of_terms_that_it_knows() {
+fn a_wiped_member_does_not_recover_from_records_of_old_terms() {
     let mut node = voter();
     node.restart_after(LoneDisk::wipe);
     node.hear(&Append::by("n2", 4).after(4, 3).commit(3));
@@ -185,8 +186,8 @@ fn empty_disks_of_all_members_begin_a_group() {
     assert_eq!(node.status().standing, RecoveryStatus::Whole, "that is known for good");
 }
 
-/// Found by a random seed: a new member writes its first vote, and behind that that it has all that it promised.
-/// Who stopped in between voted on a disk that did not say so.
+/// Found by a random seed: a new member writes its first vote, and then its recovery status. After
+/// a crash in between, it voted on a disk without that status.
 #[test]
 fn a_disk_that_has_a_vote_and_does_not_say_that_it_is_whole_says_so_before_the_next() {
     let mut node = member();
@@ -217,7 +218,7 @@ fn a_snapshot_that_cannot_be_read_is_not_missed_by_a_log_that_reaches_back() {
 }
 
 #[test]
-fn a_member_that_is_alone_says_that_nobody_has_its_records() {
+fn a_sole_member_reports_that_no_other_has_its_records() {
     let mut node = Lone::plain(&["n1"]);
     node.elect(&[]);
     node.restart_after(|disk| disk.spoil_record(1));
@@ -227,7 +228,7 @@ fn a_member_that_is_alone_says_that_nobody_has_its_records() {
     assert!(status.repair.is_some_and(|waits| waits.contains("no other member")));
 }
 
-/// Red when the end of the store's reading has a member campaign at once that may promise nothing.
+/// Fails if the end of the store's reading has a member campaign at once that may promise nothing.
 #[test]
 fn a_damaged_stream_that_is_alone_waits_in_peace() {
     let mut node = member_of(&["n1"], stream("S"));

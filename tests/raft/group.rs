@@ -1,6 +1,5 @@
-//! What a plain group tells people and its machine: its health and sizes, that a snapshot is wanted,
-//! and what became of a leader whose disk or machine fails. One real node, whose peers, disk and clock
-//! are the test's.
+//! The reports of a plain group: its health and sizes, requests for a snapshot, and the fate of a
+//! leader whose disk or machine fails. One real node, whose peers, disk and clock are the test's.
 
 use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Command, LogChange, Report, Role, SnapshotRefusal};
@@ -83,9 +82,9 @@ fn a_leader_whose_machine_pauses_hands_over_and_does_not_lead_before_it_goes_on(
     assert_eq!(alone.status().role, Some(Role::Leader), "there is nobody to wait for");
 }
 
-/// Red when the operator of a server that was renamed or removed is told of a leader that is missing.
+/// Fails if a renamed or removed server reports a missing leader.
 #[test]
-fn who_is_no_member_any_more_says_so_when_nobody_leads() {
+fn a_removed_member_reports_it_when_there_is_no_leader() {
     let names = ["n2", "n3"].map(PeerId::from_name);
     let state = PeerState { cluster_size: 2, peers: names.to_vec(), domain: Default::default() };
     let told = |members: &[&str], observes: bool| {
@@ -105,9 +104,9 @@ fn who_is_no_member_any_more_says_so_when_nobody_leads() {
     assert!(matches!(told(&["n2", "n3"], false), Health::NoLeader { .. }), "it waits to be added");
 }
 
-/// Red when who adds a server is told that it lost its votes.
+/// Fails if a newly added server reports lost votes.
 #[test]
-fn who_waits_to_be_added_has_lost_nothing() {
+fn a_node_waiting_to_be_added_reports_no_loss() {
     let told = |members: &[&str]| {
         let mut node = configured_with(members);
         node.restart_after(LoneDisk::wipe);
@@ -119,7 +118,7 @@ fn who_waits_to_be_added_has_lost_nothing() {
     assert!(matches!(member, (Health::Impaired(_), 1)), "{member:?}");
 }
 
-/// Red when it waits for the silence of a leader that nobody can be.
+/// Fails if it waits for an election timeout although no other leader can exist.
 #[test]
 fn a_new_group_of_one_member_has_a_leader_at_once() {
     let mut node = Lone::plain(&["n1"]);
@@ -128,7 +127,7 @@ fn a_new_group_of_one_member_has_a_leader_at_once() {
     assert_eq!(node.status().role, Some(Role::Leader));
 }
 
-/// Red when a node starts whose deadlines would never move.
+/// Fails if a node starts whose deadlines would never move.
 #[test]
 fn a_lost_quorum_takes_some_time() {
     let mut config = config(&MEMBERS, GroupKind::Plain);
@@ -197,7 +196,7 @@ fn a_machine_is_asked_for_a_snapshot_once_the_log_has_grown() {
 }
 
 #[test]
-fn what_could_not_be_read_again_is_not_written() {
+fn a_snapshot_too_large_to_read_is_not_written() {
     let mut node = member_with(|limits| {
         limits.snapshot = ByteCount::new(100);
         limits.snapshot_file = ByteCount::new(100);
@@ -249,7 +248,7 @@ fn a_stream_that_others_made_is_asked_for_where_they_say() {
     assert!(!listens(&sync_subject(&node.config().groups[0].name)), "{asked:?}");
 }
 
-/// Red when each member goes by its own settings, which are not changed everywhere at once.
+/// Fails if each member goes by its own settings, which are not changed everywhere at once.
 #[test]
 fn a_stream_of_the_members_own_is_as_its_log_says() {
     for logged in [true, false] {

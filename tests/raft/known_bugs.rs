@@ -37,7 +37,7 @@
 //! | 31 | a removed leader is added again by a transfer | #7649 | `defect_31_a_leader_that_is_removed_hands_over_and_is_not_added_again` |
 //! | 32 | a record that adds a member makes the group one member large when it is read | #7850 | `nrg_replay_add_peer_keeps_cluster_size` |
 //! | 33 | a change that is cut off leaves the quorum wrong | #8332 | `nrg_uncommitted_membership_change_gets_truncated` |
-//! | 34 | a removed member's vote elects a leader | #8353 | `defect_34_the_vote_of_a_removed_member_elects_nobody` |
+//! | 34 | a removed member's vote elects a leader | #8353 | `defect_34_the_vote_of_a_removed_member_elects_no_leader` |
 
 use jetwake::command::{Answer, Role};
 use jetwake::event::{Request, TermAndVote};
@@ -56,7 +56,7 @@ fn texts(node: &Lone) -> Vec<String> {
     node.log().into_iter().map(|(_, text)| text).collect()
 }
 
-/// It gives no vote to somebody whose log is shorter than what it once had, and acknowledges nothing.
+/// Checks that it grants no vote to a log shorter than it once had, and acknowledges nothing.
 fn promises_nothing(node: &mut Lone, term: u64, last: u64) {
     node.wait(seconds(20));
     node.sent();
@@ -107,7 +107,7 @@ fn defect_06_another_term_below_the_commit_index_cuts_nothing() {
         let durable = node.disk.durable_log();
         assert!(durable.last() >= Index::new(3));
         assert_eq!(node.acks(), []);
-        // What contradicts a committed record itself is told, and nothing more is promised.
+        // A contradiction of a committed record is reported, and the member halts.
         assert_eq!(node.status().aside.is_some(), previous == 3);
     }
 }
@@ -216,7 +216,7 @@ fn defect_15_a_catchup_that_ends_leaves_the_next_alone() {
     let fed = |node: &mut Lone| -> Vec<(Subject, u64)> {
         let sent = node.sent().into_iter().filter(|sent| inboxes.contains(&sent.subject));
         sent.map(|sent| match sent.message {
-            // The one without entries tells where the log ends.
+            // The one without entries marks where the log ends.
             Message::Append(entry) if entry.entries.is_empty() => (sent.subject, u64::MAX),
             Message::Append(entry) => (sent.subject, entry.previous_index.next().get()),
             other => panic!("it feeds {other:?}"),
@@ -265,7 +265,7 @@ fn defect_16_a_catchup_ends_under_steady_writes() {
     }
 }
 
-/// Seen red with an older snapshot let through in `Raft::take_snapshot`.
+/// Fails with an older snapshot let through in `Raft::take_snapshot`.
 #[test]
 fn defect_19_an_own_snapshot_does_not_replace_the_leaders_newer_one() {
     let mut node = follower(3, 3);
@@ -297,7 +297,7 @@ fn defect_21_a_vote_outlives_the_leadership_that_it_made() {
             node.restart();
         }
         node.sent();
-        // Another candidate of the same term, with a log as good as ours.
+        // Another candidate of the same term, with a log as good as this node's.
         let (term, last) = (status.term.get(), node.status().last);
         node.ask_vote("n3", term, last.term.get(), last.index.get());
         let votes = node.votes();
@@ -385,7 +385,7 @@ fn defect_24_an_older_terms_entry_is_not_committed_by_counting() {
 }
 
 #[test]
-fn defect_25_votes_of_empty_logs_elect_nobody_unless_all_are_empty_or_heard() {
+fn defect_25_votes_of_empty_logs_elect_no_leader_unless_all_members_answer() {
     let mut node = member();
     await_campaign(&mut node);
     let term = node.status().term.get();
@@ -427,12 +427,12 @@ fn defect_26_nothing_of_an_old_leadership_is_proposed_in_a_new_one() {
 }
 
 #[test]
-fn defect_27_who_was_cut_off_does_not_disturb_a_live_leader() {
+fn defect_27_a_partitioned_member_does_not_disturb_a_live_leader() {
     let mut node = follower(2, 2);
     // Its log is the longer one, even.
     node.ask_vote("n3", 50, 1, 9);
     assert_eq!((node.sent(), node.status().term), (vec![], Term::new(1)));
-    // The leader hands over: then its heir is heard.
+    // After a transfer, its target's request is answered.
     let heir = PeerId::from_name("n3");
     let transfer = jetwake::wire::EntryKind::LeaderTransfer;
     node.hear(&after(2).part(transfer, heir.as_bytes().to_vec()));
@@ -440,8 +440,8 @@ fn defect_27_who_was_cut_off_does_not_disturb_a_live_leader() {
     node.ask_vote("n3", 2, 1, 3);
     assert!(node.votes()[0].granted);
 
-    // A leader that a quorum follows ignores the request too, and wins its office back at once if the
-    // one who returned makes it hear of a newer term.
+    // A leader that a quorum follows ignores the request too, and campaigns at once if the
+    // returning member reveals a newer term.
     let (mut node, term) = leader();
     node.ask_vote("n3", 50, term, 9);
     assert_eq!(node.status().role, Some(Role::Leader));

@@ -1,5 +1,5 @@
-//! Small rules of a member of a plain group, one by one: whom it hears, when it asks for votes, and what
-//! it tells. One real node, whose peers, disk and clock are the test's.
+//! Small rules of a member of a plain group, one by one: which senders it accepts, when it
+//! campaigns, and what it reports. One real node, whose peers, disk and clock are the test's.
 
 use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Destination, Role, SnapshotRefusal};
@@ -57,7 +57,7 @@ fn a_member_that_is_alone_leads_again_as_soon_as_its_disk_is_read() {
     node.restart();
     node.wait(Duration::ZERO);
     assert_eq!(node.status().role, Some(Role::Leader), "there is nobody to wait for");
-    // One who is not alone waits for others.
+    // A member with peers waits for them.
     let mut node = follower(2, 2);
     node.restart();
     node.wait(node.config().timers.election_min - millis(1));
@@ -121,7 +121,7 @@ fn a_follower_goes_on_when_its_disk_has_written_half_of_what_waits() {
 }
 
 #[test]
-fn what_a_follower_has_already_needs_no_room_on_its_disk() {
+fn known_records_need_no_room_on_the_disk() {
     let mut node = member_with(|limits| {
         limits.follower_unwritten = ByteCount::new(2 * record_bytes());
         limits.log_catchup_in_flight = ByteCount::new(record_bytes());
@@ -140,7 +140,7 @@ fn what_a_follower_has_already_needs_no_room_on_its_disk() {
 }
 
 #[test]
-fn a_member_that_stands_aside_says_so_to_a_machine_that_offers_a_snapshot() {
+fn a_halted_member_refuses_a_checkpoint() {
     let mut node = follower(2, 2);
     node.disk.fail_writes = true;
     node.hear(&record(3));
@@ -150,9 +150,9 @@ fn a_member_that_stands_aside_says_so_to_a_machine_that_offers_a_snapshot() {
     assert_eq!(told, [CheckpointUpdate::Refused(SnapshotRefusal::Aside(aside))]);
 }
 
-/// Nobody knows what the machine would miss.
+/// The effect of the record is unknown.
 ///
-/// Red when a member that stands aside is handed what follows the record that it could not apply.
+/// Fails if a member that halts is handed what follows the record that it could not apply.
 #[test]
 fn nothing_is_applied_behind_a_record_that_cannot_be() {
     let consumer = GroupKind::Consumer(ConsumerConfig::default());
@@ -164,8 +164,8 @@ fn nothing_is_applied_behind_a_record_that_cannot_be() {
     assert_eq!(status.applied, Index::new(1));
 }
 
-/// Found by a random seed: a member that was stopped in the middle of a record did not know that it is
-/// committed. It had all messages that the others lacked, and could not tell them how its stream stands.
+/// Found by a random seed: a member that was stopped in the middle of a record did not know that it
+/// is committed. It had all messages that the others missed, and could not send them its state.
 #[test]
 fn a_record_that_is_applied_in_part_is_committed() {
     let mut node = member_of(&MEMBERS, stream());
@@ -185,7 +185,7 @@ fn a_record_that_is_applied_in_part_is_committed() {
 
 /// A disk that is behind may need longer for a vote than a candidate has patience.
 ///
-/// Red when the next term comes first: its vote is one more write for that disk, and the one before counts for nothing.
+/// Fails if the next term comes first: its vote is one more write for that disk, and the one before counts for nothing.
 #[test]
 fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
     let mut node = follower(1, 1);
@@ -208,7 +208,7 @@ fn a_candidate_goes_on_to_no_other_term_before_its_own_vote_is_on_disk() {
     assert_eq!(node.status().term, term.next(), "nobody answered");
 }
 
-/// Red when the term is written first, and then the vote in it.
+/// Fails if the term is written first, and then the vote in it.
 #[test]
 fn a_vote_in_a_new_term_is_one_write() {
     let mut node = follower(1, 1);
@@ -222,9 +222,9 @@ fn a_vote_in_a_new_term_is_one_write() {
     assert!(node.votes()[0].granted);
 }
 
-/// Red when a candidate of the present term that comes late has a follower campaign.
+/// Fails if a candidate of the present term that comes late has a follower campaign.
 #[test]
-fn who_follows_a_leader_is_not_disturbed_by_a_late_candidate_of_its_term() {
+fn a_follower_is_not_disturbed_by_a_late_candidate_of_its_term() {
     let mut node = follower(5, 5);
     node.ask_vote("n3", 1, 1, 2);
     let sent = node.sent();
@@ -234,7 +234,7 @@ fn who_follows_a_leader_is_not_disturbed_by_a_late_candidate_of_its_term() {
 }
 
 #[test]
-fn what_a_machine_gives_back_counts_as_done_no_longer() {
+fn a_snapshot_replay_resets_the_applied_index() {
     let mut node = follower(5, 5);
     let done = |node: &Lone| (node.status().processed.get(), node.status().machine_applied.get());
     assert_eq!(done(&node), (5, 5));
@@ -268,7 +268,7 @@ fn damage_that_is_found_again_is_listed_once() {
 }
 
 #[test]
-fn a_leader_tells_since_when_it_leads_and_how_far_the_others_are() {
+fn a_leader_reports_its_start_and_the_progress_of_its_peers() {
     let mut node = member();
     node.elect(&["n2"]);
     let since = node.now();
@@ -288,7 +288,7 @@ fn a_leader_tells_since_when_it_leads_and_how_far_the_others_are() {
     assert_eq!((status.leader_since, status.quorum_heard, status.peers.len()), (None, None, 0));
 }
 
-/// Whom the last vote request went to.
+/// The recipients of the last vote request.
 fn asked_for_votes(node: &mut Lone) -> Vec<PeerId> {
     node.sent();
     let term = node.status().term;
@@ -307,7 +307,7 @@ fn sorted(peers: impl Into<Vec<PeerId>>) -> Vec<PeerId> {
 }
 
 #[test]
-fn who_was_added_in_vain_is_asked_for_no_vote() {
+fn a_member_whose_addition_was_truncated_is_not_asked_for_votes() {
     let mut node = follower(1, 1);
     let [n2, n3, n4] = ["n2", "n3", "n4"].map(PeerId::from_name);
     let add = after(1).commit(1);
@@ -320,7 +320,7 @@ fn who_was_added_in_vain_is_asked_for_no_vote() {
 }
 
 #[test]
-fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
+fn a_removed_member_campaigns_while_its_removal_may_be_uncommitted() {
     let mut node = member();
     let n1 = PeerId::from_name("n1").as_bytes().to_vec();
     node.hear(&after(5).commit(5));
@@ -340,7 +340,7 @@ fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
         sorted([n2, n3]),
         "its log may be the one that is needed"
     );
-    // Once that is committed, it asks nobody any more.
+    // Once that is committed, it stops campaigning.
     let term = node.status().term.get();
     node.hear(&Append::by("n2", term + 1).after(1, 7).commit(7));
     node.wait(seconds(60));
@@ -349,7 +349,7 @@ fn who_was_added_and_is_removed_campaigns_as_long_as_that_may_be_uncommitted() {
 
 /// Another member lets it know that its removal is committed, while it asks for votes; and it wins.
 ///
-/// Red when who learned of it as a candidate goes on to lead a group that it does not belong to.
+/// Fails if a candidate that learned of it goes on to lead a group that it does not belong to.
 #[test]
 fn a_candidate_that_turns_out_to_be_removed_does_not_stay_leader() {
     let mut node = member_of(&MEMBERS, stream());
@@ -372,7 +372,7 @@ fn a_candidate_that_turns_out_to_be_removed_does_not_stay_leader() {
 }
 
 #[test]
-fn a_peer_that_joins_hears_at_once_that_it_has_all() {
+fn a_joining_peer_gets_a_heartbeat_as_soon_as_it_is_current() {
     let (mut node, _) = leader();
     node.propose("two");
     node.acknowledge("n2", node.status().term.get(), 2);
@@ -398,7 +398,7 @@ fn a_peer_that_joins_hears_at_once_that_it_has_all() {
     assert_eq!(node.status().members.len(), 4, "and is added when it has shown that it has all");
 }
 
-/// A copy that goes no further it may have been told to erase, and hear of that only now.
+/// A shorter copy may be subject to an erasure that the peer has not received yet.
 #[test]
 fn a_peer_is_counted_with_once_it_has_the_record_with_which_its_addition_began() {
     let mut node = Lone::plain(&["n1", "n2"]);
@@ -481,7 +481,7 @@ fn a_batch_that_is_larger_than_what_may_wait_is_proposed_whole() {
 }
 
 #[test]
-fn what_waits_leaves_in_append_entries_of_the_size_that_is_allowed() {
+fn waiting_proposals_are_batched_within_the_limits() {
     // As many entries as are allowed, or as many bytes: the head has 42, and five stand before each.
     for (entries, bytes, sizes) in [(2, 100_000, [2, 2, 1]), (100, 42 + 2 * (5 + 8), [2, 2, 1])] {
         let mut node = member_with(|limits| {

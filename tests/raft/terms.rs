@@ -27,7 +27,7 @@ fn a_term_that_cannot_be_is_not_believed() {
         let told = refusals(&mut node);
         assert!(told.len() == 1 && told[0].1.contains("implausibly far ahead"), "{told:?}");
         let status = node.status();
-        // Nobody is reached who is as far ahead as that: it is as if nothing had been heard.
+        // No member can be that far ahead, so the message is ignored.
         let (term, leader) =
             if term == u64::MAX { (1, Some(PeerId::from_name("n2"))) } else { (1 + STEP, None) };
         assert_eq!((status.term, status.leader), (Term::new(term), leader));
@@ -38,9 +38,10 @@ fn a_term_that_cannot_be_is_not_believed() {
     assert_eq!(refusals(&mut node), []);
 }
 
-/// Two bad messages put as much between members, or one and an empty disk.
+/// Two bad messages can put members that far apart, as can one and an empty disk.
 ///
-/// Red when a term that is too far ahead is refused, and nothing follows from it: neither hears the other ever again.
+/// Fails if a term that is too far ahead is refused, and nothing follows from it: the members never
+/// communicate again.
 #[test]
 fn members_whose_terms_are_far_apart_find_together_again() {
     let (term, n3) = (Term::new(1 << 34), Some(PeerId::from_name("n3")));
@@ -53,7 +54,7 @@ fn members_whose_terms_are_far_apart_find_together_again() {
         assert_eq!((node.status().term, node.status().leader), (term, n3), "wiped: {wiped}");
     }
 
-    // Who does not know whether the group is new is told how far the others are.
+    // A member that does not know whether the group is new adopts the others' term.
     let mut node = member();
     node.restart_after(LoneDisk::wipe);
     for _ in 0..10 {
@@ -63,15 +64,15 @@ fn members_whose_terms_are_far_apart_find_together_again() {
     assert_eq!((node.status().standing, node.status().term), (RecoveryStatus::Whole, term));
 }
 
-/// Red when the leader waits for its silence to be noticed.
+/// Fails if the leader waits for its silence to be noticed.
 #[test]
-fn a_leader_that_hears_of_a_far_term_asks_for_votes_at_once() {
+fn a_leader_that_sees_a_far_term_campaigns_at_once() {
     let mut node = member();
     let term = Term::new(lead(&mut node, "n2"));
     node.respond("n3", (1 << 34, 1, false), None);
     let status = node.status();
     assert_eq!((status.role, status.term), (Some(Role::Candidate), term.plus(STEP + 1)));
-    // Red when it takes that one's refusal for the end of its candidacy.
+    // Fails if it takes that one's refusal for the end of its candidacy.
     node.answer_vote("n3", (1 << 34, false, false));
     node.answer_vote("n2", (status.term.get(), true, false));
     assert_eq!(node.status().role, Some(Role::Leader));
@@ -80,9 +81,9 @@ fn a_leader_that_hears_of_a_far_term_asks_for_votes_at_once() {
 /// A vote on a disk with nothing else would make it look whole at the next start; and a member that is whole writes
 /// down which term it came to.
 ///
-/// Red when either is not so.
+/// Fails if either is not so.
 #[test]
-fn what_an_empty_disk_came_to_is_written_when_the_group_is_known_to_be_new() {
+fn the_term_of_an_empty_disk_is_written_when_the_group_is_known_to_be_new() {
     let mut node = member();
     node.restart_after(LoneDisk::wipe);
     node.answer_vote("n2", (1 << 34, false, true));
@@ -94,9 +95,9 @@ fn what_an_empty_disk_came_to_is_written_when_the_group_is_known_to_be_new() {
     assert_eq!(node.disk.durable_log().vote(), Some(kept));
 }
 
-/// Its log would be newer than all others for ever: without what is behind the snapshot, it would be elected.
+/// Its log would be newer than all others forever: without what is behind the snapshot, it would be elected.
 ///
-/// Red when a follower takes it on.
+/// Fails if a follower takes it on.
 #[test]
 fn a_snapshot_of_a_term_that_its_leader_has_not_come_to_is_refused() {
     let mut node = follower(2, 2);
@@ -110,7 +111,7 @@ fn a_snapshot_of_a_term_that_its_leader_has_not_come_to_is_refused() {
     assert_eq!(last(&node), 5);
 }
 
-/// Red when such a log counts as newer than that of the voter.
+/// Fails if such a log counts as newer than that of the voter.
 #[test]
 fn a_candidate_whose_log_is_of_the_term_that_it_asks_in_gets_no_vote() {
     let mut node = follower(2, 2);

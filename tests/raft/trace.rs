@@ -1,11 +1,10 @@
-//! What a live cluster of nats-servers said to each other, fed to a node of ours in the place of one of
-//! them: at every step it agrees on leader, term, commit and log, and it answers what that server
-//! answered.
+//! The traffic of a live nats-server cluster, fed to a jetwake node in the place of one of them: at
+//! every step it agrees on leader, term, commit and log, and it answers what that server answered.
 //!
-//! The recording (`tests/golden/trace.jsonl`) is of three servers: `S-1` leads the meta group, `S-2` the
-//! group of a stream; `S-3` is stopped in the middle and comes back to a leader whose log no longer has
-//! what it lacks, and asks for the stream's messages as well. The expectations are read from the bytes by
-//! the simulator's readers, which know nothing of the core's.
+//! The recording (`tests/golden/trace.jsonl`) is of three servers: `S-1` leads the meta group,
+//! `S-2` the group of a stream; `S-3` is stopped in the middle and comes back to a leader whose log
+//! no longer has its missing records, and asks for the stream's messages as well. The expectations
+//! are read from the bytes by the simulator's readers, which know nothing of the core's.
 
 use crate::golden;
 use std::collections::BTreeMap;
@@ -25,7 +24,7 @@ use jetwake_sim::records::{self, StreamMessage};
 const STREAM: &str = "S-R3F-BxW1M5cy";
 const META: &str = "_meta_";
 
-/// A server's part in the recorded exchange, played by a node of ours.
+/// A server's part in the recorded exchange, played by a jetwake node.
 struct Part {
     node: Lone,
     me: PeerId,
@@ -33,7 +32,7 @@ struct Part {
     /// The subject of the group's append entries, and that of its leader's inbox.
     entries: String,
     replies: String,
-    /// What it answered to append entries.
+    /// Its responses to append entries.
     said: Vec<records::AppendResponse>,
 }
 
@@ -95,7 +94,7 @@ impl Part {
         answers || ["$JSC.SYNC.", "$JSC.ACK."].iter().any(|of| recorded.subject.starts_with(of))
     }
 
-    /// What the server whose part this is answered to append entries.
+    /// The recorded server's responses to append entries.
     fn recorded_answers(&self, trace: &[golden::Recorded]) -> Vec<records::AppendResponse> {
         let answers = trace.iter().filter(|recorded| recorded.subject == self.replies);
         answers
@@ -111,7 +110,7 @@ fn vote_requests(trace: &[golden::Recorded]) -> Vec<usize> {
 }
 
 #[test]
-fn a_follower_in_the_place_of_upstreams_agrees_at_every_step() {
+fn a_follower_agrees_with_nats_server_at_every_step() {
     let trace = golden::trace();
     let replies = "$NRG.R.e2MNBgkc";
     let mut part = Part::new("S-1", STREAM, replies, LoneDisk::default());
@@ -160,8 +159,8 @@ fn a_follower_of_the_meta_group_agrees_although_it_begins_in_the_middle() {
         }
     }
     assert_eq!(part.node.status().last.index, Index::new(4));
-    // Ours says at once that it has what came before, and acknowledges the first record when it is
-    // written.
+    // The node says at once that it has what came before, and acknowledges the first record when it
+    // is written.
     assert_eq!(part.said.remove(0).index, Index::new(3));
     // `S-2` answers nothing more from the middle on.
     let recorded = part.recorded_answers(&trace);
@@ -170,7 +169,7 @@ fn a_follower_of_the_meta_group_agrees_although_it_begins_in_the_middle() {
 }
 
 #[test]
-fn a_follower_that_was_down_asks_and_takes_what_upstreams_did() {
+fn a_follower_that_was_down_catches_up_like_nats_server() {
     let trace = golden::trace();
     let mut part = Part::new("S-3", STREAM, "$NRG.R.e2MNBgkc", LoneDisk::default());
     let asks = |recorded: &golden::Recorded| recorded.reply.starts_with("$NRG.CR.");
@@ -229,7 +228,7 @@ fn told(subject: &str, reply: &str, payload: &Bytes) -> Told {
     (if asks { kind(subject) } else { subject.into() }, kind(reply), payload.clone())
 }
 
-/// One of ours, without the fields that only servers of our kind know.
+/// A message of the jetwake node, without jetwake's extension fields.
 fn told_by_ours(sent: &Sent) -> Told {
     let payload = match &sent.message {
         Message::AppendResponse(response) => response.to_bytes(),
@@ -262,8 +261,8 @@ fn messages_of(disk: &LoneDisk) -> BTreeMap<Sequence, StreamMessage> {
     .collect()
 }
 
-/// Plays the other servers' part in an exchange with `S-3`: what ours said, and what `S-3` did. What comes at
-/// `inboxes` comes where ours asked for it last.
+/// Plays the other servers' part in an exchange with `S-3`, and returns the node's messages and
+/// those of `S-3`. Messages to `inboxes` go to the node's latest inbox.
 fn converse<'a>(
     part: &mut Part,
     exchange: impl Iterator<Item = &'a golden::Recorded>,
@@ -286,7 +285,7 @@ fn converse<'a>(
         part.node.receive(Some(PeerId::from_name("S-2")), at, reply, payload.clone());
         ours.extend(part.node.sent());
     }
-    // How far it is in a catchup of the log, which leaders that are nats-servers pass over.
+    // Progress reports of a log catchup, which nats-server ignores.
     let progress = |sent: &&Sent| {
         let refuses = matches!(&sent.message, Message::AppendResponse(said) if !said.success);
         refuses && sent.reply.is_none()
@@ -295,7 +294,7 @@ fn converse<'a>(
 }
 
 #[test]
-fn a_stream_that_was_down_says_what_upstreams_did_and_ends_with_the_clusters_messages() {
+fn a_stream_that_was_down_answers_like_nats_server_and_ends_with_the_clusters_messages() {
     let trace = golden::trace();
     let stream = GroupKind::Stream(StreamConfig::new("T", ["t.>".to_string()]));
     let mut part = Part::of(stream, "S-3", STREAM, "$NRG.R.e2MNBgkc", LoneDisk::default());
@@ -304,7 +303,7 @@ fn a_stream_that_was_down_says_what_upstreams_did_and_ends_with_the_clusters_mes
     let for_messages = asked("$JSC.R.").expect("S-3 asked for what its stream lacked");
     let known = records::append_response(&trace[for_records].payload).unwrap().index;
 
-    // What it had when it was stopped, and the heartbeat that says that this is committed.
+    // The records that it had when it was stopped, and the heartbeat that commits them.
     let entries: Vec<_> =
         (0..trace.len()).filter(|at| trace[*at].subject == part.entries).collect();
     for recorded in entries.iter().map(|at| &trace[*at]) {
@@ -318,8 +317,8 @@ fn a_stream_that_was_down_says_what_upstreams_did_and_ends_with_the_clusters_mes
     part.node.restart();
     part.node.sent();
 
-    // From the heartbeat that it asked upon until it has answered two more. Ours asks twice: before a snapshot
-    // takes the place of its log, the messages that it has from there are synced.
+    // From the heartbeat that it asked upon until it has answered two more. The node asks twice:
+    // before a snapshot takes the place of its log, the messages that it has from there are synced.
     let heartbeat = *entries.iter().rfind(|at| **at < for_records).expect("a leader was heard");
     let twice = trace[heartbeat..for_records + 2].iter().chain(&trace[for_records..]);
     let until_known = twice.take_while(|recorded| recorded.us < 1_320_000);

@@ -1,4 +1,4 @@
-//! What committed records do.
+//! The effects of committed records.
 
 use jetwake::command::{Command, StoreChange};
 use jetwake::event::StoreMark;
@@ -43,7 +43,7 @@ fn the_messages_of_a_record_go_to_the_store_as_one_block() {
 }
 
 #[test]
-fn deletes_and_purges_are_answered_as_upstream_does() {
+fn deletes_and_purges_are_answered_as_in_nats_server() {
     let mut pair = Pair::plain();
     three(&mut pair);
     three(&mut pair);
@@ -70,7 +70,7 @@ fn a_purge_of_everything_keeps_the_last_sequence() {
     let mut pair = Pair::plain();
     three(&mut pair);
     pair.purge("", 0, 0).commit();
-    // What was in flight behind what the leader knew stays.
+    // Messages that were in flight beyond the leader's last sequence stay.
     let state = pair.one.stream.state();
     assert_eq!((state.messages, state.last.get()), (0, 3), "a purge of an empty stream takes all");
     three(&mut pair);
@@ -151,7 +151,7 @@ pub(crate) fn push_purge(log: &mut Log, filter: &str, before: u64) {
     log.push_raw(EntryKind::Normal, &purge.to_bytes());
 }
 
-/// Fails if the store is told to remove what was gone before.
+/// Fails if the store is asked to remove messages that are already gone.
 #[test]
 fn a_purge_up_to_the_first_message_changes_nothing() {
     let mut pair = Pair::plain();
@@ -162,7 +162,8 @@ fn a_purge_up_to_the_first_message_changes_nothing() {
     assert_eq!((pair.one.stream.state(), pair.one.kept()), (before, vec![2, 3]));
 }
 
-/// What a mirror's origin has no more its leader proposes in one piece, since 2.15: red when a replica stops there.
+/// Since 2.15, a mirror's leader proposes a gap in its origin as one range. Fails if a replica
+/// halts there.
 #[test]
 fn a_run_of_deleted_messages_moves_the_end() {
     let mut pair = Pair::plain();
@@ -176,7 +177,7 @@ fn a_run_of_deleted_messages_moves_the_end() {
         let state = pair.two.stream.state();
         assert_eq!((state.first.get(), state.last.get(), state.messages), (1, last, 3));
     }
-    // Who leads next goes on behind it.
+    // The next leader continues after it.
     pair.two.lead();
     let next = pair.publish("s.a", "x").commit();
     assert_eq!((next, pair.two.kept()), (ack(111), vec![1, 2, 3, 111]));
@@ -195,7 +196,7 @@ fn a_run_of_deleted_messages_that_does_not_follow_stops_the_stream() {
     assert!(why.contains("proposed after sequence 4, but the stream is at 3"), "{why}");
 }
 
-/// A leader of ours proposes none; a nats-server takes the one for no bound.
+/// A jetwake leader proposes none, and nats-server treats one as no bound.
 #[test]
 fn a_purge_of_a_subject_up_to_the_first_sequence_of_all_has_no_bound() {
     let mut pair = Pair::plain();
@@ -368,7 +369,7 @@ fn an_emptied_stream_begins_where_it_is_to_begin_after_each_start() {
 
 /// Fails if a replica keeps more of a message than a nats-server does that applies the same log.
 #[test]
-fn who_asked_for_a_message_is_not_stored_with_it() {
+fn the_client_info_of_a_request_is_not_stored_with_the_message() {
     let mut pair = Pair::new(&StreamConfig { allow_atomic: true, ..config() });
     let info = r#"Nats-Request-Info: {"acc":"A"}"#;
     pair.publish("s.a", "before");

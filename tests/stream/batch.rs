@@ -64,7 +64,7 @@ fn an_end_that_is_not_stored_commits_what_came_before() {
 }
 
 #[test]
-fn what_is_wrong_with_a_batch_is_said_as_upstream_does() {
+fn batch_errors_match_nats_server() {
     let mut pair = Pair::plain();
     assert_eq!(pair.part("uuid", 1, "").answer(), error(400, 10174, "atomic publish is disabled"));
     let mut pair = Pair::new(&atomic());
@@ -231,7 +231,7 @@ fn leave_half_a_batch(pair: &mut Pair) {
 
 /// nats-server's pull request 7321: half a batch is left when its leader goes.
 #[test]
-fn defect_49_half_a_batch_in_the_log_is_stored_by_nobody() {
+fn defect_49_no_replica_stores_half_a_batch() {
     let mut pair = Pair::new(&atomic());
     leave_half_a_batch(&mut pair);
     for replica in [&mut pair.one, &mut pair.two] {

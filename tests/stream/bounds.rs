@@ -1,4 +1,4 @@
-//! What a stream keeps at most, and what its messages take out: on every replica the same.
+//! The limits of a stream, and removals caused by messages, which are the same on every replica.
 
 use jetwake::ids::{ByteCount, Sequence};
 use jetwake::limits::Limits;
@@ -175,7 +175,7 @@ fn a_message_may_say_how_long_it_lives() {
     pair.pass(Duration::from_secs(4));
     pair.commit();
     assert_eq!(pair.one.kept(), [1, 2, 3, 5]);
-    // Those who start again know it too.
+    // Restarted replicas know it too.
     pair.restart_leader();
     pair.pass(Duration::from_secs(2));
     pair.commit();
@@ -198,7 +198,7 @@ fn bad_times_to_live_are_refused() {
 /// nats-server's issues 3567 and 3596: a replica that removes by its own clock may keep another message
 /// in its place, and then the replicas begin with different ones.
 #[test]
-fn defect_54_replicas_begin_with_the_same_message_whenever_each_of_them_hears_of_the_time() {
+fn defect_54_replicas_begin_with_the_same_message_whenever_their_timers_fire() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, max_msgs: 3, ..config() });
     pair.publish_all(&["s.a", "s.b"]);
     pair.publish_with("s.c", "Nats-TTL: 1s", "x").commit();

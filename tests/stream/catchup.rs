@@ -1,4 +1,4 @@
-//! A follower whose log was replaced by a snapshot gets what it lacks.
+//! A follower whose log was replaced by a snapshot fetches its missing messages.
 
 use std::sync::Arc;
 
@@ -142,7 +142,7 @@ pub(crate) fn request_of(two: &mut Replica) -> Sent {
     request
 }
 
-/// What a server might send to the follower that made the request.
+/// A message that a server might send to the requesting follower.
 pub(crate) fn message(request: &Sent, payload: Bytes) -> Sent {
     Sent {
         from: request.to,
@@ -260,7 +260,7 @@ fn a_catchup_waits_for_a_leader_and_follows_a_new_one() {
     let (index, state) = pair.one.snapshot();
     pair.two
         .with_stream(|stream, cx| stream.install(cx, index, Term::new(3), &state).expect("good"));
-    // Nobody leads, and nobody else is known.
+    // There is no leader, and no other member is known.
     assert!(pair.two.sent.is_empty());
     assert_eq!(pair.two.wait(), Duration::from_secs(5));
     assert!(pair.two.sent.is_empty());
@@ -283,7 +283,7 @@ fn a_catchup_waits_for_a_leader_and_follows_a_new_one() {
 ///
 /// Fails if whatever wakes a follower counts as the moment that it waits for.
 #[test]
-fn who_is_woken_too_early_goes_on_waiting() {
+fn a_catchup_woken_too_early_keeps_waiting() {
     let mut pair = behind(100);
     let (index, state) = pair.one.snapshot();
     let others = Arc::from([pair.one.me]);
@@ -307,10 +307,10 @@ fn who_is_woken_too_early_goes_on_waiting() {
     pair.finish_catchup();
 }
 
-/// A nats-server hears requests only when it has applied all that it took over: what it is asked as soon as it
-/// leads is lost.
+/// nats-server receives requests only after applying all inherited entries, so a request right
+/// after its election is lost.
 #[test]
-fn who_has_just_begun_to_lead_is_soon_asked_again() {
+fn a_request_to_a_new_leader_is_retried_soon() {
     let mut pair = catching_up(100);
     let new = PeerId::from_name("n3");
     pair.two.with_stream(|stream, cx| stream.set_leader(cx, Some(new)));
@@ -322,7 +322,7 @@ fn who_has_just_begun_to_lead_is_soon_asked_again() {
 }
 
 #[test]
-fn while_nobody_leads_the_other_members_are_asked_in_turn() {
+fn without_a_leader_the_other_members_are_asked_in_turn() {
     let mut pair = behind(100);
     let (index, state) = pair.one.snapshot();
     let dead = PeerId::from_name("n3");
@@ -344,7 +344,7 @@ fn while_nobody_leads_the_other_members_are_asked_in_turn() {
 
 /// It may have the only copy, when its log is gone and its store is whole.
 #[test]
-fn who_lost_its_log_serves_what_it_has_applied() {
+fn a_replica_that_lost_its_log_serves_applied_messages() {
     let mut pair = catching_up(100);
     let asked = request_of(&mut pair.two);
     let (from, nothing) = (Some(asked.from), Index::ZERO);
@@ -424,14 +424,14 @@ fn a_restart_in_the_middle_begins_where_the_store_ends() {
     pair.assert_same();
 }
 
-/// What arrives fills blocks, and each goes to the store with a mark of how far the stream is: a mark
-/// that told of the message behind its block would, after a crash, count it as deleted.
+/// Received messages fill blocks, and each is stored with a progress mark. If the mark covered the
+/// message after its block, that message would count as deleted after a crash.
 #[test]
 fn wherever_the_power_is_cut_nothing_that_came_counts_as_deleted() {
     let mut pair = Pair::plain();
     let mut random = Random::new(1);
     for _ in 0..20 {
-        // What compresses well fills no block.
+        // Compressible messages fill no block.
         let body: String = (0..6_000).map(|_| format!("{:016x}", random.bits())).collect();
         pair.publish("s.large", &body);
     }
@@ -461,7 +461,7 @@ fn wherever_the_power_is_cut_nothing_that_came_counts_as_deleted() {
 }
 
 #[test]
-fn who_catches_up_gives_out_nothing() {
+fn a_replica_that_is_catching_up_serves_no_reads() {
     let mut pair = catching_up(100);
     let request = RequestId::new(900);
     let read = |two: &mut Replica| {

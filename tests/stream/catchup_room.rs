@@ -1,5 +1,5 @@
-//! How much of a catchup is on its way at once: what its server may send, who waits for room, and who is told that a
-//! follower's disk has none.
+//! The flow control of a catchup: the server's window, the queue for it, and reports of a
+//! follower's full disk.
 
 use std::ops::RangeInclusive;
 
@@ -15,7 +15,7 @@ use crate::rig::{Pair, Replica, Sent};
 /// Found by a random seed: two followers that each had given up, and were sent what there was room for
 /// when their turn came, kept each other from it forever.
 #[test]
-fn who_waits_in_line_longer_than_it_listens_is_sent_nothing() {
+fn a_request_that_timed_out_in_the_queue_is_not_served() {
     let mut pair = behind(100);
     let (index, state) = pair.one.snapshot();
     let mut others = Charge::default();
@@ -29,10 +29,10 @@ fn who_waits_in_line_longer_than_it_listens_is_sent_nothing() {
     assert!(pair.one.sent.is_empty(), "nobody listens there any more");
 }
 
-/// Found by a random seed: with room for one read at a time, who was served first had all of it, since
-/// its acknowledgement made the room that it took.
+/// Found by a random seed: with room for one read at a time, the first follower took all of it,
+/// since its own acknowledgements freed the room.
 #[test]
-fn defect_46_those_who_are_served_share_the_room_in_turn() {
+fn defect_46_concurrent_catchups_share_the_window_in_turn() {
     let mut pair = behind(100);
     pair.one.limits.load = ByteCount::new(200);
     pair.one.budget = Budget::new(1, 1);
@@ -91,7 +91,7 @@ fn is_stopped(load: u64) -> bool {
     pair.two.reports.iter().any(|what| what.contains("wait for the disk"))
 }
 
-/// The store has taken the messages, so their bytes stop nobody: only the sync is late.
+/// The store has taken the messages, so their bytes block nothing: only the sync is late.
 #[test]
 fn a_server_that_asks_for_more_acks_than_may_wait_is_stopped() {
     let mut pair = behind(100);
@@ -146,12 +146,12 @@ fn served_in_small_steps() -> Pair {
 
 /// Fails if a follower acknowledges what it has only once it is much, or all: the server waits for that.
 #[test]
-fn what_came_is_acknowledged_soon() {
+fn received_messages_are_acknowledged_promptly() {
     let mut pair = served_in_small_steps();
     pair.finish_catchup();
 }
 
-/// Fails if who has no room for a read never begins, or if more than one is under way.
+/// Fails if a read larger than the window never begins, or if more than one is in progress.
 #[test]
 fn one_read_is_served_however_little_a_catchup_may_take() {
     let mut pair = behind(100);
@@ -190,7 +190,7 @@ fn defect_42_who_has_a_full_disk_tells_who_serves_it_at_once() {
 
 /// The first messages may carry no reply: there is nowhere to say it before one does.
 #[test]
-fn who_cannot_say_yet_that_its_disk_is_full_says_it_at_the_next_message() {
+fn a_full_disk_that_cannot_be_reported_yet_is_reported_at_the_next_message() {
     let mut pair = served_in_small_steps();
     let kept = pair.two.kept();
     assert!(

@@ -1,6 +1,5 @@
-//! What else happens to a stream while its replicas are compared, and fetch messages again: its configuration
-//! and its members change, snapshots come, and the power goes. None of it is a difference, and nothing that a
-//! store remembers is forgotten.
+//! Events during a comparison or a refetch: changes of the configuration and members, snapshots,
+//! and power cuts. None counts as a difference, and the store forgets nothing.
 
 use std::sync::Arc;
 
@@ -37,12 +36,12 @@ fn publish(log: &mut Log, leader: &mut Replica, messages: usize) {
     }
 }
 
-/// A leader tells a replica that most members have others in the place of one message.
+/// A leader reports to a replica that one of its messages differs from the majority's.
 fn tell_of_difference(replica: &mut Replica, leader: PeerId, sequence: u64) {
     tell_of(replica, leader, replica.me, sequence);
 }
 
-/// Somebody tells a replica that most members have others than `of` in the place of one message.
+/// Reports to a replica that one message of `of` differs from the majority's.
 fn tell_of(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) {
     let sent = difference(replica, sender, of, sequence);
     replica.receive(&sent);
@@ -59,7 +58,7 @@ fn difference(replica: &mut Replica, sender: PeerId, of: PeerId, sequence: u64) 
 
 /// Fails if a replica that reads its store again takes the bounds that it was opened with.
 #[test]
-fn who_fetches_messages_anew_keeps_what_the_log_said_of_the_stream() {
+fn a_refetch_keeps_the_configuration_from_the_log() {
     let (mut all, mut log) = three_that_keep(50);
     publish(&mut log, &mut all[0], 80);
     log.commit_to(&mut all.each_mut());
@@ -93,7 +92,7 @@ fn a_bound_that_changes_while_replicas_are_compared_is_no_difference() {
                 log.reconfigure(&mut all[0], &most(bound));
                 log.commit();
             }
-            // Who is sent something is as far as the log, the others are where they were.
+            // Recipients are brought up to date with the log, and the others stay behind.
             let to = all.iter_mut().find(|replica| replica.me == sent.to).expect("a member");
             log.feed(to);
             to.receive(&sent);
@@ -115,7 +114,7 @@ fn a_bound_that_changes_while_replicas_are_compared_is_no_difference() {
     assert_same(&all[0], &all[2]);
 }
 
-/// Fails if what somebody said who is no member any more counts to a majority of those who are left.
+/// Fails if the answer of a removed member counts towards a majority.
 #[test]
 fn a_majority_of_members_before_is_none() {
     let (mut all, _) = three(100);
@@ -145,7 +144,7 @@ fn a_majority_of_members_before_is_none() {
 
 /// Fails if a replica leaves a catchup for a message that is said to be wrong.
 #[test]
-fn a_catchup_goes_on_when_a_difference_is_told() {
+fn a_catchup_continues_when_a_difference_is_reported() {
     let mut pair = behind(3000);
     with_others(&mut pair.two);
     pair.install_snapshot();
@@ -161,15 +160,15 @@ fn a_catchup_goes_on_when_a_difference_is_told() {
     pair.assert_same_across_restarts();
 }
 
-/// Fails if anybody may have a replica read its store again, or what is said of another one does.
+/// Fails if any sender can make a replica reread its store, or a report about another replica does.
 #[test]
-fn only_the_leader_says_who_differs_and_only_that_one_hears_it() {
+fn only_the_leader_reports_a_difference_and_only_the_named_replica_acts() {
     let (mut all, _) = three(100);
     let [leader, _, other] = all.each_ref().map(|replica| replica.me);
     let two = &mut all[1];
     tell_of_difference(two, other, 20);
     tell_of(two, leader, other, 20);
-    // Somebody says that it is the leader.
+    // A server claims to be the leader.
     let forged = Sent { from: other, ..difference(two, leader, two.me, 20) };
     two.receive(&forged);
     assert_eq!(two.notices, []);
@@ -179,7 +178,7 @@ fn only_the_leader_says_who_differs_and_only_that_one_hears_it() {
 
 /// Fails if a replica remembers of a wrong message when it was to end.
 #[test]
-fn what_a_wrong_message_said_of_its_life_is_forgotten_with_it() {
+fn the_ttl_of_a_replaced_message_is_forgotten() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, ..config() });
     pair.publish_many("s.a", "some payload", 2).commit();
     let message = pair.two.stored(1);
@@ -199,9 +198,9 @@ fn what_a_wrong_message_said_of_its_life_is_forgotten_with_it() {
     pair.assert_same();
 }
 
-/// Who leads has applied all that there is to apply; another may have to be asked again.
+/// The leader has applied everything, while another member may need a retry.
 #[test]
-fn who_leads_is_asked_first_for_messages() {
+fn the_leader_is_asked_first_for_messages() {
     let (mut all, _) = three(100);
     let leader = all[2].me;
     let two = &mut all[1];
@@ -212,7 +211,7 @@ fn who_leads_is_asked_first_for_messages() {
 
 /// Fails if a replica that reads its store forgets how much of it is still to be read.
 #[test]
-fn a_store_is_read_to_its_end_when_another_difference_is_told() {
+fn a_store_is_read_to_its_end_when_another_difference_is_reported() {
     let (mut all, _) = three(100);
     let leader = all[0].me;
     falsify(&mut all[1], 20);
@@ -221,15 +220,15 @@ fn a_store_is_read_to_its_end_when_another_difference_is_told() {
     tell_of_difference(&mut all[1], leader, 70);
     carry_all(&mut all);
     assert_eq!(all[1].notices, [Notice::Renewing, Notice::Ready]);
-    // What was told too early is found again.
+    // A difference that was reported too early is found again.
     compare(&mut all);
     assert_eq!(all[0].differences, [(70, 70, vec![all[1].me])]);
     assert_same(&all[0], &all[1]);
 }
 
-/// Fails if who lacks messages answers, and is said to be wrong for that.
+/// Fails if a replica with missing messages answers, and is reported as different.
 #[test]
-fn who_lacks_messages_of_a_snapshot_does_not_differ() {
+fn missing_messages_of_a_snapshot_are_no_difference() {
     let (mut all, mut log) = three(100);
     publish(&mut log, &mut all[0], 100);
     let [one, two, _] = &mut all;
@@ -251,7 +250,7 @@ fn who_lacks_messages_of_a_snapshot_does_not_differ() {
 
 /// Fails if the store forgets a snapshot, or a configuration, for a message that is put in its place.
 #[test]
-fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
+fn a_snapshot_received_during_a_refetch_survives_a_crash() {
     for changes in 0..10 {
         let (mut all, mut log) = three_that_keep(40);
         publish(&mut log, &mut all[0], 60);
@@ -275,7 +274,7 @@ fn a_snapshot_that_comes_while_messages_are_fetched_anew_outlives_a_crash() {
     }
 }
 
-/// Fails if the store forgets the snapshot whose messages it lacks for those that it lost.
+/// Fails if recording lost messages makes the store forget an incomplete snapshot.
 #[test]
 fn messages_that_go_bad_in_the_middle_of_a_catchup_are_no_end_of_it() {
     for changes in 0..6 {

@@ -1,4 +1,4 @@
-//! A running stream becomes another at one place of its log, on every replica alike.
+//! The configuration of a running stream changes at the same log index on every replica.
 
 use jetwake::ids::Index;
 use jetwake::time::Duration;
@@ -27,13 +27,13 @@ fn most(messages: i64) -> StreamConfig {
     StreamConfig { max_msgs: messages, ..config() }
 }
 
-/// Fails if a replica takes a bound up when it hears of it.
+/// Fails if a replica applies a limit as soon as it is assigned.
 #[test]
 fn a_bound_changes_between_the_same_two_messages_everywhere() {
     let mut pair = assigned(&config());
     pair.publish_numbers(1..=6);
     pair.commit();
-    // The follower hears of it before it has what comes in front of it.
+    // The follower gets the assignment before the preceding records.
     pair.two.stream.reconfigure(most(3), 0);
     pair.publish("s.a", "7").commit();
     assert_eq!(pair.two.kept(), [1, 2, 3, 4, 5, 6, 7]);
@@ -51,9 +51,9 @@ fn a_bound_changes_between_the_same_two_messages_everywhere() {
     pair.assert_same();
 }
 
-/// A server that hears nothing of the meta group may lead all the same: after a power cut, say.
+/// A server without contact to the meta group may still lead, for example after a power cut.
 #[test]
-fn who_knows_an_older_configuration_does_not_bring_it_back() {
+fn a_leader_with_an_older_configuration_does_not_restore_it() {
     let mut pair = assigned(&most(3));
     pair.log.reconfigure_to(&mut pair.one, &most(100), 1);
     pair.publish_many("s.a", "x", 10).commit();
@@ -91,9 +91,9 @@ fn a_store_that_was_emptied_applies_the_log_as_it_was_then() {
     pair.assert_same();
 }
 
-/// What each bound takes out at once, of four messages of two subjects.
+/// The messages that each limit removes at once, of four on two subjects.
 #[test]
-fn what_exceeds_a_new_bound_goes_at_once() {
+fn messages_beyond_a_new_limit_are_removed_at_once() {
     let size = 30 + 3 + 1;
     for (bounded, kept) in [
         (most(2), vec![3, 4]),
@@ -149,14 +149,14 @@ fn a_shorter_life_ends_what_is_there() {
     pair.assert_same();
 }
 
-/// Fails if who begins with a snapshot, or with its own disk, takes the bounds that were assigned last.
+/// Fails if a replica that starts from a snapshot or its own disk uses the last assigned limits.
 #[test]
 fn a_snapshot_and_a_store_say_what_holds() {
     let mut pair = assigned(&most(2));
     pair.publish_numbers(1..=9);
     pair.commit();
     let (index, data) = pair.one.snapshot();
-    // A server that was away, and one that starts again: both are told of the bound that comes.
+    // A server that was offline, and one that restarts: both are assigned the upcoming limit.
     let mut three = Replica::empty("n3", &most(5));
     three.stream.reconfigure(most(5), 0);
     three.install(index, &data);
@@ -178,7 +178,7 @@ fn a_snapshot_and_a_store_say_what_holds() {
     }
 }
 
-/// Fails if the store of a replica that lacks messages of a snapshot forgets what else the snapshot said.
+/// Fails if a store with missing messages of a snapshot forgets the rest of that snapshot.
 #[test]
 fn a_crash_in_a_catchup_leaves_the_configuration_with_the_snapshot() {
     let mut pair = assigned(&most(2));
@@ -202,7 +202,7 @@ fn a_crash_in_a_catchup_leaves_the_configuration_with_the_snapshot() {
 
 /// Fails if a new leader proposes nothing, or always.
 #[test]
-fn who_leads_says_what_the_log_lacks() {
+fn the_leader_proposes_a_configuration_missing_from_the_log() {
     let mut pair = assigned(&config());
     pair.publish("s.a", "1").commit();
     pair.one.step_down();
@@ -250,8 +250,8 @@ fn subjects_are_looked_up_as_they_will_be_stored() {
     pair.assert_same();
 }
 
-/// Fails if a stream that no meta group of ours assigned says anything in its log: a nats-server might be
-/// a member.
+/// Fails if a stream that jetwake did not assign logs its configuration: a member might be
+/// nats-server.
 #[test]
 fn a_stream_that_was_given_says_nothing() {
     let mut pair = Pair::plain();

@@ -72,7 +72,7 @@ fn a_message_adds_to_the_sum_of_its_subject() {
 }
 
 #[test]
-fn a_sum_that_is_not_known_is_read_and_who_comes_behind_waits() {
+fn an_unknown_sum_is_read_while_later_increments_wait() {
     let mut pair = Pair::new(&counting());
     pair.add("s.a", "5");
     pair.add("s.b", "7").commit();
@@ -109,7 +109,7 @@ fn a_message_that_was_passed_over_counts_nothing() {
 }
 
 #[test]
-fn who_waits_for_a_sum_is_told_when_the_leadership_goes() {
+fn increments_waiting_for_a_sum_are_answered_when_leadership_ends() {
     let mut pair = Pair::new(&counting());
     pair.add("s.a", "5").commit();
     pair.restart_leader();
@@ -121,7 +121,7 @@ fn who_waits_for_a_sum_is_told_when_the_leadership_goes() {
 
 /// The store may be read again the next time.
 #[test]
-fn a_read_that_failed_is_told_to_who_waits_and_to_nobody_else() {
+fn a_failed_read_fails_only_the_increments_waiting_for_it() {
     let mut pair = Pair::new(&counting());
     pair.add("s.a", "5").commit();
     pair.restart_leader();
@@ -129,7 +129,7 @@ fn a_read_that_failed_is_told_to_who_waits_and_to_nobody_else() {
     let Some(Command::Read { id: load, .. }) = pair.one.out.pop() else {
         panic!("it reads the sum")
     };
-    // What is refused anyway does not wait with it.
+    // An invalid increment does not wait with it.
     let large = pair.ask("s.a".into(), "Nats-Incr: 1", "x".repeat(2 << 20).into());
     pair.one.with_stream(|_, _| {});
     assert_contains(pair.one.answer(large), "10054");
@@ -178,7 +178,7 @@ fn what_is_wrong_with_an_increment_is_said_as_upstream_does() {
 }
 
 #[test]
-fn what_other_streams_have_counted_is_handed_on() {
+fn counts_from_other_streams_are_carried_forward() {
     let mut pair = Pair::new(&counting());
     let sources = r#"Nats-Counter-Sources: {"T":{"t.a":"40"}}"#;
     pair.store_unchecked(sources, r#"{"val":"40"}"#);
@@ -225,7 +225,7 @@ fn forgetful() -> Pair {
 
 /// Fails if a sum is read for a message that is refused whatever the sum is.
 #[test]
-fn what_is_refused_anyway_has_no_sum_read() {
+fn no_sum_is_read_for_an_invalid_increment() {
     let mut pair = forgetful();
     let plain = Bytes::from_static(b"s.a");
     for (fields, code) in [
@@ -260,7 +260,7 @@ fn nothing_of_a_request_stays_in_memory() {
 
 /// Fails if only the number of messages that wait for a sum is bounded.
 #[test]
-fn what_waits_for_a_sum_takes_no_more_room_than_other_proposals() {
+fn increments_waiting_for_a_sum_share_the_proposal_limit() {
     let mut pair = forgetful();
     pair.one.limits.proposals_waiting = ByteCount::new(1000);
     let large = format!("Nats-Incr: 1\r\nA: {}", "x".repeat(600));

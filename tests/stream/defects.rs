@@ -11,18 +11,18 @@
 //! | 40 | a skip out of order shifts every later sequence | #7400 | here |
 //! | 41 | a leader that has to catch up with a snapshot does not pause | #8021 | here |
 //! | 42 | what cannot be stored ends a catchup in silence | #8265 | `defect_42_who_has_a_full_disk_tells_who_serves_it_at_once` |
-//! | 43 | a migration removes the old member before the catchup has ended | #8460 | `defect_43_who_is_left_gets_what_it_lacks_from_who_goes` in `tests/cluster/membership.rs` |
+//! | 43 | a migration removes the old member before the catchup has ended | #8460 | `defect_43_the_remaining_member_fetches_missing_messages_from_the_leaving_one` in `tests/cluster/membership.rs` |
 //! | 44 | a proposal that fails moves the sequence on | #8057 | `defect_44_a_proposal_that_is_not_taken_costs_no_sequence` |
 //! | 45 | ids in flight outlive a change of the leader | #6486 | `defect_45_ids_in_flight_do_not_outlive_the_leadership` |
-//! | 46 | one dead peer holds what all share | | `defect_46_those_who_are_served_share_the_room_in_turn`, `defect_46_a_silent_follower_is_given_up_after_thirty_seconds` |
+//! | 46 | one dead peer holds what all share | | `defect_46_concurrent_catchups_share_the_window_in_turn`, `defect_46_a_silent_follower_is_given_up_after_thirty_seconds` |
 //! | 47 | a catchup is slow with many deletes | #6687, #7512, #4929, #4695 | here |
 //! | 48 | a batch is abandoned and begun again in one record | #7316 | `defect_48_a_batch_that_is_begun_again_counts_from_its_new_beginning` |
-//! | 49 | half a batch survives a change of the leader | #7321 | `defect_49_half_a_batch_in_the_log_is_stored_by_nobody`, `defect_49_batches_that_are_gathered_go_with_the_leadership` |
+//! | 49 | half a batch survives a change of the leader | #7321 | `defect_49_no_replica_stores_half_a_batch`, `defect_49_batches_that_are_gathered_go_with_the_leadership` |
 //! | 50 | a batch that is applied is replayed behind a compaction | #7322 | `defect_50_a_start_in_the_middle_of_batches_stores_each_once` |
 //! | 51 | a snapshot in the middle of a batch | 2025 | here |
 //! | 52 | assets of newer versions are dropped | #7158 | `jetstream_cluster_offline_stream_and_consumer_after_downgrade` and others in `tests/meta/offline.rs` |
 //! | 53 | healthy before the catchup is applied | #5976, #7535 | `defect_53_a_stream_is_healthy_when_group_and_messages_are_there` in `tests/cluster/stream.rs` |
-//! | 54 | replicas begin with different messages when one removes what has ended | #3567, #3596 | `defect_54_replicas_begin_with_the_same_message_whenever_each_of_them_hears_of_the_time` |
+//! | 54 | replicas begin with different messages when one removes what has ended | #3567, #3596 | `defect_54_replicas_begin_with_the_same_message_whenever_their_timers_fire` |
 
 use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Sequence};
@@ -129,7 +129,7 @@ fn defect_37_a_leader_that_is_behind_on_applies_serves_when_it_is_not() {
     pair.log.feed(&mut behind);
     pair.delete(25).commit_alone();
     let (index, state) = pair.one.snapshot();
-    // It leads now, and has not applied the delete that the snapshot tells of.
+    // It leads now, and has not applied the delete that the snapshot includes.
     behind.lead();
     pair.two.install_from(behind.me, index, &state);
     let request = request_of(&mut pair.two);
@@ -172,7 +172,7 @@ fn defect_39_an_end_of_an_old_leader_ends_nothing() {
         pair.two.stream.is_catching_up()
             && pair.two.reports.iter().all(|why| !why.contains("the end"))
     );
-    // Nor does one of whom was asked, before all is there.
+    // Nor does one from the requested server, before all messages have arrived.
     pair.two.receive(&end(&asked));
     assert!(pair.two.stream.is_catching_up());
     assert!(pair.two.reports.last().is_some_and(|why| why.contains("the end came at sequence 20")));

@@ -39,7 +39,7 @@ pub(crate) fn falsify(replica: &mut Replica, sequence: u64) {
 }
 
 #[test]
-fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
+fn messages_corrupted_in_transit_are_requested_again() {
     let mut pair = behind(3000);
     with_others(&mut pair.two);
     pair.install_snapshot();
@@ -56,12 +56,12 @@ fn what_changed_on_its_way_to_a_follower_is_asked_for_again() {
     pair.assert_same_across_restarts();
 }
 
-/// A server has no more than so many sequences in flight, deleted ones too, and whoever fetches messages again
-/// acknowledges none before it has all of a run.
+/// A server limits the sequences in flight, including deleted ones, and a refetch acknowledges none
+/// before it has a whole run.
 ///
-/// Fails if a run takes the server more than one read: it waits then for an acknowledgement, and the replica for it.
+/// Fails if a run takes the server more than one read: server and replica then wait for each other.
 #[test]
-fn what_is_fetched_anew_comes_without_a_pause_where_most_is_deleted() {
+fn a_refetch_of_a_mostly_deleted_range_does_not_stall() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..config() });
     with_others(&mut pair.two);
     for number in 0..1000 {
@@ -83,7 +83,7 @@ fn what_is_fetched_anew_comes_without_a_pause_where_most_is_deleted() {
 }
 
 #[test]
-fn what_was_lost_at_the_end_alone_is_asked_for_again() {
+fn a_lost_tail_is_requested_again() {
     let mut pair = behind(3000);
     with_others(&mut pair.two);
     pair.install_snapshot();
@@ -168,7 +168,7 @@ fn replicas_that_are_the_same_are_compared_once() {
 
 /// Seeds 4383 and 7066, before: a member that was behind whenever it was asked first was never compared.
 #[test]
-fn who_was_slow_is_asked_again() {
+fn a_slow_replica_is_asked_again() {
     let (mut all, _) = three(100);
     falsify(&mut all[2], 50);
     all[0].wait();
@@ -184,7 +184,7 @@ fn who_was_slow_is_asked_again() {
 }
 
 #[test]
-fn the_majority_says_who_fetches_messages_anew() {
+fn the_majority_decides_which_replica_refetches() {
     // The leader is as likely to be wrong as another.
     for wrong in 0..3 {
         let (mut all, log) = three(5000);
@@ -253,7 +253,7 @@ fn replicas_that_are_all_damaged_repair_each_other() {
 }
 
 #[test]
-fn messages_that_one_replica_lacks_or_has_too_many_are_found() {
+fn missing_and_surplus_messages_are_found() {
     let (mut all, log) = three(100);
     // 53 is deleted; the ends count as well.
     let gone = all[1].store.messages[&Sequence::new(52)].clone();
@@ -277,7 +277,7 @@ fn a_replica_that_applied_something_else_gets_back_what_it_removed() {
     log.delete(&mut all[0], 5);
     let [one, two, _] = &mut all;
     log.commit_to(&mut [one, two]);
-    // The third is told of a purge in its place.
+    // The third receives a purge instead.
     let mut other = Log::new();
     push_purge(&mut other, "", 21);
     other.commit();
@@ -295,7 +295,7 @@ fn a_replica_that_applied_something_else_gets_back_what_it_removed() {
 }
 
 #[test]
-fn what_goes_while_it_is_compared_is_no_difference() {
+fn messages_removed_during_a_comparison_are_no_difference() {
     let (mut all, mut log) = three_of(&StreamConfig { max_msgs_per_subject: 1, ..config() });
     for number in 0..1000 {
         log.publish(&mut all[0], &format!("s.{number}"), "x");
@@ -326,8 +326,8 @@ fn what_goes_while_it_is_compared_is_no_difference() {
 }
 
 #[test]
-fn what_a_store_loses_while_it_runs_is_mended_without_a_restart() {
-    // Found by a comparison, or by who wants to read it; on the leader or elsewhere.
+fn messages_lost_by_a_running_store_are_repaired_without_a_restart() {
+    // Found by a comparison or by a read, on the leader or elsewhere.
     for (damaged, read) in [(0, false), (1, false), (1, true)] {
         let (mut all, log) = three(100);
         all[damaged].store.lost = Some((41, 50));
@@ -347,9 +347,9 @@ fn what_a_store_loses_while_it_runs_is_mended_without_a_restart() {
     }
 }
 
-/// Fails if anybody can outvote the members.
+/// Fails if non-members can outvote the members.
 #[test]
-fn what_strangers_have_is_no_opinion() {
+fn digests_of_non_members_are_ignored() {
     let (mut all, _) = three(100);
     all[0].wait();
     let question = all[0].sent.front().expect("it asks").clone();
@@ -367,10 +367,10 @@ fn what_strangers_have_is_no_opinion() {
     assert_eq!(all[0].stream.compared().expect("with the members").difference, None);
 }
 
-/// Found by a random seed: who had led was silent for the next leader's only comparison, and what had changed there in an
-/// idle stream was found by nobody.
+/// Found by a random seed: the previous leader was silent during the next leader's only comparison,
+/// so its corruption in an idle stream was never found.
 #[test]
-fn who_has_asked_as_a_leader_is_waited_for_by_the_next() {
+fn the_next_leader_waits_for_the_previous_one_to_answer() {
     let (mut all, _) = three(100);
     compare(&mut all);
     all[0].step_down();
@@ -391,11 +391,11 @@ fn who_has_asked_as_a_leader_is_waited_for_by_the_next() {
     assert_same(&all[0], &all[2]);
 }
 
-/// NATS servers answer no such question, and need not be asked again and again for that.
+/// nats-server does not answer comparisons, which must not cause endless retries.
 ///
-/// Fails if a round counts only if all have answered, whoever they are.
+/// Fails if a round counts only when all members have answered.
 #[test]
-fn who_never_answers_is_not_waited_for() {
+fn a_replica_that_never_answers_is_not_awaited() {
     let (mut all, mut log) = three(100);
     let answering = &mut all[..2];
     answering[0].wait();

@@ -1,6 +1,6 @@
-//! A stream is a function of its log: whoever begins with a snapshot and a catchup, wherever the log
-//! is cut, however far ahead the server is, however that came by what it has, and however the stream was meant
-//! to be when it was opened, ends the same, and can lead.
+//! A stream is a function of its log. A replica that starts from a snapshot and a catchup ends the
+//! same and can lead, wherever the log is cut, however far ahead the server is, however that got
+//! its messages, and whatever the configuration was at opening.
 
 use bytes::Bytes;
 use jetwake::ids::Index;
@@ -52,7 +52,7 @@ enum Act {
         size: u8,
     },
     Half,
-    /// What leaders of nats-servers propose and their replicas refuse.
+    /// Entries that nats-server leaders propose and their replicas refuse.
     Refused,
     Delete(Choice),
     Purge {
@@ -92,7 +92,7 @@ fn acts(kind: Kind, most: usize) -> impl Strategy<Value = Vec<Act>> {
     prop::collection::vec(act, 1..most)
 }
 
-/// What a stream never changes.
+/// The immutable settings of a stream.
 #[derive(Clone, Copy, Debug)]
 enum Kind {
     Plain,
@@ -166,7 +166,7 @@ fn leave(leader: &mut Replica, log: &mut Log, entry: impl Fn(u64, StreamMessageV
     leader.lead();
 }
 
-/// What a leader makes of it; the log, which has a record for each commit.
+/// Runs the steps on a leader, and returns the log, which has a record for each commit.
 fn play(leader: &mut Replica, acts: &[Act], log: &mut Log) {
     let (mut batches, mut named) = (0, None);
     for act in acts {
@@ -199,7 +199,7 @@ fn play(leader: &mut Replica, acts: &[Act], log: &mut Log) {
                 log.source(leader, &subject(number), &fields, r#"{"val":"7"}"#);
             }
             Act::Configure(mut config) => {
-                // That is never taken back.
+                // That cannot be undone.
                 config.allow_msg_ttl |= leader.stream.config().allow_msg_ttl;
                 log.reconfigure(leader, &config);
             }
@@ -258,14 +258,14 @@ fn replica(name: &str, config: &StreamConfig) -> Replica {
     replica
 }
 
-/// Where a replica came to be caught up.
+/// The position at which a replica is caught up.
 #[derive(Clone, Debug)]
 struct Catchup {
-    /// How much of the log it had.
+    /// The length of its log.
     before: Choice,
-    /// What the snapshot covers that it got.
+    /// The index of the snapshot that it received.
     cut: Choice,
-    /// How much of the log its server had applied.
+    /// The applied index of its server.
     ahead: Choice,
 }
 
@@ -297,7 +297,7 @@ fn catch_up(log: &Log, replica: &mut Replica, cut: u64, server: &mut Replica) ->
     replica.install(index, &data);
     replica.with_stream(|stream, cx| stream.set_leader(cx, Some(server.me)));
     carry(server, replica);
-    // Who was caught up itself serves nobody before what it has is exact; the replica asks again.
+    // A caught-up replica serves only once its state is exact, so the requester retries.
     log.feed(server);
     for _ in 0..4 {
         if replica.stream.is_current() {
@@ -323,14 +323,14 @@ fn server_at(log: &Log, config: &StreamConfig, index: u64, caught_up: Option<&Ca
     server
 }
 
-/// What happens to a stream.
+/// The history of a stream.
 #[derive(Clone, Debug)]
 struct Story {
     config: StreamConfig,
-    /// How the stream was meant to be when the others were opened.
+    /// The assigned configuration when the others were opened.
     later: StreamConfig,
     acts: Vec<Act>,
-    /// What happens when the one that was caught up leads.
+    /// The steps after the caught-up replica becomes leader.
     more: Vec<Act>,
 }
 

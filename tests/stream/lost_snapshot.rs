@@ -10,7 +10,7 @@ use jetwake::wire::{BatchMessageView, EntryKind, StreamMessageView};
 
 use crate::rig::Pair;
 
-/// One message of a batch that nobody goes on with: it has failed when another comes.
+/// One message of an abandoned batch, which fails when another message arrives.
 fn leave_batch(pair: &mut Pair) {
     let message = StreamMessageView { subject: b"s.0", payload: b"x", ..Default::default() };
     let part = BatchMessageView { batch_id: b"left", batch_sequence: 1, commit: false, message };

@@ -39,17 +39,18 @@ fn ask_in_turn(pair: &mut Pair) {
 }
 
 #[test]
-fn what_the_store_lost_comes_from_another_member() {
+fn lost_messages_are_fetched_from_another_member() {
     let mut pair = with_lost_messages();
     pair.carry();
     is_mended(&pair);
 }
 
-/// A server stops after three of the ten messages, as the others wait for acknowledgements that nobody sends.
+/// A server stops after three of the ten messages, as the others wait for acknowledgements that
+/// never come.
 ///
 /// Fails if the last piece is taken for what is behind it, where it is a single message.
 #[test]
-fn what_a_server_does_not_send_at_once_is_asked_for_in_pieces() {
+fn a_range_beyond_the_servers_window_is_requested_in_pieces() {
     let mut pair = with_lost_messages();
     pair.serve();
     pair.one.sent.truncate(3);
@@ -59,9 +60,9 @@ fn what_a_server_does_not_send_at_once_is_asked_for_in_pieces() {
     is_mended(&pair);
 }
 
-/// Fails if somebody else can keep the messages from coming.
+/// Fails if another sender can stop the transfer.
 #[test]
-fn only_who_was_asked_is_heard() {
+fn only_the_requested_server_is_accepted() {
     let mut pair = with_lost_messages();
     pair.serve();
     for sent in std::mem::take(&mut pair.one.sent) {
@@ -85,7 +86,7 @@ fn all_that_was_lost_is_asked_for_again_when_the_end_of_it_is_lost_too() {
 }
 
 #[test]
-fn what_is_gone_elsewhere_is_not_believed_without_the_state_that_says_since_when() {
+fn a_remote_deletion_is_not_trusted_without_the_servers_state() {
     let mut pair = with_lost_messages();
     pair.delete_all(41..=60).commit_alone();
     pair.serve();
@@ -106,7 +107,7 @@ fn what_is_gone_elsewhere_is_not_believed_without_the_state_that_says_since_when
 
 /// Fails if an end without a state is believed at once, as if a nats-server had been asked, or never.
 #[test]
-fn who_says_only_that_some_are_gone_is_asked_again_and_believed_in_the_end() {
+fn a_server_that_reports_only_deletions_is_retried_and_finally_trusted() {
     for tells in [true, false] {
         let mut pair = with_lost_messages();
         pair.delete_all(41..=60).commit_alone();
@@ -178,7 +179,7 @@ fn mend_from_nats(pair: &mut Pair) {
 
 /// Fails if a power cut can still bring back what was repaired, long after the stream went on.
 #[test]
-fn what_is_mended_is_synced_at_once() {
+fn repaired_messages_are_synced_at_once() {
     let mut pair = with_lost_messages();
     pair.two.hold_syncs = true;
     pair.carry();
@@ -186,9 +187,10 @@ fn what_is_mended_is_synced_at_once() {
     assert_eq!(pair.two.held_syncs.len(), 1);
 }
 
-/// The same of a store that lost messages: of two, one is gone since, and one is there that was deleted before.
+/// The same of a store that lost messages: of two, one is gone since, and one is there that was
+/// deleted before.
 ///
-/// Fails if the count alone tells that they are the same.
+/// Fails if equal counts are taken for equal contents.
 #[test]
 fn as_many_messages_as_were_lost_may_be_others() {
     let mut pair = Pair::plain();

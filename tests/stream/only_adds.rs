@@ -1,5 +1,5 @@
-//! A catchup whose server has removed messages of the snapshot already: who is caught up only adds, until it has applied
-//! these removals.
+//! A catchup whose server has already removed messages of the snapshot: the replica only adds
+//! messages until it has applied these removals.
 
 use bytes::Bytes;
 use jetwake::ids::Index;
@@ -19,8 +19,9 @@ fn ahead() -> (Pair, (Index, Bytes)) {
     (pair, (index, state))
 }
 
-/// What the snapshot had is gone when it is asked for, so the replica only adds until it has applied the
-/// removal. A crash before that is on disk empties its store: it may not count as caught up before.
+/// The snapshot's messages are gone when they are requested, so the replica only adds until it has
+/// applied the removal. A crash before that is on disk empties its store: it may not count as
+/// caught up before.
 #[test]
 fn a_catchup_ends_when_the_removals_that_it_missed_are_on_disk() {
     let (mut pair, _) = ahead();
@@ -68,10 +69,10 @@ fn a_restart_keeps_what_a_replica_has_that_only_adds() {
     }
 }
 
-/// Found by a random seed: the one that had all messages only added, as it waited for a record that the other
-/// two had, and they waited for its messages. Nobody could lead.
+/// Found by a random seed: the replica with all messages only added, as it waited for a record that
+/// the other two had, and they waited for its messages. None could lead.
 #[test]
-fn who_only_adds_serves_and_tells_until_when() {
+fn a_replica_that_only_adds_serves_and_reports_until_when() {
     let (mut pair, (index, state)) = ahead();
     pair.carry();
     assert!(pair.two.stream.is_current() && pair.two.stream.is_catching_up(), "it only adds");
@@ -85,8 +86,8 @@ fn who_only_adds_serves_and_tells_until_when() {
     assert_same(&pair.one, &three);
 }
 
-/// What the snapshot had is gone when it is asked for, but the end that tells what is gone is lost, or the power is cut in front of it: all
-/// messages are here, and yet not what the snapshot says.
+/// The snapshot's messages are gone when they are requested, but the final state is lost, or the
+/// power is cut before it: all messages are here, and yet differ from the snapshot.
 #[test]
 fn a_catchup_whose_end_is_lost_asks_for_the_end_alone() {
     for crashes in [false, true] {

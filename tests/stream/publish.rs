@@ -1,4 +1,4 @@
-//! What a leader answers, and what it keeps in flight.
+//! A leader's answers, and its proposals in flight.
 
 use bytes::Bytes;
 use jetwake::ids::{ByteCount, RequestId, Sequence};
@@ -140,10 +140,10 @@ fn refusals_have_upstreams_codes_and_texts() {
     assert_eq!(pair.publish("s.a", "x").answer(), error(503, 10023, "insufficient resources"));
 }
 
-/// A message with every fault there is, which are repaired one after the other: each time the next in nats-server's
-/// order is told.
+/// A message with every fault. They are repaired one by one, and each time the next in
+/// nats-server's order is reported.
 #[test]
-fn of_many_faults_the_first_in_upstreams_order_is_told() {
+fn of_many_faults_the_first_in_nats_server_order_is_reported() {
     let large = "x".repeat(70_000);
     let faults = [
         ("Nats-Incr: +1", 10168),
@@ -202,7 +202,7 @@ fn a_mirror_takes_nothing_of_publishers() {
 }
 
 #[test]
-fn who_deletes_says_whether_bytes_may_stay() {
+fn a_delete_says_whether_to_erase_the_bytes() {
     for no_erase in [false, true] {
         let mut pair = Pair::plain();
         pair.publish("s.a", "x").commit();
@@ -216,7 +216,7 @@ fn who_deletes_says_whether_bytes_may_stay() {
 }
 
 #[test]
-fn a_header_of_64_kib_is_refused_as_upstream_does() {
+fn a_header_of_64_kib_is_refused_as_in_nats_server() {
     let mut pair = Pair::plain();
     let fields = format!("Nats-Msg-Id: {}", "x".repeat(66_000));
     let id = pair.publish_with("s.a", &fields, "").answer();
@@ -254,7 +254,7 @@ fn a_trace_follows_a_message_to_where_it_is_stored_and_is_taken_once() {
     let full = pair.publish_with("s.a", "Nats-Trace-Dest: t", "x").id;
     pair.log.full = false;
     assert_eq!(pair.one.traces[1..], [(refused, None), (full, None)]);
-    // What is lost with the leadership is traced no further.
+    // A message lost with the leadership is traced no further.
     pair.publish_with("s.a", "Nats-Trace-Dest: t", "x");
     pair.one.step_down();
     pair.one.lead();
@@ -324,9 +324,9 @@ fn a_message_that_is_only_traced_is_checked_and_goes_nowhere() {
     }
 }
 
-/// Fails if whoever publishes to it is told anything that a nats-server does not say.
+/// Fails if a publisher gets an answer that nats-server does not send.
 #[test]
-fn a_stream_without_acknowledgements_says_what_upstream_says() {
+fn a_stream_without_acknowledgements_answers_as_in_nats_server() {
     let config = StreamConfig { no_ack: true, allow_atomic: true, ..config() };
     let mut pair = Pair::new(&config);
     let silent = |text: &str| format!("Silent(b{text:?})");

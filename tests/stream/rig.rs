@@ -29,7 +29,7 @@ pub(crate) struct Store {
     data: memory::Store,
     /// The first and last of the messages that cannot be read.
     pub(crate) lost: Option<(u64, u64)>,
-    /// How many these were, if that is known.
+    /// Their number, if known.
     pub(crate) lost_count: Option<u64>,
 }
 
@@ -58,7 +58,7 @@ impl Store {
         self.lost.is_some_and(|(first, last)| (first..=last).contains(&sequence.get()))
     }
 
-    /// What a read from `first` on is told, if the message there is lost.
+    /// The result of a read from `first`, if the message there is lost.
     fn loses(&self, first: Sequence, last: Sequence) -> Option<LostMessages> {
         let (found, _) = self.messages.range(first..=last).next()?;
         let (first, last) = self.lost.filter(|_| self.is_lost(*found))?;
@@ -364,7 +364,7 @@ impl Log {
         }
     }
 
-    /// The meta group tells a replica how the stream is meant to be; who leads proposes it.
+    /// Assigns a configuration to a replica, as the meta group does. A leader proposes it.
     pub(crate) fn reconfigure(&mut self, replica: &mut Replica, config: &StreamConfig) {
         self.reconfigure_to(replica, config, 0);
     }
@@ -453,7 +453,7 @@ impl Log {
         self.decide(leader, |stream, cx, id| stream.purge(cx, id, filter, before, keep))
     }
 
-    /// Adds an entry that no stream of ours would propose.
+    /// Adds an entry that jetwake would not propose.
     pub(crate) fn push_raw(&mut self, kind: EntryKind, data: &[u8]) {
         assert!(self.next.push(kind, data));
     }
@@ -529,19 +529,19 @@ pub(crate) fn duplicate(sequence: u64) -> String {
     format!(r#"{{"stream":"S","seq":{sequence},"duplicate": true}}"#)
 }
 
-/// What a client is told that was refused.
+/// The answer to a refused message.
 pub(crate) fn error(code: i32, err_code: i32, text: &str) -> String {
     format!(
         r#"{{"error":{{"code":{code},"err_code":{err_code},"description":"{text}"}},"stream":"S","seq":0}}"#
     )
 }
 
-/// What a client is told whose message was stored.
+/// The answer to a stored message.
 pub(crate) fn ack(sequence: u64) -> String {
     format!(r#"{{"stream":"S","seq":{sequence}}}"#)
 }
 
-/// That two replicas are the same in every respect that clients can see.
+/// Checks that two replicas are the same in every respect that clients can see.
 #[track_caller]
 pub(crate) fn assert_same(left: &Replica, right: &Replica) {
     assert_eq!(left.stream.state(), right.stream.state());

@@ -171,7 +171,7 @@ fn what_is_wrong_with_a_schedule_is_said_as_upstream_does() {
 }
 
 #[test]
-fn what_cannot_be_stored_now_is_sent_later() {
+fn a_scheduled_message_that_cannot_be_stored_is_sent_later() {
     let mut pair = Pair::new(&scheduling());
     pair.publish_with("s.later", &schedule(&pair.one, 1, "s.out"), "x").commit();
     pair.log.full = true;
@@ -183,9 +183,9 @@ fn what_cannot_be_stored_now_is_sent_later() {
     pair.assert_same();
 }
 
-/// Who could say so for them would have the stream remove what it likes.
+/// A client that could set it could make the stream remove any message.
 #[test]
-fn only_schedules_say_who_has_sent_a_message() {
+fn only_schedules_set_the_scheduler_header() {
     let mut pair = Pair::new(&scheduling());
     let invalid = error(400, 10212, "message schedules invalid scheduler");
     pair.publish("s.kept", "x");
@@ -207,7 +207,7 @@ fn only_schedules_say_who_has_sent_a_message() {
     pair.assert_same();
 }
 
-/// What it sends says that it comes from the second, and not from both.
+/// The sent message names the second schedule, and not both.
 #[test]
 fn a_schedule_sends_on_what_another_has_sent() {
     let mut pair = Pair::new(&scheduling());
@@ -322,7 +322,7 @@ fn a_schedule_keeps_its_rhythm_where_what_it_sent_is_not_known() {
     }
 }
 
-/// Fails if a schedule that waited for somebody to lead is taken for one that has sent.
+/// Fails if a schedule that waited for a leader is taken for one that has fired.
 #[test]
 fn a_schedule_that_never_sent_is_overdue_after_a_restart() {
     let mut pair = Pair::new(&scheduling());
@@ -340,7 +340,7 @@ fn a_schedule_that_never_sent_is_overdue_after_a_restart() {
     pair.assert_same();
 }
 
-/// Fails if only who led then knows that there was nothing to send.
+/// Fails if only the leader of the time knows that there was nothing to send.
 #[test]
 fn a_schedule_without_anything_to_send_is_forgotten_by_all() {
     let mut pair = Pair::new(&scheduling());
@@ -412,7 +412,7 @@ fn with_ended_schedules() -> Pair {
 
 /// Fails if a start knows no more of schedules than what the messages say that are left.
 #[test]
-fn what_became_of_schedules_is_known_after_a_restart() {
+fn the_state_of_schedules_survives_a_restart() {
     let mut pair = with_ended_schedules();
     pair.two = pair.two.restart();
     pair.hand_over();
@@ -422,7 +422,7 @@ fn what_became_of_schedules_is_known_after_a_restart() {
 
 /// Fails if schedules that have ended begin again with the messages that are read.
 #[test]
-fn what_became_of_schedules_is_known_when_a_running_replica_reads_its_store_again() {
+fn the_state_of_schedules_survives_a_rescan_of_the_store() {
     for restarts in [false, true] {
         let mut pair = with_ended_schedules();
         if restarts {
@@ -441,9 +441,9 @@ fn what_became_of_schedules_is_known_when_a_running_replica_reads_its_store_agai
     }
 }
 
-/// Fails if who has the messages by a catchup takes each schedule for one that sends.
+/// Fails if a caught-up replica takes every schedule for an active one.
 #[test]
-fn what_became_of_schedules_is_known_after_a_catchup() {
+fn the_state_of_schedules_survives_a_catchup() {
     for restarts in [false, true] {
         let mut pair = with_ended_schedules();
         pair.catch_up_anew();

@@ -25,9 +25,9 @@ fn another_member_is_asked_when_the_leader_has_failed_twice() {
     assert_eq!(asked, [pair.one.me, pair.one.me, three]);
 }
 
-/// What it has from then on is not what it had at the record that the asker would be told.
+/// From then on, its messages no longer match the index that it would report.
 #[test]
-fn who_takes_on_a_snapshot_serves_no_longer() {
+fn a_replica_stops_serving_when_it_installs_a_snapshot() {
     let mut pair = behind(100);
     let (index, state) = pair.one.snapshot();
     pair.delete(90).commit_alone();
@@ -41,12 +41,13 @@ fn who_takes_on_a_snapshot_serves_no_longer() {
     assert_eq!(pair.one.budget.total(), 0);
 }
 
-/// The leader has removed two messages already, and falls silent; the next server has them still, and tells its
-/// state. Without them a bound of the stream would take out another message than elsewhere.
+/// The leader has removed two messages already, and falls silent; the next server has them still,
+/// and sends its state. Without them a bound of the stream would take out another message than
+/// elsewhere.
 ///
 /// Fails if what the first has removed counts as gone.
 #[test]
-fn what_an_earlier_server_had_removed_too_soon_is_fetched() {
+fn messages_that_an_earlier_server_removed_too_soon_are_fetched() {
     let (mut pair, mut three) = removed_too_soon();
     served_in_turn(&mut pair.one, &mut three, &mut pair.two);
     pair.log.feed(&mut pair.two);
@@ -55,9 +56,9 @@ fn what_an_earlier_server_had_removed_too_soon_is_fetched() {
 
 /// The same, with the power cut behind each change of the store.
 ///
-/// Fails if the end of the catchup counts before that is fetched which it showed to be lacking.
+/// Fails if the end of the catchup counts before the missing messages are fetched.
 #[test]
-fn what_an_earlier_server_had_removed_is_fetched_after_a_restart_too() {
+fn messages_that_an_earlier_server_removed_are_fetched_after_a_restart() {
     let cut_behind = |changes| {
         let (mut pair, mut three) = removed_too_soon();
         pair.two.changes_left = Some(changes);
@@ -82,9 +83,10 @@ fn what_an_earlier_server_had_removed_is_fetched_after_a_restart_too() {
     }
 }
 
-/// Another snapshot waits until the replica has fetched the rest. The same one or an older one says nothing new.
+/// Another snapshot waits until the replica has fetched the rest. The same one or an older one says
+/// nothing new.
 ///
-/// Fails if the store remembers forever that messages lack.
+/// Fails if the store remembers forever that messages are missing.
 #[test]
 fn a_snapshot_that_comes_while_the_rest_is_fetched_changes_nothing() {
     for older in [0, 1] {
@@ -113,8 +115,8 @@ fn a_snapshot_that_comes_while_the_rest_is_fetched_changes_nothing() {
     }
 }
 
-/// A leader that has removed two messages of a snapshot, a follower that takes that on and lacks one of them, and a
-/// member that has just what the snapshot says.
+/// A leader that has removed two messages of a snapshot, a follower that installs it and misses one
+/// of them, and a member that matches the snapshot exactly.
 fn removed_too_soon() -> (Pair, Replica) {
     let config = StreamConfig { max_msgs_per_subject: 2, max_bytes: 350, ..config() };
     let mut pair = Pair::new(&config);
@@ -135,11 +137,11 @@ fn removed_too_soon() -> (Pair, Replica) {
     (pair, three)
 }
 
-/// The same, where a message is here that the next server has removed, and one is not that it has: as many.
+/// The same, with one surplus and one missing message, so that the counts are equal.
 ///
-/// Fails if what is lacking is told by how many there are.
+/// Fails if missing messages are detected by the count.
 #[test]
-fn what_is_too_much_hides_nothing_that_is_lacking() {
+fn a_surplus_message_does_not_hide_a_missing_one() {
     let config = StreamConfig { max_msgs_per_subject: 2, max_bytes: 370, ..config() };
     let mut pair = Pair::new(&config);
     let mut three = Replica::empty("n3", &config);
@@ -191,11 +193,11 @@ fn ask_only(one: &Replica, two: &mut Replica) {
     });
 }
 
-/// Nobody knows how large messages are that are not here.
+/// The size of missing messages is unknown.
 ///
-/// Fails if all are asked for at once, again and again.
+/// Fails if all are requested at once, again and again.
 #[test]
-fn what_is_fetched_comes_in_parts_that_fit_the_memory() {
+fn messages_are_fetched_in_parts_that_fit_in_memory() {
     let mut pair = Pair::plain();
     let mut three = Replica::new("n3", Store::default());
     pair.publish_many("s.a", &"x".repeat(100), 60);
@@ -216,12 +218,12 @@ fn what_is_fetched_comes_in_parts_that_fit_the_memory() {
     pair.assert_same();
 }
 
-/// A server that only adds has a message that the snapshot had deleted, and lacks one that is gone since: as many
-/// as the snapshot counted.
+/// A server that only adds has a message that the snapshot had deleted, and misses one that is gone
+/// since: as many as the snapshot counted.
 ///
-/// Fails if the count alone tells that they are the same.
+/// Fails if equal counts are taken for equal contents.
 #[test]
-fn what_the_snapshot_had_deleted_is_not_taken_from_a_server_that_has_it_still() {
+fn messages_deleted_in_the_snapshot_are_not_taken_from_a_server_that_has_them() {
     let mut pair = Pair::plain();
     let mut three = Replica::new("n3", Store::default());
     pair.publish("s.a", "1");

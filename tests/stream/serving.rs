@@ -1,4 +1,4 @@
-//! How a catchup is served: who is refused, who waits, and what is in flight.
+//! The serving side of a catchup: refusals, waiting requests, and the window.
 
 use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Sequence};
@@ -81,7 +81,7 @@ fn what_cannot_be_asked_for_is_refused() {
 }
 
 #[test]
-fn a_request_that_all_members_hear_is_served_by_whom_it_names_or_by_the_leader() {
+fn a_broadcast_request_is_served_by_the_named_member_or_the_leader() {
     let served = |leads: bool, of: &str| {
         let mut pair = with_limits(Limits::default(), 10);
         if !leads {
@@ -169,7 +169,7 @@ fn no_more_is_in_flight_than_the_window_allows_and_acks_open_it() {
 }
 
 #[test]
-fn what_is_deleted_asks_for_no_ack_of_its_own() {
+fn deleted_messages_need_no_ack_of_their_own() {
     let mut pair = with_limits(Limits::default(), 100);
     pair.delete_all((2..=40).step_by(2).chain(50..=60)).commit();
     ask(&mut pair.one, "n2", &request(1, 100, 2), 2);
@@ -181,7 +181,7 @@ fn what_is_deleted_asks_for_no_ack_of_its_own() {
 }
 
 #[test]
-fn what_is_deleted_and_told_one_by_one_is_as_little_at_once_as_messages_are() {
+fn single_deletions_obey_the_same_window_as_messages() {
     let mut pair = small_window();
     pair.delete_all((3..=88).chain(90..=92).chain(99..=100)).commit();
     let asked = SyncRequest::decode(&request(1, 100, 2), &Limits::default()).expect("as written");
@@ -304,9 +304,9 @@ fn strangers_that_read_no_binary_snapshots_are_remembered_up_to_a_bound() {
     assert!(reads_binary(&mut pair.one, late), "there was no room for it");
 }
 
-/// Fails if a leader believes what it was told when it led before.
+/// Fails if a leader trusts answers from its previous leadership.
 #[test]
-fn who_leads_again_asks_again_who_has_every_message() {
+fn a_reelected_leader_asks_again_which_replicas_are_complete() {
     let mut pair = Pair::plain();
     pair.publish("s.a", "x").commit();
     let (peer, last) = (pair.two.me, Index::new(1));
@@ -339,9 +339,9 @@ fn a_peer_that_needs_longer_than_a_heartbeat_proves_that_it_has_every_message() 
     assert!(pair.one.stream.has_all(peer, Index::ZERO));
 }
 
-/// Fails if who only adds is believed to have what it still waits for.
+/// Fails if a replica that only adds is credited with messages that it still awaits.
 #[test]
-fn who_only_adds_has_no_more_than_it_was_asked_for() {
+fn a_replica_that_only_adds_is_not_credited_beyond_the_request() {
     let mut pair = Pair::plain();
     pair.publish("s.a", "x");
     pair.publish("s.a", "x").commit_alone();

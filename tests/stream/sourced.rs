@@ -17,7 +17,7 @@ fn what_a_source_brings_is_stored_as_it_was() {
     assert_eq!(pair.two.payload(1), r#"{"val":"3"}"#);
     assert!(pair.two.stored(1).view().sourced);
     pair.assert_same();
-    // What no stream takes is refused here too.
+    // Messages that no stream accepts are refused here too.
     assert_eq!(pair.source("t..a", &fields, "x").answer(), error(400, 10003, "bad request"));
     assert_contains(pair.source("t.a", "Nats-Incr: x", "x").answer(), "10171");
     let other = pair.source("t.a", "Nats-Expected-Stream: T", "x").answer();
@@ -33,7 +33,7 @@ fn a_counter_takes_up_what_other_streams_have_counted() {
     let mut pair = Pair::new(&counting());
     pair.publish_with("s.a", "Nats-Incr: 2", "").commit();
     pair.bring("T 1 > > t.a", 1, 40);
-    // One was lost on the way: the sums tell how much it was.
+    // One was lost in transit: the sums show its amount.
     let next = pair.bring("T 3 > > t.a", 1, 45).id;
     let other = pair.bring("T 4 > > <&>", 1, -7).id;
     let short = pair.bring("U 1", 1, 100).commit();
@@ -43,7 +43,7 @@ fn a_counter_takes_up_what_other_streams_have_counted() {
     assert!(pair.two.header(3).contains("Nats-Incr: 5\r\n"), "{}", pair.two.header(3));
     let sources = r#"{"T":{"\u003c\u0026\u003e":"-7","t.a":"45"},"U":{"s.a":"100"}}"#;
     assert!(pair.two.header(5).contains(&format!("Nats-Counter-Sources: {sources}\r\n")));
-    // What is added here knows of them, and so does who leads next.
+    // Local increments include them, also on the next leader.
     pair.restart_leader();
     let own = pair.publish_with("s.a", "Nats-Incr: 1", "").id;
     pair.propose_own();
@@ -55,7 +55,7 @@ fn a_counter_takes_up_what_other_streams_have_counted() {
 }
 
 #[test]
-fn what_is_no_sum_is_not_taken_up() {
+fn an_invalid_sum_from_a_source_is_ignored() {
     let mut pair = Pair::new(&counting());
     let broken = error(400, 10172, "message counter is broken");
     for payload in ["", "7", r#"{"val":"x"}"#] {
@@ -69,7 +69,7 @@ fn what_is_no_sum_is_not_taken_up() {
 
 /// Fails if a publisher of another stream says what is stored here.
 #[test]
-fn what_another_stream_has_is_stored_although_it_was_only_to_be_traced() {
+fn a_sourced_trace_only_message_is_stored() {
     let mut pair = Pair::plain();
     let fields = "Nats-Trace-Dest: t\r\nNats-Trace-Only: true";
     assert_eq!(pair.source("t.a", fields, "x").commit(), ack(1));

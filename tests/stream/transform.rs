@@ -24,7 +24,7 @@ fn messages_are_stored_under_other_subjects_on_every_replica() {
     let mut pair = Pair::new(&config);
     let first = pair.publish("s.a.b", "x").id;
     pair.publish("s.other", "x");
-    // What is compressed on its way is another block.
+    // A message compressed in transit is a different block.
     pair.publish("s.c.d", &"payload".repeat(2_000)).commit();
     pair.publish_with("s.e.f", &batch(1, ""), "x");
     pair.log.split_after = Some(1);
@@ -36,7 +36,7 @@ fn messages_are_stored_under_other_subjects_on_every_replica() {
     assert!(stored[0].len() > 8, "{stored:?}");
     pair.assert_same();
 
-    // Whoever catches up gets them as they are stored, and so does who reads its store again.
+    // A catchup and a rescan of the store both get them as stored.
     let mut three = Replica::with("n3", Store::default(), config, pair.one.limits.clone());
     let (index, state) = pair.one.snapshot();
     three.install(index, &state);

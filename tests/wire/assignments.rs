@@ -37,7 +37,7 @@ fn let_go() -> LetGo {
     LetGo { peers, term: Term::new(2), index: Index::new(7) }
 }
 
-/// What the vectors say.
+/// The assignment in the vectors.
 fn stream_assignment() -> StreamAssignment {
     let config = StreamConfig {
         max_consumers: 0,
@@ -63,7 +63,7 @@ fn stream_assignment() -> StreamAssignment {
     }
 }
 
-/// What the vectors say.
+/// The assignment in the vectors.
 fn consumer_assignment(state: Option<ConsumerState>) -> ConsumerAssignment {
     ConsumerAssignment {
         client: Some(ClientInfo { account: "ACC".to_owned(), ..ClientInfo::default() }),
@@ -170,7 +170,7 @@ fn with_config(rest: &str) -> Bytes {
 }
 
 #[test]
-fn what_is_not_understood_stays_offline_and_whole() {
+fn an_unsupported_assignment_stays_offline_and_intact() {
     let unsupported = [
         (r#","new_field":{"x":[1,2]}"#, r#"config error: unknown field "new_field""#),
         (r#","consumer_limits":{"a.b":1}"#, r#"config error: unknown field "a.b""#),
@@ -188,7 +188,7 @@ fn what_is_not_understood_stays_offline_and_whole() {
         let found = found.unwrap_or_else(|| panic!("{rest} was taken"));
         assert!(found.starts_with(&format!("unsupported - {reason}")), "{rest}: {found}");
         assert_eq!(assignment.newer.iter().collect::<Vec<_>>(), [("new", r#"[{"a":1}]"#)]);
-        // A leader that writes it anew keeps the configuration.
+        // A leader that writes it again keeps the configuration.
         let config = format!(r#""stream":{{"name":"S"{rest}}}"#);
         let encoded = assignment.encode_update();
         assert_eq!(Op::of(&encoded), Ok(Op::UpdateStream));
@@ -246,7 +246,7 @@ fn errors_say_where_in_the_entry_they_are() {
 }
 
 #[test]
-fn what_is_no_assignment_is_refused() {
+fn malformed_assignments_are_refused() {
     let streams: [&[u8]; 6] =
         [b"", b"\x00", b"\x01{}", b"\x00{}", b"\x00null", b"\x00{\"stream\":1,\"group\":{}}"];
     for bytes in streams {
@@ -270,9 +270,9 @@ fn a_mirror_keeps_its_duplicate_window() {
     assert_eq!(read.streams[0].stream.config.duplicate_window, 120_000_000_000);
 }
 
-/// Red when the snapshot has both lists, and nobody can read it.
+/// Fails if the snapshot has both lists, which makes it unreadable.
 #[test]
-fn what_an_entry_says_of_consumers_is_not_written_beside_those_of_a_snapshot() {
+fn a_consumers_field_of_an_entry_is_not_written_to_a_snapshot() {
     for name in ["Consumers", "consumers"] {
         let json =
             format!(r#"{{"stream":{{"name":"S"}},"group":{{"name":"G"}},"{name}":7,"new":1}}"#);
@@ -310,7 +310,7 @@ fn a_small_message_that_unpacks_to_much_is_refused() {
 }
 
 #[test]
-fn an_error_within_a_part_of_an_assignment_tells_its_byte() {
+fn an_error_within_a_part_of_an_assignment_reports_its_offset() {
     let text = "\u{1}{\"consumer\":{},\"state\":{\"ack_floor\":{\"stream_seq\":-7}}}\n";
     let error = ConsumerAssignment::decode(&text.into(), &Limits::default()).expect_err("negative");
     assert_eq!((error.field, Some(error.offset)), ("state", text.find('7')));
@@ -344,9 +344,9 @@ fn nesting_is_bounded_within_configurations_too() {
     assert_eq!(fault, Err(Fault::TooLarge { limit: 64, found: 1_000_001 }));
 }
 
-/// An op of ours; everything else is as in an assignment.
+/// An op that jetwake adds. The rest is as in an assignment.
 #[test]
-fn the_end_of_a_change_of_members_is_told_like_an_assignment() {
+fn a_completed_resize_is_encoded_like_an_assignment() {
     let founders = vec![group().peers[0]];
     let group = RaftGroup { resizes: 3, founders, updates: 5, let_go: let_go(), ..group() };
     let resized = ConsumerAssignment { group, ..consumer_assignment(None) };
@@ -373,9 +373,9 @@ fn the_end_of_a_change_of_members_is_told_like_an_assignment() {
     );
 }
 
-/// While a group moves or scales, servers since 2.15 say where to, and whom they will not take again.
+/// While a group moves or scales, servers since 2.15 record its target and its excluded peers.
 #[test]
-fn what_newer_servers_say_of_a_group_stays_as_it_came() {
+fn group_fields_of_newer_servers_are_preserved() {
     let told = concat!(
         r#","excluded":["S9abcdef"],"desired":{"created":"2026-02-19T10:00:00Z","id":"x\u003cy","term":7,"#,
         r#""peers":["S1abcdef","S4abcdef"],"members":["S1abcdef"],"#,

@@ -56,12 +56,12 @@ fn messages_of_batches_are_upstreams() {
     assert!(seen >= 3, "{seen} vectors are of batches");
 }
 
-/// Upstream: `TestJetStreamAtomicBatchPublishEncode`.
+/// Ported from `TestJetStreamAtomicBatchPublishEncode`.
 #[test]
 fn jetstream_atomic_batch_publish_encode() {
     let header = b"NATS/1.0\r\nNats-Batch-Id: uuid\r\nNats-Batch-Sequence: 1\r\n\r\n";
     let small = b"A".to_vec();
-    // As upstream: eight kilobytes, which only the other fields bring above the threshold.
+    // As in nats-server: eight kilobytes, which only the other fields bring above the threshold.
     let large = b"A".repeat(8192);
     for (commit, payload, inner) in [
         (false, &small, Op::Message),
@@ -137,7 +137,7 @@ fn an_id_that_upstream_would_clip_is_refused() {
 }
 
 #[test]
-fn steps_of_consumers_have_upstreams_bytes() {
+fn steps_of_consumers_match_nats_server() {
     let delivered = |consumer, stream, count, timestamp| {
         let [consumer, stream] = [consumer, stream].map(Sequence::new);
         ConsumerOp::Delivered { consumer, stream, count, timestamp }

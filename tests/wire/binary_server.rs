@@ -30,7 +30,7 @@ fn messages_of_every_flag() {
     for vector in of_kind("binary", "stream_msg", 28) {
         let owned = message_of(&vector.fields);
         let (message, batch) = (owned.view(), batch_of(&vector.fields, owned.view()));
-        // Upstream writes no batch without an id.
+        // nats-server writes no batch without an id.
         let in_batch = !batch.batch_id.is_empty();
         let mut encoded = BytesMut::new();
         let inner = if in_batch {
@@ -56,7 +56,8 @@ fn messages_of_every_flag() {
         if op == Op::Message {
             assert_eq!(encoded, vector.bytes, "{name}");
         } else if message.payload.len() == 9000 {
-            // Upstream's compressor saves a few bytes of noise, for which ours does not bother.
+            // nats-server's compressor saves a few bytes of noise, for which jetwake does not
+            // bother.
             assert_eq!(decode(&encoded.freeze()), message, "{name}");
         } else {
             assert_eq!(encoded[..=inner], vector.bytes[..=inner], "{name}");
@@ -90,7 +91,7 @@ fn states_of_consumers() {
         if decoded.pending.len() <= 1 && decoded.redelivered.len() <= 1 {
             assert_eq!(encoded, vector.bytes, "{}", vector.name);
         }
-        // Several come in any order from upstream.
+        // Several come in any order from nats-server.
         assert_eq!(encoded.len(), vector.bytes.len());
         assert_eq!(ConsumerState::decode(&encoded), Ok((expected, base)));
     }
@@ -106,12 +107,12 @@ fn sets_of_odd_shapes() {
         let found = set.runs().map(|(first, count)| (first.get(), count));
         let (found, mut expected): (Vec<_>, Vec<_>) = (found.collect(), expected.collect());
         if vector.name == "ends" {
-            // Upstream encodes and counts its last node, but its walk passes over it.
+            // nats-server encodes and counts its last node, but its walk passes over it.
             expected.push((u64::MAX, 1));
         }
         assert_eq!(found, expected, "{}", vector.name);
         if vector.name == "from_a_minimum" {
-            // Upstream puts a first node where it is told, and others across it; ours are in line.
+            // nats-server puts the first node at a given base, while jetwake aligns all nodes.
             let encoded = set.to_bytes().expect("it fits");
             assert_eq!(SequenceSet::decode(&encoded, &Limits::default()), Ok(set));
             continue;
@@ -147,7 +148,7 @@ fn steps_of_live_consumers() {
         assert_eq!(u64::from(step.op().as_u8()), number(&vector.fields["op"]));
         assert_eq!(step.to_bytes(), vector.bytes, "{}", vector.name);
         assert_eq!(step.encoded_len(), vector.bytes.len());
-        // What the program did: it looked at the first messages of a stream of 45, in 2026.
+        // The recording program read the first messages of a stream of 45, in 2026.
         match &step {
             ConsumerOp::Delivered { consumer, stream, count, timestamp } => {
                 assert!((1..=6).contains(&consumer.get()) && (1..=40).contains(&stream.get()));

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use jetwake::ids::Sequence;
 use jetwake::wire::{ConsumerState, Fault, Pending, WireError};
 use proptest::prelude::*;
-use serde_json::Value;
 
 use crate::common::{SECOND, edge, pair, sequences};
 use crate::golden::vectors;
@@ -14,7 +13,7 @@ fn decode(bytes: &[u8]) -> Result<(ConsumerState, i64), WireError> {
 }
 
 #[test]
-fn states_are_upstreams() {
+fn states_match_nats_server() {
     for vector in vectors("consumer_ops") {
         let (state, base) = decode(&vector.bytes).expect(&vector.name);
         assert_eq!(state.ack_floor, pair(&vector.fields["ack_floor"]));
@@ -32,7 +31,7 @@ fn states_are_upstreams() {
     assert_eq!(state.redelivered.into_iter().collect::<Vec<_>>(), [(Sequence::new(22), 3)]);
 }
 
-/// Upstream writes both, and reads neither.
+/// nats-server writes both, and reads neither.
 #[test]
 fn redeliveries_at_the_floor_or_of_no_count_are_kept() {
     let (state, _) = decode(&[22, 2, 5, 5, 6, 6, 0, 2, 0, 3, 1, 0]).expect("a state");
@@ -68,7 +67,7 @@ fn every_cut_and_every_byte_too_many_is_refused() {
 }
 
 #[test]
-fn what_upstream_would_overlook_is_refused() {
+fn faults_that_nats_server_overlooks_are_refused() {
     let fault = |bytes: &[u8]| decode(bytes).expect_err("a bad state").fault;
     assert!(matches!(fault(&[21, 2, 0, 0, 0, 0, 0, 0]), Fault::Value { found: 21, .. }));
     assert!(matches!(fault(&[22, 3, 0, 0, 0, 0, 0, 0]), Fault::Value { found: 3, .. }));
@@ -92,7 +91,7 @@ fn below_the_top_bit() -> impl Strategy<Value = u64> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn states_round_trip(
         floor in (edge(), below_the_top_bit()),
         delivered in (edge(), below_the_top_bit()),
         base in any::<i64>(),

@@ -1,4 +1,4 @@
-//! What holds for every format: no input panics, and what decodes is stable.
+//! Properties of every format: no input panics, and decoded values are stable.
 
 use crate::formats::{ANSWERS, FORMATS, Format, others};
 use crate::golden::vectors;
@@ -130,7 +130,7 @@ fn blocks_of_every_strength_unpack() {
     }
 }
 
-/// What was counted in the recorded exchange.
+/// The message counts of the recorded exchange.
 #[derive(Debug, Default, PartialEq)]
 struct Counts {
     append_entries: usize,
@@ -230,9 +230,9 @@ fn append_entry(bytes: &Bytes, meta: bool, counts: &mut Counts) {
     }
 }
 
-/// What is compressed on the way cannot tell its size beforehand, only what it will not pass.
+/// Compressed forms know only an upper bound of their size in advance.
 #[test]
-fn compressed_forms_are_appended_and_no_longer_than_told() {
+fn compressed_forms_are_appended_and_within_their_stated_size() {
     let appended = |most: usize, whole: &Bytes, encode: &dyn Fn(&mut BytesMut)| {
         let mut buffer = BytesMut::from(&b"before"[..]);
         encode(&mut buffer);

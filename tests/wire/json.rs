@@ -125,7 +125,7 @@ fn cluster_infos() {
     }
 }
 
-/// What the vector says.
+/// The value in the vector.
 fn cluster_info() -> ClusterInfo {
     let second = PeerInfo {
         name: "n2".to_owned(),
@@ -154,7 +154,7 @@ fn cluster_info() -> ClusterInfo {
 }
 
 #[test]
-fn api_errors_are_those_of_upstream() {
+fn api_errors_match_nats_server() {
     let mut expected = include_str!("../golden/api_errors.jsonl").lines();
     for error in ApiError::ALL {
         let line: Value = serde_json::from_str(expected.next().expect("as many")).expect("JSON");

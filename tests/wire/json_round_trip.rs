@@ -1,4 +1,4 @@
-//! What is written as JSON and is more than a value of its type: see `round_trip.rs` for those.
+//! JSON formats with rules beyond a plain round trip, which `round_trip.rs` covers.
 
 use bytes::BytesMut;
 use jetwake::ids::Sequence;

@@ -72,7 +72,7 @@ fn rewrite_consumer(bytes: &Bytes, limits: &Limits) -> Rewritten {
     again!(ConsumerAssignment, bytes, limits, change)
 }
 
-/// What a message says, as compressed bytes differ from one compressor to the next.
+/// The decompressed message, as compressors differ in their output.
 fn contents(bytes: &Bytes) -> Bytes {
     match Op::of(bytes) {
         Ok(Op::AssignCompressedConsumer) => {

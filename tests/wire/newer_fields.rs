@@ -1,4 +1,4 @@
-//! What a newer server says in JSON passes through an older reader, in whichever object it stands.
+//! JSON fields of a newer server pass through an older reader, in every object.
 
 use crate::{formats, golden};
 use std::collections::BTreeSet;
@@ -68,7 +68,7 @@ fn every_object_of_every_message_keeps_them() {
 }
 
 #[test]
-fn a_snapshot_of_the_meta_group_keeps_them_but_of_who_asked() {
+fn a_snapshot_of_the_meta_group_keeps_them_except_in_client_info() {
     let (vectors, limits) = (golden::vectors("json"), Limits::default());
     let mut messages = vectors.iter().map(|vector| &vector.bytes);
     let stream = messages.find_map(|bytes| StreamAssignment::decode(bytes, &limits).ok());
@@ -81,6 +81,6 @@ fn a_snapshot_of_the_meta_group_keeps_them_but_of_who_asked() {
         let block = s2::encode_block(document).expect("it fits").into();
         MetaSnapshot::decode(&block, &limits).expect("a snapshot").document().freeze()
     });
-    // Of a client upstream's snapshots have three fields, and no others, which may be credentials.
+    // Of a client nats-server's snapshots have three fields, and no others, which may be credentials.
     assert_eq!(lost, ["client", "client"]);
 }

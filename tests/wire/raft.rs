@@ -29,7 +29,7 @@ fn entry_of(value: &Value) -> Entry {
 }
 
 #[test]
-fn append_entries_are_upstreams() {
+fn append_entries_match_nats_server() {
     for vector in vectors("append_entry") {
         let decoded = AppendEntry::decode(&vector.bytes).expect(&vector.name);
         let fields = &vector.fields;
@@ -115,7 +115,7 @@ fn an_append_entry_takes_as_many_entries_as_its_count_can_say() {
 }
 
 #[test]
-fn append_responses_are_upstreams() {
+fn append_responses_match_nats_server() {
     for vector in vectors("append_entry_response") {
         let decoded = AppendResponse::decode(&vector.bytes).expect(&vector.name);
         let expected = AppendResponse {
@@ -146,7 +146,7 @@ fn an_append_response_is_exact() {
 }
 
 #[test]
-fn snapshot_requests_are_upstreams() {
+fn snapshot_requests_match_nats_server() {
     for vector in vectors("snapshot_request") {
         let decoded = SnapshotRequest::decode(&vector.bytes).expect(&vector.name);
         let expected = SnapshotRequest {
@@ -165,7 +165,7 @@ fn snapshot_requests_are_upstreams() {
 }
 
 #[test]
-fn votes_are_upstreams() {
+fn votes_match_nats_server() {
     for vector in vectors("vote_request") {
         let decoded = VoteRequest::decode(&vector.bytes).expect(&vector.name);
         let expected = VoteRequest {
@@ -202,7 +202,7 @@ fn a_vote_with_a_flag_of_unknown_meaning_is_refused() {
 }
 
 #[test]
-fn peer_states_are_upstreams() {
+fn peer_states_match_nats_server() {
     for vector in vectors("peer_state") {
         let decoded = PeerState::decode(&vector.bytes, &Limits::default()).expect(&vector.name);
         let peers = vector.fields["peers"].as_array().cloned().unwrap_or_default();
@@ -233,7 +233,7 @@ fn a_peer_state_is_bounded_and_names_each_peer_once() {
 }
 
 #[test]
-fn raft_snapshots_are_upstreams() {
+fn raft_snapshots_match_nats_server() {
     let vectors = vectors("raft_snapshot");
     let vector = &vectors[0];
     assert_eq!(vector.kind, "raft_snapshot");
@@ -291,7 +291,7 @@ fn forge(group: &GroupName, length: u32, rest: &[u8]) -> Bytes {
 }
 
 #[test]
-fn files_of_a_member_are_upstreams() {
+fn files_of_a_member_match_nats_server() {
     let vectors = vectors("raft_snapshot");
     let file = |name: &str| {
         vectors.iter().find(|vector| vector.name == name).expect("the vector").bytes.clone()

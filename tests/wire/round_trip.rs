@@ -1,4 +1,4 @@
-//! What is encoded decodes to the same, at the edges of every field.
+//! Encoded values decode to the same, at the edges of every field.
 
 use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, GroupName, Index, PeerId, Sequence, Term};
@@ -316,7 +316,7 @@ proptest! {
     }
 
     #[test]
-    fn any_subject_is_ours_or_not(text in "(\\$NRG|\\$JSC)?[.A-Z$0-9a-z*>]{0,40}") {
+    fn both_subject_parsers_agree(text in "(\\$NRG|\\$JSC)?[.A-Z$0-9a-z*>]{0,40}") {
         let subject = Subject::from(text);
         prop_assert_eq!(Kind::parse(&subject).is_some(), Kind::borrowed(&subject).is_some());
     }
@@ -327,7 +327,7 @@ proptest! {
 #[cfg(feature = "arbitrary")]
 fn values_of_every_format() {
     for (name, check) in crate::structured::CHECKS {
-        // The last one that is told is the one that fails.
+        // The last name printed is the failing one.
         println!("{name}");
         let made = std::cell::Cell::new(0);
         let input = prop::collection::vec(any::<u8>(), 0..2000);

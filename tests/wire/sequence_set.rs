@@ -22,7 +22,7 @@ fn members(set: &SequenceSet) -> Vec<u64> {
 }
 
 #[test]
-fn sets_are_upstreams() {
+fn sets_match_nats_server() {
     for vector in vectors("sequence_set") {
         let decoded = decode(&vector.bytes).expect(&vector.name);
         let fields = &vector.fields;
@@ -198,7 +198,7 @@ fn runs_reach_over_words_and_nodes() {
     assert_eq!(set.runs().next(), Some((Sequence::new(5000), 61)));
 }
 
-/// What is done to both sets.
+/// An operation on both sets.
 #[derive(Clone, Debug)]
 enum Step {
     Insert(u64),

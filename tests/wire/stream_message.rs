@@ -94,7 +94,7 @@ fn a_message_that_is_no_more_has_neither_subject_nor_time() {
 }
 
 #[test]
-fn what_upstream_would_clip_is_refused() {
+fn fields_that_nats_server_would_clip_are_refused() {
     let long = &vec![b'a'; 65_536][..];
     let cases = [
         ("subject", StreamMessageView { subject: long, ..sample() }),

@@ -20,7 +20,7 @@ fn run(first: u64, count: u64) -> DeleteBlock {
     DeleteBlock::Run { first: Sequence::new(first), count }
 }
 
-/// First, last and count of a block, as the vectors tell them, and its kind.
+/// First, last and count of a block, as in the vectors, and its kind.
 fn outline(block: &DeleteBlock) -> (u64, u64, u64, &'static str) {
     match block {
         DeleteBlock::Run { first, count } => {
@@ -38,7 +38,7 @@ fn numbers(values: &Value) -> Vec<u64> {
 }
 
 #[test]
-fn states_are_upstreams() {
+fn states_match_nats_server() {
     for vector in vectors("stream_state") {
         let decoded = decode(&vector.bytes).expect(&vector.name);
         let fields = &vector.fields;
@@ -75,7 +75,7 @@ fn states_are_upstreams() {
     }
 }
 
-/// Red where a state of version 2 is taken for the JSON of old servers.
+/// Fails if a state of version 2 is taken for the JSON of old servers.
 #[test]
 fn states_of_newer_servers_say_how_far_their_sources_are() {
     let mut with_sources = 0;
@@ -203,7 +203,7 @@ fn sets_are_bounded_by_their_bytes_and_runs_are_not() {
 
 /// One message of a subject stays in each 2,048 sequences, and 64 million others are gone: 8 MB.
 ///
-/// Red when what is gone is counted, and not what it takes to say so: such a stream could never shorten its log.
+/// Fails if what is gone is counted, and not what it takes to say so: such a stream could never shorten its log.
 #[test]
 fn a_state_may_say_that_any_number_of_messages_are_gone() {
     let mut set = SequenceSet::new();
@@ -232,7 +232,7 @@ fn block() -> impl Strategy<Value = DeleteBlock> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read(
+    fn states_round_trip(
         numbers in prop::array::uniform6(edge()),
         blocks in prop::collection::vec(block(), 0..6),
         sources in prop::collection::vec(any::<(Vec<u8>, u64, Vec<u8>)>(), 0..4),

@@ -116,7 +116,8 @@ fn reports_to_the_meta_leader_come_back_as_they_went() {
     assert_eq!(parse("$SYS.JSC.STREAM.ASSIGNMENT.DELETE"), None);
 }
 
-/// Where a server of 2.15 that is told to hears what other streams say to its mirrors and sources.
+/// The inbox for API replies to mirrors and sources, which nats-server 2.15 can be configured to
+/// use.
 #[test]
 fn answers_about_another_stream_come_to_an_inbox_that_names_it() {
     for (domain, expected) in [(Some("hub"), "hub"), (None, "_")] {
@@ -154,7 +155,7 @@ fn acknowledgements_carry_their_bytes() {
 }
 
 #[test]
-fn what_is_not_ours_has_no_kind() {
+fn foreign_subjects_have_no_kind() {
     let cases = [
         "",
         "$NRG",

@@ -18,10 +18,10 @@ const STREAMS: u32 = 1000;
 /// Messages of each stream, and bytes of each.
 const MESSAGES: usize = 8;
 const PAYLOAD: usize = 8000;
-/// How long a message is on its way, and bytes that the link carries each second.
+/// The latency of the link, and its bytes per second.
 const DELAY: Duration = Duration::from_millis(1);
 const BANDWIDTH: u64 = 128 << 20;
-/// How long a read or a sync takes.
+/// The duration of a read or a sync.
 const DISK: Duration = Duration::from_millis(1);
 
 type Pair = Cluster<Link>;

@@ -23,7 +23,7 @@ pub(crate) use support::{Record, config};
 
 /// Messages of one record.
 pub(crate) const RECORD: u64 = 1024;
-/// Where the sequence of a stored message is, the one thing in which it differs from its kin.
+/// The offset of the sequence in a stored message, which is all that differs between them.
 const SEQUENCE: std::ops::Range<usize> = 1..9;
 
 /// Whether a message is deleted, by its sequence.
@@ -84,7 +84,7 @@ impl History {
         &self.records[((sequence - 1) % self.records.len() as u64) as usize]
     }
 
-    /// How many of the first so many messages are deleted.
+    /// The number of deleted messages among the first ones.
     pub(crate) fn count_deleted(&self, count: u64) -> u64 {
         (1..=count).filter(|sequence| (self.deleted)(*sequence)).count() as u64
     }
@@ -108,7 +108,7 @@ impl History {
         (found, None)
     }
 
-    /// That a block has the messages of these places.
+    /// Checks that a block has the messages at these positions.
     fn assert_has(&self, block: &Bytes, places: &[Place]) {
         for Place { sequence, offset, length } in places {
             let (start, length) = (*offset as usize, *length as usize);
@@ -206,20 +206,20 @@ impl Replica {
         }
     }
 
-    /// How many messages its disk has.
+    /// The number of messages on its disk.
     pub(crate) fn stored(&self) -> Option<u64> {
         self.disk.as_ref().map(|disk| disk.messages)
     }
 }
 
-/// How long each side of a catchup took; they are two servers.
+/// The time that each side of a catchup took, as they are two servers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sides {
     pub(crate) served: Duration,
     pub(crate) received: Duration,
 }
 
-/// A follower takes a snapshot on, and gets from the server what it lacks.
+/// A follower installs a snapshot, and fetches its missing messages from the server.
 pub(crate) fn catch_up(server: &mut Replica, follower: &mut Replica, snapshot: &(Index, Bytes)) {
     catch_up_by(server, follower, snapshot, || Duration::ZERO);
 }

@@ -21,7 +21,7 @@ impl Client {
 }
 
 #[test]
-fn the_next_leader_continues_and_tells_waiting_clients() {
+fn the_next_leader_continues_and_answers_waiting_clients() {
     let mut client = Client::new();
     client.script(
         r#"consumer {"ack_wait":60000000000}

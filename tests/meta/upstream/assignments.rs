@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::create;
 use crate::rig::{META, Servers, api, ok};
 
-/// How many messages of a stream each server's disk holds.
+/// The number of messages of a stream on each server's disk.
 fn copies(servers: &Servers, stream: &str) -> Vec<Option<usize>> {
     (0..servers.count()).map(|at| servers.stored(at, stream)).collect()
 }
@@ -124,9 +124,9 @@ fn jetstream_cluster_create_ephemeral_consumer_with_offline_nodes() {
     }
 }
 
-/// nats-server's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
-/// the first message waits for it, as a new group has to hear all its members once.
-/// Fails if a stream that was made again under its name keeps what the one before it had.
+/// In nats-server's test the server was shut down with its log ahead of what it applied; here it is
+/// away meanwhile, and the first message waits for it, as a new group has to reach all its members
+/// once. Fails if a stream that was made again under its name keeps what the one before it had.
 #[test]
 fn jetstream_cluster_meta_recovery_recreate_stream() {
     for by_snapshot in [false, true] {
@@ -152,9 +152,9 @@ fn jetstream_cluster_meta_recovery_recreate_stream() {
     }
 }
 
-/// nats-server's server was shut down with its log ahead of what it applied; here it is away meanwhile, and
-/// the first delivery waits for it, as a new group has to hear all its members once.
-/// Fails if a consumer that was made again keeps what the one before it delivered.
+/// In nats-server's test the server was shut down with its log ahead of what it applied; here it is
+/// away meanwhile, and the first delivery waits for it, as a new group has to reach all its members
+/// once. Fails if a consumer that was made again keeps what the one before it delivered.
 #[test]
 fn jetstream_cluster_meta_recovery_recreate_consumer() {
     let mut servers = Servers::led(3);
@@ -178,7 +178,7 @@ fn jetstream_cluster_meta_recovery_recreate_consumer() {
     servers.start(away);
     each(&mut servers, 1..=1);
     servers.wait(Duration::from_secs(15));
-    // It has it from the others, and tells it when it leads.
+    // It has the state from the others, and reports it as leader.
     let others = servers.others(away);
     for _ in 0..20 {
         if servers.consumer_leader("TEST", "d") == Some(away) {

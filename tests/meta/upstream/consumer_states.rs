@@ -1,5 +1,5 @@
-//! What a consumer's store keeps: `filestore_test.go` of nats-server. Ours has its state in its group's log
-//! and snapshots, so a restart is a snapshot that is taken up.
+//! The consumer store tests of nats-server's `filestore_test.go`. jetwake keeps the state in the
+//! group's log and snapshots, so a restart restores a snapshot.
 
 use bytes::Bytes;
 use jetwake::consumer::Consumer;
@@ -118,8 +118,8 @@ fn file_store_consumer_encode_decode_redelivered() {
     assert_eq!(read, state);
 }
 
-/// What no consumer takes up is read and written all the same.
-/// Fails if a difference to the floor is written without its sign.
+/// A state that no consumer would restore still round-trips. Fails if a difference to the floor is
+/// written without its sign.
 #[test]
 fn file_store_consumer_encode_decode_pending_below_stream_ack_floor() {
     let at = |stream, consumer, second| {

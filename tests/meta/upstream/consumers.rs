@@ -14,7 +14,7 @@ fn acknowledge(servers: &mut Servers, sequence: u64, delivery: u64) -> Value {
     servers.step("TEST", "d", ConsumerAction::Acknowledge { sequence, delivery })
 }
 
-/// What was delivered and the floor, each as the consumer's number and the stream's, and how many wait.
+/// The delivered and the floor sequences, each of consumer and stream, and the number pending.
 fn standing(servers: &mut Servers) -> ([u64; 4], u64) {
     let info = servers.consumer_info("TEST", "d");
     let number = |value: &Value| value.as_u64().expect("a number");
@@ -99,7 +99,7 @@ fn jetstream_consumer_reset_to_sequence_constraint_on_start_seq() {
     assert_eq!(acknowledge(&mut servers, 3, 1)["success"], true);
 }
 
-/// Fails if an acknowledgement of what was never delivered moves the floor, here or on who leads next.
+/// Fails if an ack of an undelivered message moves the floor, here or on the next leader.
 #[test]
 fn jetstream_cluster_consumer_ack_out_of_bounds() {
     let mut servers = started(10, "");

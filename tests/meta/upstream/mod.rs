@@ -24,7 +24,7 @@ fn create(servers: &mut Servers, name: &str, more: &str) -> Value {
     ok(servers.api(&format!("STREAM.CREATE.{name}"), &config))
 }
 
-/// That a request is refused with this code and text.
+/// Checks that a request is refused with this code and text.
 #[track_caller]
 fn refuse(servers: &mut Servers, subject: &str, payload: &str, (code, why): (u64, &str)) {
     let response = servers.api(subject, payload);

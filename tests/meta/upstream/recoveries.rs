@@ -1,4 +1,4 @@
-//! What a restart makes of the meta group's log: `jetstream_cluster_1_test.go` and
+//! The replay of the meta log at a restart: `jetstream_cluster_1_test.go` and
 //! `jetstream_cluster_4_test.go` of nats-server.
 
 use jetwake::cluster::assignments::{Assignments, Change};

@@ -1,4 +1,4 @@
-//! What cannot be configured, or changed: `jetstream_test.go`, `jetstream_batching_test.go` and
+//! Invalid configurations and updates: `jetstream_test.go`, `jetstream_batching_test.go` and
 //! `jetstream_cluster_*_test.go` of nats-server.
 
 use serde_json::Value;
@@ -21,8 +21,8 @@ fn jetstream_message_ttl_not_updatable() {
     refuse(&mut servers, "STREAM.UPDATE.TEST", &stream(""), (INVALID, why));
 }
 
-/// That what a counter was cannot be changed is of `TestJetStreamAllowMsgCounter`.
-/// Fails if `check_features` does not look at counters.
+/// The immutability of the counter setting is from `TestJetStreamAllowMsgCounter`. Fails if
+/// `check_features` does not look at counters.
 #[test]
 fn jetstream_allow_msg_counter_incompatible_settings() {
     let mut servers = Servers::led(3);
@@ -81,7 +81,7 @@ fn jetstream_scheduled_mirror_or_source() {
     let why = "stream source can not also schedule messages";
     let sources = of(r#""sources":[{"name":"S"}]"#);
     refuse(&mut servers, "STREAM.CREATE.TEST", &sources, (10187, why));
-    // And whoever schedules cannot stop it, as `TestJetStreamClusterScheduledDelayedMessage` ends.
+    // Schedules cannot be disabled, as at the end of `TestJetStreamClusterScheduledDelayedMessage`.
     create(&mut servers, "TEST", r#","allow_msg_schedules":true"#);
     let why = "message schedules can not be disabled";
     let plain = stream(r#","allow_rollup_hdrs":true"#);
@@ -241,7 +241,7 @@ fn jetstream_cluster_stream_update_max_consumers_limit() {
     }
 }
 
-/// Fails if an action is not heard.
+/// Fails if the action is ignored.
 #[test]
 fn jetstream_cluster_consumer_actions() {
     let mut servers = Servers::led(3);

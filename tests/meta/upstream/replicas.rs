@@ -91,8 +91,8 @@ fn jetstream_cluster_stream_upscale_peers_after_downscale() {
     wait_for(&mut servers, 5, 0);
 }
 
-/// nats-server's stream has two replicas, of which the leader is cut off.
-/// Fails if a group without a quorum lets somebody go.
+/// nats-server's stream has two replicas, of which the leader is cut off. Fails if a group without
+/// a quorum removes a member.
 #[test]
 fn jetstream_cluster_scale_down_while_no_quorum() {
     let mut servers = Servers::led(5);
@@ -152,9 +152,9 @@ fn jetstream_cluster_stream_max_age_scale_up() {
     }
 }
 
-/// nats-server names the group again, so that a server that did not hear of either change cannot lead with its
-/// old log. Here the log goes on, and its members know who has what.
-/// Fails if a server that was away in the meantime puts its messages in the place of others.
+/// nats-server renames the group, so that a server that missed both changes cannot lead with its
+/// old log. Here the log continues, and tracks the members. Fails if a server that was offline
+/// replaces the messages of others with its own.
 #[test]
 fn jetstream_cluster_stream_scale_down_changes_raft_group() {
     let mut servers = Servers::led(3);

@@ -67,7 +67,7 @@ fn jetstream_cluster_multi_restart_bug() {
     assert_eq!(servers.publish("TEST", "foo", "")["seq"], 201);
 }
 
-/// Fails if a message that had no quorum is in the log of who leads later.
+/// Fails if a message without a quorum is in the log of a later leader.
 #[test]
 fn jetstream_cluster_desync_after_publish_to_leader_without_quorum() {
     let mut servers = Servers::led(3);
@@ -91,7 +91,8 @@ fn jetstream_cluster_desync_after_publish_to_leader_without_quorum() {
     assert_eq!((&state["messages"], &state["last_seq"]), (&1.into(), &1.into()), "{state}");
 }
 
-/// Fails if a server that was away keeps a consumer, told by the log or by a snapshot.
+/// Fails if a server that was away keeps a consumer, whether it catches up by the log or by a
+/// snapshot.
 #[test]
 fn jetstream_cluster_delete_consumer_while_server_down() {
     for by_snapshot in [false, true] {

@@ -100,7 +100,7 @@ fn jetstream_update_stream() {
     assert_eq!(servers.complaints, [""; 0]);
 }
 
-/// Fails if the bound of a subject's messages is not changed, or only heard by its next message.
+/// Fails if the per-subject limit is not updated, or only applies at the subject's next message.
 #[test]
 fn file_store_update_max_msgs_per_subject() {
     let mut servers = Servers::led(3);

@@ -24,7 +24,7 @@ fn a_large_checkpoint_is_written_in_parts_and_read_back() {
     assert_eq!((node.status().first.get(), last(&node)), (4, 5));
 }
 
-/// How much of it is on disk is told, of its data alone; who does not wait for that is ended.
+/// Progress is reported in bytes of data, and a checkpoint that outruns it is ended.
 #[test]
 fn a_machine_that_does_not_wait_for_the_disk_has_its_checkpoint_ended() {
     let mut node = member(1);
@@ -52,7 +52,7 @@ fn a_machine_that_does_not_wait_for_the_disk_has_its_checkpoint_ended() {
 
 /// Data that is exactly one part is small.
 #[test]
-fn what_fits_into_one_part_is_written_whole() {
+fn a_snapshot_of_one_part_is_written_whole() {
     for (length, parts) in [(0, false), (PART, false), (PART + 1, true), (2 * PART, true)] {
         let mut node = member(1);
         let id = begin(&mut node);
@@ -67,9 +67,9 @@ fn what_fits_into_one_part_is_written_whole() {
     }
 }
 
-/// What lies on the disk is not what was handed to it: the snapshot before stays, and that is said.
+/// The disk corrupts a part: the previous snapshot stays, and the damage is reported.
 ///
-/// Seen red with a `Raft::proof_loaded` that reads nothing.
+/// Fails with a `Raft::proof_loaded` that reads nothing.
 #[test]
 fn a_part_that_is_damaged_on_the_disk_takes_no_place() {
     for at in [3, 24, 100, 200] {
@@ -126,7 +126,7 @@ fn a_crash_leaves_the_snapshot_before_or_the_new_one() {
     assert!(seen.iter().all(|times| *times > 0), "{seen:?}");
 }
 
-/// The disk is full in the middle: the member stands aside, and has the snapshot before after a
+/// The disk is full in the middle: the member halts, and has the snapshot before after a
 /// restart.
 #[test]
 fn a_full_disk_in_the_middle_costs_nothing_that_was_there() {

@@ -60,7 +60,7 @@ fn begin(node: &mut Lone) -> CheckpointId {
     }
 }
 
-/// Writes a whole state, as fast as the disk does; what is told at the end.
+/// Writes a whole state at the pace of the disk, and returns the final updates.
 fn write_all(node: &mut Lone, id: CheckpointId, state: &Bytes) -> Vec<CheckpointUpdate> {
     for part in state.chunks(PART - 3) {
         let part = Bytes::copy_from_slice(part);
@@ -80,7 +80,7 @@ fn checkpoint(node: &mut Lone, state: &Bytes) {
     assert!(matches!(told[..], [CheckpointUpdate::Durable { .. }]), "{told:?}");
 }
 
-/// What the snapshot on disk covers, and its data.
+/// The index and data of the snapshot on disk.
 fn on_disk(node: &Lone) -> Option<(u64, Bytes)> {
     let file = &node.disk.durable_log().snapshot()?.file;
     let name = &node.config().groups[0].name;

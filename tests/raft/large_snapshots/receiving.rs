@@ -12,7 +12,7 @@ use jetwake_sim::lone::{Append, Lone, Message};
 use crate::common::{MEMBERS, after, last, release_loads, reported, seconds};
 use crate::large_snapshots::{PART, checkpoint, hear_records, member, on_disk, state, taken};
 
-/// Where the leader hears of a catchup.
+/// The leader's inbox for catchup progress.
 const PROGRESS: Subject = Subject::from_static("$NRG.CP.leader00");
 
 /// A snapshot of a leader, as it lies on the leader's disk.
@@ -58,7 +58,7 @@ fn offer(node: &mut Lone, leader: (&str, u64), offered: &Offered) {
     say(node, leader, offered.id, TransferMessage::Offer { part: PART as u64 });
 }
 
-/// What was asked for since the last look; everything else is forgotten.
+/// The ranges requested since the last call. Other sent messages are discarded.
 fn asked(node: &mut Lone) -> Vec<(u64, u64)> {
     let transfers = node.sent().into_iter().filter_map(|sent| match sent.message {
         Message::Transfer(transfer) => Some(transfer.says),
@@ -158,9 +158,9 @@ fn a_large_snapshot_comes_part_by_part_and_is_installed_whole() {
     assert_eq!(taken(&node), [(9, state(5))]);
 }
 
-/// What the leader is told when it is durable, and not before.
+/// The leader gets a confirmation when the snapshot is durable, and not before.
 #[test]
-fn the_leader_is_told_of_a_large_snapshot_when_it_is_durable() {
+fn a_large_snapshot_is_confirmed_when_it_is_durable() {
     let (mut node, snapshot) = after_offer();
     let parts = snapshot.file.len().div_ceil(PART);
     assert_eq!(serve(&mut node, N2, &snapshot, parts - 1), parts - 1);
@@ -195,7 +195,7 @@ fn parts_that_overtake_each_other_are_put_in_order() {
     assert_eq!(on_disk(&node), Some((9, state(5))));
 }
 
-/// What is said in another term, by another server, or of another file counts for nothing.
+/// Messages of another term, server or file are ignored.
 #[test]
 fn only_the_leader_of_the_term_speaks_of_the_snapshot_that_it_offered() {
     let mut node = behind();
@@ -235,7 +235,7 @@ fn an_interrupted_load_goes_on_where_it_was() {
 
 /// A restart forgets it.
 #[test]
-fn a_load_that_a_restart_interrupts_begins_anew() {
+fn a_load_interrupted_by_a_restart_starts_over() {
     let (mut node, snapshot) = after_five_parts();
     node.restart();
     assert_eq!((on_disk(&node), last(&node)), (None, 2));
@@ -247,7 +247,7 @@ fn a_load_that_a_restart_interrupts_begins_anew() {
 
 /// A part is damaged on its way: that is found by the hash, said, and the whole is fetched again.
 ///
-/// Seen red with a `SnapshotReader::push` that does not compare the hash.
+/// Fails with a `SnapshotReader::push` that does not compare the hash.
 #[test]
 fn a_damaged_part_is_not_installed() {
     for at in [2, 9, 30, 150, 261] {
@@ -272,7 +272,7 @@ fn a_damaged_part_is_not_installed() {
 
 /// A part goes bad on the member's own disk: it is read back, and not installed.
 ///
-/// Seen red with a `Raft::proof_loaded` that reads nothing.
+/// Fails with a `Raft::proof_loaded` that reads nothing.
 #[test]
 fn a_part_that_goes_bad_on_its_own_disk_is_not_installed() {
     let (mut node, snapshot) = after_offer();
@@ -290,7 +290,7 @@ fn a_part_that_goes_bad_on_its_own_disk_is_not_installed() {
 
 /// The leader has a newer one meanwhile: the older is given up, and that is said.
 #[test]
-fn a_newer_snapshot_amid_a_load_begins_anew() {
+fn a_newer_snapshot_restarts_a_load() {
     let mut node = behind();
     let (older, newer) = (offered(9, &state(5)), offered(12, &state(6)));
     offer(&mut node, N2, &older);
@@ -303,7 +303,7 @@ fn a_newer_snapshot_amid_a_load_begins_anew() {
 }
 
 /// A newer term ends the load, with the reason; what the old leader sends counts no longer. The new
-/// leader's own file begins anew, the same file goes on.
+/// leader's own file begins again, the same file goes on.
 #[test]
 fn a_new_leader_amid_a_load_ends_it_and_may_go_on_with_it() {
     for same in [true, false] {
@@ -342,11 +342,12 @@ fn a_new_term_while_a_load_is_read_back_ends_it() {
     assert_eq!((on_disk(&node), last(&node)), (None, 2));
 }
 
-/// No leader has a log of a newer term than its own. Whoever took such a snapshot on would count as the newest of all.
+/// No leader has a log of a newer term than its own. A member that installed such a snapshot would
+/// count as the newest of all.
 ///
-/// Red when its parts are asked for.
+/// Fails if its parts are asked for.
 #[test]
-fn what_is_offered_of_a_term_that_its_leader_has_not_come_to_is_not_asked_for() {
+fn an_offer_from_beyond_the_leaders_term_is_ignored() {
     let mut node = behind();
     let mut snapshot = offered(9, &state(5));
     snapshot.id.term = Term::new(2);
@@ -354,7 +355,7 @@ fn what_is_offered_of_a_term_that_its_leader_has_not_come_to_is_not_asked_for() 
     assert_eq!(asked(&mut node), []);
 }
 
-/// While it is read back the leader is told that it goes on, so that it waits.
+/// During the read-back, the follower sends keep-alives so that the leader waits.
 #[test]
 fn a_slow_disk_keeps_a_load_alive() {
     let mut node = behind();
@@ -374,7 +375,7 @@ fn a_slow_disk_keeps_a_load_alive() {
     assert_eq!(on_disk(&node), Some((9, state(5))));
 }
 
-/// The disk is full amid a load: the member stands aside, and has what it had after a restart.
+/// The disk is full amid a load: the member halts, and has what it had after a restart.
 #[test]
 fn a_full_disk_amid_a_load_costs_nothing_that_was_there() {
     let (mut node, snapshot) = after_five_parts();
@@ -405,7 +406,7 @@ fn one_file_in_parts_is_written_at_a_time() {
     assert_eq!(on_disk(&node), Some((10, state(7))));
 }
 
-/// A load that nobody goes on with does not keep the machine from its own snapshots.
+/// An abandoned load does not block the machine's own snapshots.
 #[test]
 fn a_load_that_was_given_up_gives_way_to_a_checkpoint() {
     let (mut node, _) = after_five_parts();

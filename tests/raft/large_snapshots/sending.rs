@@ -11,7 +11,7 @@ use jetwake_sim::lone::{Lone, LoneDisk, Message, Sent};
 use crate::common::{refusals, release_loads, reported, seconds, term};
 use crate::large_snapshots::{PART, checkpoint, hear_records, member, state, with_snapshot};
 
-/// Where a follower of this kind waits, and one of another.
+/// The inboxes of a follower that supports parts, and of one that does not.
 const IN_PARTS: Subject = Subject::from_static("$NRG.CR.abcdefgh.P");
 const WHOLE: Subject = Subject::from_static("$NRG.CR.abcdefgh");
 
@@ -28,7 +28,7 @@ fn file(node: &Lone) -> Bytes {
     node.disk.durable_log().snapshot().expect("it was written").file.clone()
 }
 
-/// What was said about snapshots since the last look.
+/// The transfer messages sent since the last call.
 fn transfers(node: &mut Lone) -> Vec<(SnapshotId, TransferMessage)> {
     let said = |sent: Sent| match sent.message {
         Message::Transfer(transfer) => Some((transfer.snapshot, transfer.says)),
@@ -91,7 +91,7 @@ fn a_follower_of_this_kind_gets_a_large_snapshot_as_it_asks() {
     assert_eq!(records, [3, 4, 5], "what follows the snapshot, and that nothing follows that");
 }
 
-/// What nobody may ask for is not read: of another server, term or file, or beyond the end.
+/// Invalid requests are not served: of another server, term or file, or beyond the end.
 #[test]
 fn a_leader_hands_out_nothing_that_it_did_not_offer() {
     let (mut node, id, term) = offering();
@@ -119,7 +119,7 @@ fn a_follower_that_asks_for_everything_at_once_gets_a_little() {
 
 /// A newer snapshot took its place: that is offered, whenever the older one is asked for.
 #[test]
-fn a_newer_snapshot_is_offered_to_who_asks_for_the_older() {
+fn a_request_for_an_older_snapshot_is_offered_the_newer() {
     let (mut node, older, term) = offering();
     node.acknowledge("n2", term, 5);
     checkpoint(&mut node, &state(2));
@@ -139,7 +139,7 @@ fn a_newer_snapshot_is_offered_to_who_asks_for_the_older() {
     }
 }
 
-/// What was read of the file that took its place is neither sent in its name nor taken for damage,
+/// Bytes read from the replacing file are neither sent as the old one nor taken for corruption,
 /// though that file is shorter.
 #[test]
 fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
@@ -162,7 +162,7 @@ fn a_read_that_a_newer_snapshot_overtakes_is_of_no_account() {
     );
 }
 
-/// Red when its feed is given up while the leader's own disk reads for it.
+/// Fails if its feed is given up while the leader's own disk reads for it.
 #[test]
 fn a_follower_gets_a_part_that_is_read_slowly() {
     let (mut node, id, term) = offering();
@@ -177,7 +177,7 @@ fn a_follower_gets_a_part_that_is_read_slowly() {
     assert_eq!(transfers(&mut node).len(), 1);
 }
 
-/// NATS servers ask anew every two seconds. Red when each time the snapshot is read anew.
+/// NATS servers ask again every two seconds. Fails if each time the snapshot is read again.
 #[test]
 fn a_snapshot_that_is_read_slowly_goes_to_where_its_follower_waits_now() {
     const NOW: Subject = Subject::from_static("$NRG.CR.hgfedcba");
@@ -197,7 +197,7 @@ fn a_snapshot_that_is_read_slowly_goes_to_where_its_follower_waits_now() {
     assert_eq!((first.entries.len(), first.previous_index.get()), (2, 3));
 }
 
-/// Who says that it goes on is waited for; who says nothing is not.
+/// The leader waits for a follower that sends keep-alives, and not for a silent one.
 #[test]
 fn a_follower_that_goes_on_keeps_its_feed() {
     for alive in [true, false] {
@@ -240,9 +240,9 @@ fn a_server_of_another_kind_gets_what_fits_into_one_message() {
     }
 }
 
-/// A part that cannot be read: the leader stands aside, and names an heir.
+/// A part that cannot be read: the leader halts, and names an heir.
 #[test]
-fn a_leader_whose_snapshot_cannot_be_read_stands_aside() {
+fn a_leader_whose_snapshot_cannot_be_read_halts() {
     let (mut node, id, term) = offering();
     node.disk.lose_snapshot();
     ask(&mut node, "n3", term, id, (0, 16));

@@ -26,7 +26,7 @@ fn a_start_reads_a_large_snapshot_in_parts() {
     assert_eq!(node.applied_texts(), ["a"], "and what follows comes after it");
 }
 
-/// Handed in whole, it is let go of all the same.
+/// A snapshot that is read whole is still handed out in parts.
 #[test]
 fn a_large_snapshot_that_a_start_is_handed_whole_is_handed_out_in_parts() {
     let mut node = with_snapshot(3, 0);
@@ -68,7 +68,7 @@ fn the_machine_gets_the_next_part_when_it_took_the_one_before() {
 
 /// A damaged one is found before anything of it is handed out; the log behind it joins nothing.
 ///
-/// Seen red with a `SnapshotReader::push` that does not compare the hash.
+/// Fails with a `SnapshotReader::push` that does not compare the hash.
 #[test]
 fn a_damaged_snapshot_is_found_at_the_start() {
     for at in [0, 8, 18, 21, 60, 200, 250] {
@@ -100,7 +100,7 @@ fn a_damaged_snapshot_is_not_missed_by_a_whole_log() {
     assert_eq!(last(&node), 3);
 }
 
-/// One that goes bad while it is handed out is never handed out to its end: the member stands aside.
+/// One that goes bad while it is handed out is never handed out to its end: the member halts.
 #[test]
 fn a_snapshot_that_goes_bad_is_not_handed_out_to_its_end() {
     let mut node = restarted();
@@ -114,7 +114,7 @@ fn a_snapshot_that_goes_bad_is_not_handed_out_to_its_end() {
     assert!(aside.contains("the snapshot of 3 is damaged"), "{aside}");
 }
 
-/// A newer snapshot of the leader's comes while one is handed out: the machine begins anew with it.
+/// A newer snapshot of the leader's comes while one is handed out: the machine begins again with it.
 #[test]
 fn a_newer_snapshot_takes_the_place_of_one_that_is_being_handed_out() {
     let mut node = with_snapshot(3, 0);

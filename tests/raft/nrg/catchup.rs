@@ -8,7 +8,7 @@ use jetwake_sim::lone::{Append, Lone, Message};
 use crate::common::{after, commit, member, member_that_holds_nothing};
 use crate::nrg::records;
 
-/// What the last request for a catchup said: term and index of the last record.
+/// The term and index of the last record, as given in the last catchup request.
 fn asked(node: &mut Lone) -> (u64, u64) {
     let inbox = node.inbox();
     let request = node.sent().into_iter().rev().find_map(|sent| match sent.message {
@@ -23,7 +23,7 @@ fn asked(node: &mut Lone) -> (u64, u64) {
 /// Of two records without a known quorum the leader that follows has only the first: the follower
 /// loses the second, keeps the first, and catches up behind it.
 ///
-/// Upstream waits for a heartbeat before it asks; ours asks at once. Seen red with
+/// nats-server waits for a heartbeat before it asks; jetwake asks at once. Fails with
 /// `self.truncate(context, self.commit)` in `Raft::drop_conflict`.
 #[test]
 fn nrg_catchup_does_not_truncate_uncommitted_entries_with_quorum() {
@@ -56,8 +56,8 @@ fn nrg_catchup_does_not_truncate_uncommitted_entries_with_quorum() {
 /// Two records without a quorum, one after the other found to be of another term than the leader's:
 /// both go, and nothing that is committed.
 ///
-/// Seen red with `Join::Conflicts` treated as `Join::Gap` in `Raft::handle_catchup_entry`: the
-/// catchup then waits for ever.
+/// Fails with `Join::Conflicts` treated as `Join::Gap` in `Raft::handle_catchup_entry`: the
+/// catchup then waits forever.
 #[test]
 fn nrg_catchup_can_truncate_multiple_entries_without_quorum() {
     let mut node = member_that_holds_nothing();
@@ -98,8 +98,8 @@ fn nrg_catchup_can_truncate_multiple_entries_without_quorum() {
 /// A leader of nats-server may name a term for the place before the first record, where nothing
 /// stands: the record is taken all the same.
 ///
-/// Upstream takes that term on and asks again; ours asks once, since an empty place contradicts
-/// nobody. Seen red without the arm for index zero in `Raft::join`: the member stood aside.
+/// nats-server takes that term on and asks again; jetwake asks once, since an empty place
+/// contradicts nothing. Fails without the arm for index zero in `Raft::join`: the member halted.
 #[test]
 fn nrg_catchup_from_new_leader_with_incorrect_pterm() {
     let mut node = member();
@@ -115,10 +115,10 @@ fn nrg_catchup_from_new_leader_with_incorrect_pterm() {
     assert_eq!((node.status().aside, node.log()), (None, records(&[(1, "a")])));
 }
 
-/// Who votes in a newer term gives its catchup up: else the old leader could reach a quorum with
-/// records that the new one lacks.
+/// A vote in a newer term cancels the catchup: otherwise the old leader could reach a quorum with
+/// records that the new one misses.
 ///
-/// Seen red without `cancel_catchup` in `Raft::handle_vote_request`.
+/// Fails without `cancel_catchup` in `Raft::handle_vote_request`.
 #[test]
 fn nrg_cancel_catchup_when_detecting_higher_term_during_vote_request() {
     let mut node = member_that_holds_nothing();
@@ -138,9 +138,9 @@ fn nrg_cancel_catchup_when_detecting_higher_term_during_vote_request() {
     assert_eq!((node.inbox(), node.responses()), (None, vec![]));
 }
 
-/// What comes by a catchup is never acknowledged; the first live message behind it is.
+/// Records of a catchup are never acknowledged; the first live message behind it is.
 ///
-/// Ours tells progress by a refusal, which no leader counts. Seen red with `live` true in
+/// jetwake reports progress by a refusal, which no leader counts. Fails with `live` true in
 /// `Raft::handle_catchup_entry`.
 #[test]
 fn nrg_catchup_dont_count_toward_quorum() {
@@ -162,7 +162,7 @@ fn nrg_catchup_dont_count_toward_quorum() {
 
 /// After a catchup was given up, nothing that still comes to its inbox is stored.
 ///
-/// Seen red with the inbox left in place: without `out.unsubscribe` in `Raft::end_catchup` and with
+/// Fails with the inbox left in place: without `out.unsubscribe` in `Raft::end_catchup` and with
 /// any inbox taken for the present one in `Raft::handle_catchup_entry`.
 #[test]
 fn nrg_ignore_entry_after_canceled_catchup() {
@@ -176,11 +176,12 @@ fn nrg_ignore_entry_after_canceled_catchup() {
     assert_eq!(node.log(), []);
 }
 
-/// Live messages that are late by a whole catchup: none is answered with more than it proves itself.
+/// Live messages that are late by a whole catchup: none is answered with more than it proves
+/// itself.
 ///
-/// Upstream answers none but the newest. Ours answers the second with its own index: a live message
-/// of this term's leader proves that much, and no more. Seen red with `self.log.durable()` in place
-/// of `follower.matched.min(…)` in `Raft::acknowledge`.
+/// nats-server answers none but the newest. jetwake answers the second with its own index: a live
+/// message of this term's leader proves that much, and no more. Fails with `self.log.durable()` in
+/// place of `follower.matched.min(…)` in `Raft::acknowledge`.
 #[test]
 fn nrg_delayed_messages_after_catchup_dont_count_toward_quorum() {
     let mut node = member_that_holds_nothing();
@@ -208,10 +209,10 @@ fn nrg_delayed_messages_after_catchup_dont_count_toward_quorum() {
     assert_eq!((node.status().last.index, node.acks()), (Index::new(4), vec![(1, 4)]));
 }
 
-/// A leader sends a follower all that it lacks, in order and with the term that it leads in now.
+/// A leader sends a follower all missing records, in order and with the term that it leads in now.
 ///
-/// Ours also sends the record that it began its term with, and in the end says where its log ends. Seen red with `index` in place of
-/// `index.next()` in `Raft::start_feed`.
+/// jetwake also sends the record that it began its term with, and in the end says where its log
+/// ends. Fails with `index` in place of `index.next()` in `Raft::start_feed`.
 #[test]
 fn nrg_leader_catchup_handling() {
     let mut node = member();
@@ -243,7 +244,7 @@ fn nrg_leader_catchup_handling() {
 /// A deposed leader's messages, new to a follower that another leader is catching up, are refused with
 /// the newer term; the catchup, stalled or not, goes on as it was.
 ///
-/// Seen red without the comparison of terms in `Raft::handle_append_entry`.
+/// Fails without the comparison of terms in `Raft::handle_append_entry`.
 #[test]
 fn nrg_new_entries_from_old_leader_resets_wal_during_catchup() {
     let mut node = member_that_holds_nothing();
@@ -281,7 +282,7 @@ fn nrg_new_entries_from_old_leader_resets_wal_during_catchup() {
 /// Two catchups of one follower run at once, and one repeats what was acknowledged already: nothing is
 /// cut, in the present catchup or at an inbox of the past.
 ///
-/// Seen red with a truncation to the entry in `Raft::take` where the record is known.
+/// Fails with a truncation to the entry in `Raft::take` where the record is known.
 #[test]
 fn nrg_parallel_catchup_rollback() {
     let mut node = member_that_holds_nothing();

@@ -11,10 +11,10 @@ use crate::nrg::records;
 /// A new leader inherits a record and does not know whether a quorum has it: its own first record,
 /// once acknowledged, commits both; until then it takes no proposals.
 ///
-/// Upstream waits until its machine has applied both; ours until both were handed to the machine, which
-/// is handed whatever is proposed from then on behind them.
+/// nats-server waits until its machine has applied both; jetwake until both were handed to the
+/// machine, which is handed whatever is proposed from then on behind them.
 ///
-/// Seen red with `response.term == self.term` and the check of the term in `advance_commit` left out:
+/// Fails with `response.term == self.term` and the check of the term in `advance_commit` left out:
 /// then the acknowledgement of the inherited record commits it.
 #[test]
 fn nrg_append_entry_can_establish_quorum_after_leader_change() {
@@ -44,14 +44,14 @@ fn nrg_append_entry_can_establish_quorum_after_leader_change() {
     assert_eq!(node.status().machine_applied, Index::new(3));
 }
 
-/// Who voted in a newer term takes nothing from the leader of the last, and tells it so.
+/// A member that voted in a newer term refuses entries from the previous leader.
 ///
-/// Seen red without the comparison of terms in `Raft::handle_append_entry`.
+/// Fails without the comparison of terms in `Raft::handle_append_entry`.
 #[test]
 fn nrg_reject_new_append_entry_from_previous_leader() {
     let mut node = member();
     node.hear(&after(0).entry("a"));
-    // While that leader is alive, nobody else needs votes: the request is not even answered.
+    // While that leader is alive, a vote request is not even answered.
     node.ask_vote("n3", 5, 1, 2);
     assert_eq!((node.votes(), node.status().term), (vec![], Term::new(1)));
 
@@ -68,12 +68,12 @@ fn nrg_reject_new_append_entry_from_previous_leader() {
     assert_eq!(responses[0].term, Term::new(5));
 }
 
-/// The same in the middle of a catchup, live or at the inbox, with and without the leader's own term
-/// in the message: after the vote nothing of the old leader is stored.
+/// The same in the middle of a catchup, live or at the inbox, with and without the leader's own
+/// term in the message: after the vote nothing of the old leader is stored.
 ///
-/// Upstream takes the catchup message that names no leader's term, for the sake of older servers;
-/// ours has closed the inbox with the vote, so it takes neither. Seen red without `cancel_catchup` in
-/// `Raft::handle_vote_request`.
+/// nats-server takes the catchup message that names no leader's term, for the sake of older
+/// servers; jetwake has closed the inbox with the vote, so it takes neither. Fails without
+/// `cancel_catchup` in `Raft::handle_vote_request`.
 #[test]
 fn nrg_reject_append_entry_during_catchup_from_previous_leader() {
     for catching_up in [false, true] {
@@ -102,10 +102,10 @@ fn nrg_reject_append_entry_during_catchup_from_previous_leader() {
     }
 }
 
-/// A candidate, and later a leader, that hears entries of an old term from the leader of a newer one:
-/// it steps down, takes the newer term on, without a vote in it, and stores the entry.
+/// A candidate, and later a leader, that receives entries of an old term from the leader of a newer
+/// one: it steps down, takes the newer term on, without a vote in it, and stores the entry.
 ///
-/// Seen red with `entry.term` in place of `entry.leader_term.max(entry.term)` in
+/// Fails with `entry.term` in place of `entry.leader_term.max(entry.term)` in
 /// `Raft::handle_append_entry`.
 #[test]
 fn nrg_stepdown_with_highest_term_during_catchup() {

@@ -13,7 +13,7 @@ fn catching_up(done: u64, of: u64) -> Health {
 /// A member that catches up is not healthy before the catchup is over and its machine has applied
 /// the last record, even if the machine is quicker than the catchup.
 ///
-/// Seen red without the arm of the gap in `Raft::health_at`.
+/// Fails without the arm of the gap in `Raft::health_at`.
 #[test]
 fn nrg_health_check_wait_for_catchup() {
     let mut node = quiet(member());
@@ -44,8 +44,8 @@ fn nrg_health_check_wait_for_catchup() {
 /// A catchup to where the leader was, while the leader goes on: the member is not healthy before it
 /// has what came meanwhile too.
 ///
-/// Upstream ends the first catchup and begins another; ours goes on to where the leader is.
-/// Seen red with `true` for `last >= catchup.beyond` in `Raft::end_catchup_if_joined`.
+/// nats-server ends the first catchup and begins another; jetwake goes on to where the leader is.
+/// Fails with `true` for `last >= catchup.beyond` in `Raft::end_catchup_if_joined`.
 #[test]
 fn nrg_health_check_wait_for_double_catchup() {
     let mut node = quiet(member_that_holds_nothing());
@@ -78,7 +78,7 @@ fn nrg_health_check_wait_for_double_catchup() {
 
 /// A machine that takes nothing for now is no worry as long as there is nothing to take.
 ///
-/// Seen red without `self.paused()` in `Raft::next_committed`.
+/// Fails without `self.paused()` in `Raft::next_committed`.
 #[test]
 fn nrg_health_check_wait_for_pending_commits_when_paused() {
     let mut node = quiet(member());
@@ -104,7 +104,7 @@ fn nrg_health_check_wait_for_pending_commits_when_paused() {
 /// The machine may take records in before it applies them; each index only goes up, and the applied
 /// one never passes the other.
 ///
-/// Seen red with `applied` for `applied.min(through)` in `Raft::machine_processed`.
+/// Fails with `applied` for `applied.min(through)` in `Raft::machine_processed`.
 #[test]
 fn nrg_processed() {
     let mut node = quiet(member());

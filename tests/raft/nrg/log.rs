@@ -6,10 +6,10 @@ use jetwake_sim::lone::{Append, Lone};
 use crate::common::{MEMBERS, after, commit, last, leader, member};
 use crate::nrg::records;
 
-/// A leader has stored an entry that nobody else ever saw, and dies. It returns to a leader that has
+/// A leader has stored an entry that no other member saw, and dies. It returns to a leader that has
 /// gone on without it: its log becomes the new leader's, and the entry is never applied.
 ///
-/// Seen red without `self.truncate(context, entry.previous_index)` in `Raft::take`.
+/// Fails without `self.truncate(context, entry.previous_index)` in `Raft::take`.
 #[test]
 fn nrg_wal_entry_without_quorum_must_truncate() {
     for diverged in [false, true] {
@@ -24,7 +24,7 @@ fn nrg_wal_entry_without_quorum_must_truncate() {
         let first = Append::by("n3", next).after(term, 1).commit(1).entry("first");
         let second = Append::by("n3", next).after(next, 2).commit(1).entry("11");
         if diverged {
-            // It hears of the new leader when that is ahead: the gap shows the fork one by one.
+            // The new leader is ahead at first contact: the gap reveals the fork record by record.
             node.hear(&Append::by("n3", next).after(next, 3).commit(1));
             node.feed(&second.clone().led_in(next));
             assert_eq!(last(&node), 1, "the fork is cut");
@@ -44,16 +44,16 @@ fn nrg_wal_entry_without_quorum_must_truncate() {
     }
 }
 
-/// What its first leader's first record says.
+/// The content of its first leader's first record.
 fn peer_state(node: &Lone) -> String {
     node.log()[0].1.clone()
 }
 
-/// A term that was heard stays, whatever happens to the log: an older leader is refused after the
-/// records are gone as before.
+/// A term is kept, whatever happens to the log: an older leader is refused after the records are
+/// gone as before.
 ///
-/// Upstream's node empties its log; ours has no such call, so its records go while it is down.
-/// Seen red with the term of the slot left out in `Raft::open`.
+/// nats-server's node empties its log; jetwake has no such call, so its records go while it is
+/// down. Fails with the term of the slot left out in `Raft::open`.
 #[test]
 fn nrg_term_no_decrease_after_wal_reset() {
     let mut node = member();
@@ -77,7 +77,7 @@ fn nrg_term_no_decrease_after_wal_reset() {
 
 /// An old entry that comes again cuts nothing and moves the commit index nowhere.
 ///
-/// Seen red with a truncation to the entry in `Raft::take` where the record is known.
+/// Fails with a truncation to the entry in `Raft::take` where the record is known.
 #[test]
 fn nrg_catchup_does_not_truncate_committed_entries_during_redelivery() {
     let mut node = member();
@@ -100,7 +100,7 @@ fn nrg_catchup_does_not_truncate_committed_entries_during_redelivery() {
 /// A new leader replaces the last, uncommitted record: the committed one before it stays, and the
 /// replacement is stored at once.
 ///
-/// Seen red with `truncate(entry.previous_index.previous())` in `Raft::take`, which the assertion of
+/// Fails with `truncate(entry.previous_index.previous())` in `Raft::take`, which the assertion of
 /// `Log::truncate` stops.
 #[test]
 fn nrg_truncate_down_to_committed() {
@@ -120,7 +120,7 @@ fn nrg_truncate_down_to_committed() {
 
 /// An entry right behind the snapshot comes again: it is known, and nothing behind it is cut.
 ///
-/// Seen red with a truncation to the entry in `Raft::take` where the record is known.
+/// Fails with a truncation to the entry in `Raft::take` where the record is known.
 #[test]
 fn nrg_replay_on_snapshot_same_term() {
     let mut node = member();
@@ -141,9 +141,9 @@ fn nrg_replay_on_snapshot_same_term() {
 /// As before, with a snapshot of an older term, which the machine has not finished to apply; once
 /// taken here, once received from the leader.
 ///
-/// Upstream cuts the log back to the snapshot and takes the entry again; ours knows the record by
-/// its term and cuts nothing. Seen red with the base left out in `Log::term`: the log is asked for
-/// again.
+/// nats-server cuts the log back to the snapshot and takes the entry again; jetwake knows the
+/// record by its term and cuts nothing. Fails with the base left out in `Log::term`: the log is
+/// asked for again.
 #[test]
 fn nrg_replay_on_snapshot_different_term() {
     for received in [false, true] {

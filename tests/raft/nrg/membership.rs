@@ -1,4 +1,4 @@
-//! Who is a member, from when on, and what becomes of it when logs are cut or read again.
+//! Membership: when changes take effect, also when logs are truncated or replayed.
 
 use jetwake::command::{Report, Role};
 use jetwake::config::GroupKind;
@@ -14,8 +14,7 @@ fn add(append: Append, name: &str) -> Append {
     append.part(EntryKind::AddPeer, peer(name).as_bytes().to_vec())
 }
 
-/// What it says of the members: who they are, how many are counted from, and where a change stands
-/// that is not committed.
+/// Checks the members, the cluster size, and the index of an uncommitted change.
 fn assert_members(node: &Lone, names: &[&str], change: Option<u64>) {
     let mut expected: Vec<_> = names.iter().map(|name| peer(name)).collect();
     expected.sort();
@@ -27,9 +26,9 @@ fn assert_members(node: &Lone, names: &[&str], change: Option<u64>) {
 /// A node that waits to be added votes, but asks for no votes itself until its log has data that
 /// names it a member, be it a record or a snapshot.
 ///
-/// Upstream hides in the vote of such a node that its log is empty, so that a quorum elects a leader;
-/// ours says so each time: a leader adds nobody whose log is empty, and a disk that was wiped looks
-/// the same. Seen red without `may_be_elected` in `Raft::campaign`.
+/// nats-server hides in the vote of such a node that its log is empty, so that a quorum elects a
+/// leader; jetwake says so each time: a leader adds no member whose log is empty, and a disk that
+/// was wiped looks the same. Fails without `may_be_elected` in `Raft::campaign`.
 #[test]
 fn nrg_initialize_and_scale_up() {
     let waiting = || {
@@ -72,7 +71,7 @@ fn nrg_initialize_and_scale_up() {
 
 /// A change of the members counts while its record is in the log, and is gone with it.
 ///
-/// Seen red without `revert_changes` in the follower's `truncate`.
+/// Fails without `revert_changes` in the follower's `truncate`.
 #[test]
 fn nrg_uncommitted_membership_change_gets_truncated() {
     let mut node = member();
@@ -94,10 +93,10 @@ fn nrg_uncommitted_membership_change_gets_truncated() {
     assert_members(&node, &MEMBERS, None);
 }
 
-/// Adding who is a member already changes nothing, when it comes and when the log is read again: the
+/// Adding an existing member changes nothing, when it comes and when the log is read again: the
 /// quorum of three stays two, so that a node cannot elect itself.
 ///
-/// Seen red with `self.size + 1` for the size in `Members::with`.
+/// Fails with `self.size + 1` for the size in `Members::with`.
 #[test]
 fn nrg_replay_add_peer_keeps_cluster_size() {
     let mut node = member();
@@ -113,10 +112,11 @@ fn nrg_replay_add_peer_keeps_cluster_size() {
     node.elect(&["n2"]);
 }
 
-/// A node that was told to campaign at once, and then hears a leader: it says that it follows, be it
-/// as a candidate, or as a leader that has not yet told its clients that it leads.
+/// A node that was asked to campaign at once, and then sees a leader, reports that it follows: as a
+/// candidate, or as a leader that has not announced itself yet.
 ///
-/// Upstream also plays a follower that was told and has not begun; ours begins in the same step.
+/// nats-server also tests a follower that has not begun its campaign; jetwake begins in the same
+/// step.
 #[test]
 fn nrg_signal_lead_change_false_if_campaign_immediately() {
     let follows = |node: &mut Lone, term| {

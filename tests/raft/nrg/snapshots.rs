@@ -1,4 +1,4 @@
-//! What a snapshot takes the place of, what it never takes the place of, and how it is made.
+//! How snapshots are made, and which records and snapshots they replace.
 
 use bytes::Bytes;
 use jetwake::command::{CheckpointUpdate, Report, SnapshotRefusal};
@@ -26,7 +26,7 @@ fn nothing_new(covered: u64) -> CheckpointUpdate {
 
 /// A log that is cut down to the last record that a snapshot covers keeps the snapshot.
 ///
-/// Seen red with `entry.previous_index.previous()` in `Raft::take`, which the assertion of
+/// Fails with `entry.previous_index.previous()` in `Raft::take`, which the assertion of
 /// `Log::truncate` stops.
 #[test]
 fn nrg_dont_remove_snapshot_if_truncate_to_applied() {
@@ -49,8 +49,8 @@ fn nrg_dont_remove_snapshot_if_truncate_to_applied() {
 /// A leader takes a snapshot, stores one more record and is replaced: what was committed stays, the
 /// record of its own goes.
 ///
-/// Upstream cuts the record at the new leader's heartbeat, ours when another takes its place.
-/// Seen red without `self.truncate(context, entry.previous_index)` in `Raft::take`.
+/// nats-server cuts the record at the new leader's heartbeat, jetwake when another takes its place.
+/// Fails without `self.truncate(context, entry.previous_index)` in `Raft::take`.
 #[test]
 fn nrg_snapshot_and_truncate_to_applied() {
     let mut node = member();
@@ -82,7 +82,7 @@ fn nrg_snapshot_and_truncate_to_applied() {
 
 /// A second snapshot of the same record is refused, and the first one stays.
 ///
-/// Seen red with `index >= covered` in `Raft::may_snapshot_at`.
+/// Fails with `index >= covered` in `Raft::may_snapshot_at`.
 #[test]
 fn nrg_ignore_double_snapshot() {
     let mut node = member();
@@ -105,7 +105,7 @@ fn nrg_ignore_double_snapshot() {
 
 /// A cut that the disk does not make: nothing is acknowledged on top of it, and the group says so.
 ///
-/// Seen red with `handle_failure` left empty.
+/// Fails with `handle_failure` left empty.
 #[test]
 fn nrg_truncate_down_to_committed_when_truncate_fails() {
     let mut node = member();
@@ -127,7 +127,7 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
     node.ask_vote("n3", 3, 2, 2);
     assert_eq!(node.sent(), [], "it promises nothing any more");
 
-    // The disk is as it was, and what it lacks is asked for again.
+    // The disk is unchanged, and the missing record is sent again.
     node.restart();
     assert_eq!(node.log(), records(&[(1, "a"), (1, "b")]));
     node.hear(&replacement);
@@ -139,7 +139,7 @@ fn nrg_truncate_down_to_committed_when_truncate_fails() {
 /// acknowledges nothing until it has recovered.
 ///
 /// A group in memory restarts like this; the driver's tests check that it keeps no snapshot.
-/// Seen red with `Raft::init_recovery` treating an empty disk as intact.
+/// Fails with `Raft::init_recovery` treating an empty disk as intact.
 #[test]
 fn a_member_that_restarts_empty_gets_its_state_from_the_leader() {
     let mut node = member();
@@ -170,7 +170,7 @@ fn a_member_that_restarts_empty_gets_its_state_from_the_leader() {
 /// After a restart the machine is handed the snapshot; it counts as applied when the machine says
 /// so, not before.
 ///
-/// Seen red without `self.machine.owe(…)` in `Raft::offer_newest`.
+/// Fails without `self.machine.owe(…)` in `Raft::offer_newest`.
 #[test]
 fn nrg_snapshot_recovery() {
     let mut node = quiet(member());
@@ -191,7 +191,7 @@ fn nrg_snapshot_recovery() {
 
 /// The log's size, and how much of it a snapshot would free, after each step.
 ///
-/// Seen red without `self.sizes.compact(through)` in `Log::compact`.
+/// Fails without `self.sizes.compact(through)` in `Log::compact`.
 #[test]
 fn nrg_size_and_applied() {
     let mut node = quiet(member());
@@ -223,11 +223,11 @@ fn nrg_size_and_applied() {
     assert!(told.eq([through(1, records(1)), through(2, records(1))]));
 }
 
-/// A machine that could not take a snapshot on is handed it again, alone; when it goes on it gets all
-/// that is behind it, what was committed meanwhile too.
+/// A machine that could not take a snapshot on is handed it again, alone; when it goes on it gets
+/// all that is behind it, what was committed meanwhile too.
 ///
-/// Upstream puts its commit index back for that; ours stays, and what was handed out goes back.
-/// Seen red without `self.applied = index` in `Raft::replay_snapshot`.
+/// nats-server puts its commit index back for that; jetwake stays, and what was handed out goes
+/// back. Fails without `self.applied = index` in `Raft::replay_snapshot`.
 #[test]
 fn nrg_drain_and_replay_snapshot() {
     let mut node = quiet(member());
@@ -323,7 +323,7 @@ fn assert_over(node: &mut Lone, id: CheckpointId) {
 /// A snapshot is made from the one before it and the records between; one at a time, and never in
 /// the place of a newer one.
 ///
-/// Seen red without `self.end_checkpoint(…)` in `Raft::receive_snapshot`.
+/// Fails without `self.end_checkpoint(…)` in `Raft::receive_snapshot`.
 #[test]
 fn nrg_install_snapshot_from_checkpoint() {
     let mut node = quiet(member());
@@ -385,8 +385,8 @@ fn nrg_install_snapshot_from_checkpoint() {
 /// While a follower is fed from the log, none is taken unless it is forced: the follower would have to
 /// begin again.
 ///
-/// Upstream fakes a feed; here a follower asks for one.
-/// Seen red without the arm of `CatchupsRunning` in `Raft::may_snapshot_at`.
+/// nats-server fakes a feed; here a follower asks for one.
+/// Fails without the arm of `CatchupsRunning` in `Raft::may_snapshot_at`.
 #[test]
 fn nrg_install_snapshot_force() {
     let mut node = member();
@@ -412,7 +412,7 @@ fn nrg_install_snapshot_force() {
 /// After a leader's snapshot, and after uncommitted records behind it were cut, a checkpoint begins
 /// where that snapshot ends, and not before the machine has something behind it.
 ///
-/// Seen red with `self.applied` for `self.machine_applied()` in `Raft::may_snapshot`.
+/// Fails with `self.applied` for `self.machine_applied()` in `Raft::may_snapshot`.
 #[test]
 fn nrg_install_snapshot_from_checkpoint_after_truncate_to_snapshot() {
     let mut node = quiet(member());
@@ -447,7 +447,7 @@ fn nrg_install_snapshot_from_checkpoint_after_truncate_to_snapshot() {
 /// A snapshot becomes the machine's floor only when it is durable: until then the log keeps what it
 /// covers, and a crash leaves the snapshot before it.
 ///
-/// Seen red with the compaction asked for in `Raft::write_snapshot`.
+/// Fails with the compaction asked for in `Raft::write_snapshot`.
 #[test]
 fn defect_17_a_log_is_compacted_only_behind_a_durable_snapshot() {
     let mut node = member();

@@ -1,6 +1,6 @@
 //! A start on a log whose end or beginning is missing.
 //!
-//! Upstream cuts what it cannot read or join, and goes on as before. What it cuts may have been
+//! nats-server cuts what it cannot read or join, and goes on as before. What it cuts may have been
 //! acknowledged, so here the member is impaired as well: it promises nothing until a leader has given
 //! it all of it again.
 
@@ -23,7 +23,7 @@ fn with_records(count: u64) -> Lone {
 
 const TEXTS: [&str; 3] = ["one", "two", "three"];
 
-/// It takes part in nothing: no vote for somebody who may lack what it acknowledged.
+/// Checks that it does not campaign, nor vote for a log that may miss acknowledged records.
 fn promises_nothing(node: &mut Lone) {
     assert_eq!(lost(node), Some(Loss::Records { promised: Term::new(1) }));
     node.sent();
@@ -33,7 +33,7 @@ fn promises_nothing(node: &mut Lone) {
     assert_eq!(node.status().term, Term::new(1), "it does not campaign");
 }
 
-/// A leader brings what is lacking and says where its log ends: the member is whole.
+/// A leader sends the missing records and the end of its log: the member is repaired.
 fn is_repaired(node: &mut Lone, from: u64, through: u64) {
     node.hear(&after(through).commit(through));
     assert_eq!(node.acks(), [], "nothing is acknowledged yet");
@@ -54,7 +54,7 @@ fn is_repaired(node: &mut Lone, from: u64, through: u64) {
 /// The last of two records is gone, as half a truncation leaves it, and then it names another place
 /// than its own: either is cut.
 ///
-/// Seen red without `self.log.end_here(context.out)` in `Raft::end_log_at_damage`.
+/// Fails without `self.log.end_here(context.out)` in `Raft::end_log_at_damage`.
 #[test]
 fn nrg_truncate_on_startup() {
     let mut node = with_records(2);
@@ -75,7 +75,7 @@ fn nrg_truncate_on_startup() {
 /// The log begins behind the record that should follow its snapshot: what joins nothing is cut, and
 /// the leader brings what is missing.
 ///
-/// Seen red with `joins` always true in `Raft::open_log`.
+/// Fails with `joins` always true in `Raft::open_log`.
 #[test]
 fn nrg_truncate_log_with_misaligned_snapshot_gap() {
     let mut node = with_records(3);
@@ -93,7 +93,7 @@ fn nrg_truncate_log_with_misaligned_snapshot_gap() {
 
 /// The log was compacted, and there is no snapshot: nothing of it can be joined.
 ///
-/// Seen red with `joins` always true in `Raft::open_log`.
+/// Fails with `joins` always true in `Raft::open_log`.
 #[test]
 fn nrg_truncate_log_with_missing_snapshot() {
     let mut node = with_records(3);

@@ -112,7 +112,7 @@ fn jetstream_atomic_batch_publish_propose_multiple() {
     }
 }
 
-/// Fails if `Contents::stage` takes up a batch that lacks a message.
+/// Fails if `Contents::stage` accepts a batch with a missing message.
 #[test]
 fn jetstream_atomic_batch_publish_propose_one_partial_batch() {
     for left_out in 1..=4 {

@@ -1,5 +1,5 @@
-//! What the messages of a batch expect, and what is checked of them one behind the other:
-//! `jetstream_batching_test.go` of nats-server.
+//! Expectations in a batch, which are checked in order: `jetstream_batching_test.go` of
+//! nats-server.
 
 use jetwake::wire::{DiscardPolicy, StreamConfig};
 
@@ -31,7 +31,7 @@ struct Case {
     in_flight: &'static [(&'static str, &'static str)],
     batch: &'static [(&'static str, &'static str, &'static str)],
     refused: Option<String>,
-    /// What the counter says in the end.
+    /// The final value of the counter.
     sum: Option<&'static str>,
 }
 
@@ -368,8 +368,8 @@ fn jetstream_atomic_batch_publish_expected_per_subject() {
     }
 }
 
-/// nats-server looks at its counters after each message, and here the next one tells that none was lost.
-/// Fails if `check_expected` counts a batch twice.
+/// nats-server looks at its counters after each message, and here the next one shows that none was
+/// lost. Fails if `check_expected` counts a batch twice.
 #[test]
 fn jetstream_atomic_batch_publish_expected_seq() {
     let mut pair = Pair::new(&atomic());

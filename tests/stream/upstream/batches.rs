@@ -92,7 +92,7 @@ fn jetstream_atomic_batch_publish_dedupe_not_allowed() {
     }
 }
 
-/// What ends a batch that its publisher has begun.
+/// The events that abort a batch.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Disable,
@@ -125,7 +125,7 @@ fn jetstream_atomic_batch_publish_cleanup() {
         assert_eq!(pair.one.stream.state().failed, 0, "{end:?}");
         let kept: &[u64] = if matches!(end, End::Commit) { &[1, 2, 3] } else { &[1] };
         assert_eq!(pair.two.kept(), kept, "{end:?}");
-        // Whoever goes on afterwards finds nothing of it.
+        // A later message of the batch finds nothing of it.
         if matches!(end, End::Disable | End::StepDown) {
             pair.log.reconfigure(&mut pair.one, &atomic());
             pair.one.lead();
@@ -135,7 +135,7 @@ fn jetstream_atomic_batch_publish_cleanup() {
     }
 }
 
-/// Ours are fields of `Limits`, fixed with the node.
+/// Here they are fields of `Limits`, fixed with the node.
 #[test]
 fn jetstream_atomic_batch_publish_config_opts() {
     let limits = Limits::default();
@@ -180,8 +180,7 @@ fn jetstream_atomic_batch_publish_high_level_rollback() {
     pair.assert_same();
 }
 
-/// nats-server tells by advisories, and ours by reports.
-/// Fails if `Batches::expire` gives up in silence.
+/// nats-server sends advisories, and jetwake reports. Fails if `Batches::expire` gives up silently.
 #[test]
 fn jetstream_atomic_batch_publish_advisories() {
     let mut pair = Pair::new(&atomic());

@@ -1,4 +1,4 @@
-//! Replicas that lack what the log no longer has: `jetstream_cluster_*_test.go` of nats-server.
+//! Replicas that miss compacted messages: `jetstream_cluster_*_test.go` of nats-server.
 
 use bytes::Bytes;
 use jetwake::ids::Sequence;
@@ -10,7 +10,7 @@ use crate::catchup::{message, request_of};
 use crate::defects::served;
 use crate::rig::{Pair, Replica, Sent, Store, ack, config};
 
-/// What a replica sends while another catches up with it, all told.
+/// The total that a replica sends while another catches up from it.
 fn caught_up(pair: &mut Pair) -> Vec<Bytes> {
     let mut sent = Vec::new();
     pair.install_snapshot();
@@ -25,9 +25,8 @@ fn caught_up(pair: &mut Pair) -> Vec<Bytes> {
     sent
 }
 
-/// nats-server sends one skipped message where it is asked for one that is gone, and ours the range of it,
-/// which the asker says that it reads.
-/// Fails if what is gone is passed over in silence.
+/// For a deleted message, nats-server sends a skip, and jetwake a range if the requester supports
+/// that. Fails if deleted messages are silently omitted.
 #[test]
 fn jetstream_cluster_catchup_load_next_msg_too_many_deletes() {
     for end_is_gone in [false, true] {
@@ -61,8 +60,8 @@ fn jetstream_cluster_catchup_load_next_msg_too_many_deletes() {
     }
 }
 
-/// A follower is away, the leader compacts its log, and all is purged while the follower comes back.
-/// Fails if the purge is done to what the follower lacks, or not at all.
+/// A follower is away, the leader compacts its log, and all is purged while the follower comes
+/// back. Fails if the purge is applied to the follower's missing messages, or not at all.
 #[test]
 fn jetstream_cluster_stream_snapshot_catchup_with_purge() {
     let mut pair = Pair::plain();
@@ -105,8 +104,8 @@ fn jetstream_cluster_stream_catchup_interior_nil_msgs() {
     pair.assert_same();
 }
 
-/// Between servers of ours the end says too what the follower has to remove.
-/// Fails if what was purged is sent one by one.
+/// Between jetwake servers, the final state also lists the removals. Fails if purged messages are
+/// sent one by one.
 #[test]
 fn jetstream_cluster_snapshot_before_purge_and_catchup() {
     let mut pair = Pair::plain();
@@ -147,7 +146,7 @@ fn jetstream_cluster_stream_reset_with_large_first_seq() {
     pair.assert_same();
 }
 
-/// Fails if lives that come by a catchup are not heard.
+/// Fails if TTLs received in a catchup are ignored.
 #[test]
 fn jetstream_cluster_message_ttl_catchup() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_ttl: true, ..config() });
@@ -157,7 +156,7 @@ fn jetstream_cluster_message_ttl_catchup() {
     pair.commit_alone();
     caught_up(&mut pair);
     assert_eq!(pair.two.span(), (10, 1, 10));
-    // Whoever leads knows when they end.
+    // Any leader knows when they expire.
     pair.one.step_down();
     pair.two.with_stream(|stream, cx| stream.set_leader(cx, None));
     pair.two.lead();
@@ -168,8 +167,8 @@ fn jetstream_cluster_message_ttl_catchup() {
     pair.assert_same();
 }
 
-/// nats-server's follower was reset; here nobody leads, twenty times in a row, and its messages stay.
-/// Fails if a catchup that nobody serves empties the store.
+/// nats-server's follower was reset; here there is no leader, twenty times in a row, and its
+/// messages stay. Fails if an unserved catchup empties the store.
 #[test]
 fn jetstream_cluster_desync_after_error_during_catchup() {
     let mut pair = Pair::plain();
@@ -199,7 +198,7 @@ fn jetstream_cluster_desync_after_error_during_catchup() {
     pair.assert_same();
 }
 
-/// nats-server's store tells which messages were loaded, and here none is sent after the error.
+/// nats-server's store records which messages were loaded, and here none is sent after the error.
 /// Fails if an error does not end a catchup, or a follower says nothing of a wrong sequence.
 #[test]
 fn jetstream_cluster_leader_aborts_catchup_on_follower_error() {

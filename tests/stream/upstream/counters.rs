@@ -7,15 +7,15 @@ use serde_json::Value;
 use crate::counter::{counting, told};
 use crate::rig::{Pair, Replica, ack, duplicate, error};
 
-/// What a message says of the sum.
+/// The sum stored in a message.
 fn value(replica: &Replica, sequence: u64) -> String {
     let json: Value = serde_json::from_str(&replica.payload(sequence)).expect("JSON");
     json["val"].as_str().expect("a sum").to_string()
 }
 
-/// Ours cannot recreate a stream under its name, so the two kinds are two streams, and what cannot be
-/// changed is refused in `jetstream_allow_msg_counter_incompatible_settings`.
-/// Fails if `Stream::count` adds to another sum, or a duplicate counts.
+/// This rig cannot recreate a stream under its name, so the two kinds are two streams, and what
+/// cannot be changed is refused in `jetstream_allow_msg_counter_incompatible_settings`. Fails if
+/// `Stream::count` adds to another sum, or a duplicate counts.
 #[test]
 fn jetstream_allow_msg_counter() {
     let mut pair = Pair::plain();
@@ -50,7 +50,7 @@ fn jetstream_allow_msg_counter() {
     assert_eq!(again, duplicate(6));
     assert_eq!((value(&pair.two, 6), pair.two.kept().len()), ("1".into(), 6));
     pair.assert_same();
-    // What another leader stored, which knows nothing of counters.
+    // A message stored by a leader that does not know counters.
     pair.one.step_down();
     pair.store_unchecked("A: b", "");
     pair.one.lead();

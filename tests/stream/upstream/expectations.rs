@@ -1,5 +1,5 @@
-//! What publishers expect of a stream, and what stands in their headers: `jetstream_test.go` and
-//! `jetstream_cluster_*_test.go` of nats-server.
+//! The expectation headers of publishers: `jetstream_test.go` and `jetstream_cluster_*_test.go` of
+//! nats-server.
 
 use jetwake::wire::{StreamConfig, StreamMessageView};
 
@@ -156,7 +156,7 @@ fn jetstream_cluster_expected_per_subject_consistency() {
     assert_eq!(pair.publish_with("s.foo", &expect(2), "").answer(), wrong);
     pair.commit();
     assert_eq!(pair.publish_with("s.foo", &expect(3), "").commit(), ack(4));
-    // What was in flight is forgotten with the leadership too.
+    // Proposals in flight are forgotten with the leadership too.
     pair.publish_with("s.foo", &expect(4), "");
     pair.log.commit();
     pair.log.records.pop();
@@ -166,7 +166,7 @@ fn jetstream_cluster_expected_per_subject_consistency() {
     pair.assert_same();
 }
 
-/// What a client of the key-value store sends. Fails if the answer names what was expected.
+/// The headers of a key-value client. Fails if the answer names the expected sequence.
 #[test]
 fn jetstream_cluster_key_value_last_seq_mismatch() {
     let mut pair = Pair::plain();
@@ -196,8 +196,8 @@ fn jetstream_cluster_key_value_desync_after_hard_kill() {
     pair.assert_same();
 }
 
-/// Five clients create a key at once, and who succeeds updates it.
-/// Fails if two creates are taken, or what was refused is counted by one replica alone.
+/// Five clients create a key at once, and the winner updates it. Fails if two creates are taken, or
+/// what was refused is counted by one replica alone.
 #[test]
 fn jetstream_cluster_kv_multiple_concurrent_create() {
     let config = StreamConfig { max_msgs_per_subject: 1, max_age: 1_000_000_000, ..config() };
@@ -216,9 +216,9 @@ fn jetstream_cluster_kv_multiple_concurrent_create() {
     pair.assert_same();
 }
 
-/// A leader that had no quorum leads again: what it proposed then, and what it proposes now, follow on each
-/// other in the log. Who stores and elects is nats-server's Raft, and here the records come late.
-/// Fails if a leader counts from what is applied, and not from what is in its log.
+/// A leader that had no quorum leads again: what it proposed then, and what it proposes now, follow
+/// on each other in the log. nats-server's test uses real elections, and here the records come
+/// late. Fails if a leader counts from what is applied, and not from what is in its log.
 #[test]
 fn jetstream_cluster_consistency_after_leader_change() {
     let mut pair = Pair::plain();

@@ -12,7 +12,7 @@ fn timed() -> StreamConfig {
     StreamConfig { allow_msg_ttl: true, ..config() }
 }
 
-/// Fails if `Lifetimes::added` does not hear the header.
+/// Fails if `Lifetimes::added` ignores the header.
 #[test]
 fn jetstream_message_ttl() {
     for storage in STORAGES {
@@ -26,9 +26,9 @@ fn jetstream_message_ttl() {
     }
 }
 
-/// Ours has no file of lives that could be lost: a restart always reads them from the messages, which is
-/// nats-server's `TestJetStreamMessageTTLRecovered` too.
-/// Fails if `Contents::add` hears the header only of what is applied.
+/// jetwake has no TTL file that could be lost: a restart always reads them from the messages, which
+/// is nats-server's `TestJetStreamMessageTTLRecovered` too. Fails if `Contents::add` reads the
+/// header only of applied messages.
 #[test]
 fn jetstream_message_ttl_restart() {
     let mut pair = Pair::new(&timed());
@@ -79,9 +79,8 @@ fn jetstream_message_ttl_disabled() {
     }
 }
 
-/// Nothing pulls here: what the source would bring is handed over. A stream that hears no lives keeps
-/// what it is brought, and one that hears them does not.
-/// Fails if a life that a source brings is refused, or heard where none are.
+/// Nothing pulls here: the source's messages are handed over. A stream without TTLs keeps them, and
+/// one with TTLs does not. Fails if a sourced TTL is refused, or applied where TTLs are off.
 #[test]
 fn jetstream_message_ttl_when_sourcing() {
     let source = "Nats-TTL: 1s\r\nNats-Stream-Source: O 1 > > s.a";

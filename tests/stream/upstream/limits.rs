@@ -1,5 +1,5 @@
-//! What a stream keeps at most, and what it takes no more: `jetstream_test.go`,
-//! `jetstream_cluster_*_test.go`, `filestore_test.go` and `store_test.go` of nats-server.
+//! Limits and discard policies: `jetstream_test.go`, `jetstream_cluster_*_test.go`,
+//! `filestore_test.go` and `store_test.go` of nats-server.
 
 use jetwake::ids::PeerId;
 use jetwake::wire::{DiscardPolicy, StorageType, StreamConfig, StreamMessageView};
@@ -21,8 +21,8 @@ fn one_of_each(storage: StorageType) -> StreamConfig {
     }
 }
 
-/// That the configuration needs both bounds is in `tests/meta`.
-/// Fails if `check_room` does not look at the subject.
+/// `tests/meta` checks that the configuration needs both limits. Fails if `check_room` does not
+/// look at the subject.
 #[test]
 fn jetstream_cluster_discard_new_and_max_msgs_per_subject() {
     for storage in STORAGES {
@@ -85,7 +85,7 @@ fn file_store_bytes_limit() {
     pair.assert_same();
 }
 
-/// A message as a leader of another kind proposes it, who knows of no bound.
+/// A message as proposed by a foreign leader that ignores the limit.
 fn propose_raw(pair: &mut Pair) {
     let message = StreamMessageView {
         subject: b"s.foo",
@@ -97,9 +97,9 @@ fn propose_raw(pair: &mut Pair) {
     pair.commit();
 }
 
-/// Where a subject replaces its message, nats-server's store has room for it and its leaders of a cluster
-/// refuse it, as ours do.
-/// Fails if a follower refuses, or takes out, what the leader took.
+/// Where a subject replaces its message, nats-server's store has room for it and its leaders of a
+/// cluster refuse it, as jetwake's do. Fails if a follower refuses, or takes out, what the leader
+/// took.
 #[test]
 fn store_discard_new() {
     let new = StreamConfig { discard: DiscardPolicy::New, ..config() };
@@ -181,8 +181,8 @@ fn jetstream_message_per_subject_keep_bug() {
     }
 }
 
-/// That the denials cannot be taken back is in `tests/meta`.
-/// Fails if a leader proposes what its stream denies.
+/// `tests/meta` checks that denials cannot be undone. Fails if a leader proposes what its stream
+/// denies.
 #[test]
 fn jetstream_cluster_append_only() {
     let deny = StreamConfig { deny_delete: true, deny_purge: true, ..config() };
@@ -197,8 +197,8 @@ fn jetstream_cluster_append_only() {
     assert_eq!(pair.two.span(), (10, 1, 10));
 }
 
-/// Ours chooses by a fixed rule and not at random, and has nobody that reads.
-/// Fails if a rollup takes out messages of other subjects, or leaves some of its own.
+/// This test chooses by a fixed rule and not at random, and has no reader. Fails if a rollup takes
+/// out messages of other subjects, or leaves some of its own.
 #[test]
 fn jetstream_cluster_rollups() {
     let config = StreamConfig { max_msgs_per_subject: 10, allow_rollup_hdrs: true, ..config() };

@@ -190,7 +190,7 @@ fn jetstream_cluster_sdm_msg_ttl_reverse_expiry() {
     pair.assert_same();
 }
 
-/// Who leads next finds that the message which ended is not the last any more.
+/// The next leader finds that the expired message is no longer the last.
 #[test]
 fn jetstream_cluster_sdm_reset_last() {
     let mut pair = Pair::new(&marking(2, 1));
@@ -208,8 +208,8 @@ fn jetstream_cluster_sdm_reset_last() {
     pair.assert_same();
 }
 
-/// What purges a key is a marker itself.
-/// Fails if `is_marker` looks for a reason alone, or for a rollup beside it.
+/// The message that purges a key is a marker itself. Fails if `is_marker` looks for a reason alone,
+/// or for a rollup beside it.
 #[test]
 fn jetstream_kv_no_subject_delete_marker_on_purge_marker() {
     let mut pair = Pair::new(&StreamConfig { max_msgs_per_subject: 1, ..marking(2, 60) });
@@ -274,7 +274,7 @@ fn a_full_stream_that_takes_nothing_new_leaves_markers() {
 
 /// Fails if a marker stands where the next increment looks for the last sum.
 #[test]
-fn a_counter_that_has_ended_begins_anew() {
+fn an_expired_counter_restarts() {
     let mut pair = Pair::new(&StreamConfig { allow_msg_counter: true, ..marking(1, 1) });
     for sum in [7, 1] {
         let counted = pair.publish_with("s.a", &format!("Nats-Incr: {sum}"), "").id;

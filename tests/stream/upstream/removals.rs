@@ -17,14 +17,13 @@ fn delete(pair: &mut Pair, sequence: u64) {
     assert_contains(pair.delete(sequence).commit(), r#""success":true"#);
 }
 
-/// How many sequences between the ends are gone.
+/// The number of deleted sequences between the first and the last.
 fn deleted(replica: &Replica) -> u64 {
     replica.stream.state().deleted_count
 }
 
-/// nats-server's file store tells what lies outside its ends from what is gone between them; its memory
-/// store does not.
-/// Fails if a message before the first is looked for as one between the ends.
+/// nats-server's file store distinguishes sequences outside its range from deleted ones; its memory
+/// store does not. Fails if a message before the first is looked for as one between the ends.
 #[test]
 fn jetstream_cluster_delete_msg_eof() {
     for storage in STORAGES {
@@ -110,7 +109,8 @@ fn jetstream_cluster_purge_ex_replay_after_restart() {
     }
 }
 
-/// Ours has no reader: what would be read is what is kept. Fails if the bound of a purge counts itself.
+/// There is no reader here: the kept messages are checked. Fails if the bound of a purge counts
+/// itself.
 #[test]
 fn jetstream_cluster_purge_by_sequence() {
     for storage in STORAGES {
@@ -170,7 +170,8 @@ fn jetstream_purge_ex_and_accounting() {
     }
 }
 
-/// Its blocks and files are not ours. Fails if the ends of an empty stream are lost by a start.
+/// Its blocks and files have no counterpart here. Fails if the ends of an empty stream are lost by
+/// a start.
 #[test]
 fn file_store_purge() {
     let mut pair = Pair::plain();
@@ -212,9 +213,9 @@ fn file_store_purge_ex_keep_one_bug() {
     pair.assert_same();
 }
 
-/// The index is not a file here: each start makes it from the messages and the store's mark. A bound of one
-/// is none for nats-server, and below it is nothing for ours: all of a subject goes without a bound.
-/// Fails if a start takes what a purge left for what was never there.
+/// The index is not a file here: each start makes it from the messages and the store's mark. A
+/// bound of one is none for nats-server, and below it is nothing for jetwake: all of a subject goes
+/// without a bound. Fails if a start takes what a purge left for what was never there.
 #[test]
 fn file_store_purge_ex_with_subject() {
     let mut pair = Pair::plain();
@@ -246,8 +247,8 @@ fn file_store_remove_partial_recovery() {
     assert_eq!(pair.two.restart().stream.state(), state);
 }
 
-/// Ours says how many are gone, and which in its snapshots.
-/// Fails if the front does not move past what is gone already.
+/// jetwake reports the number of deleted messages, and lists them in snapshots. Fails if the front
+/// does not move past what is gone already.
 #[test]
 fn file_store_stream_state_deleted() {
     let mut pair = Pair::plain();

@@ -15,8 +15,8 @@ fn refuse(pair: &mut Pair, fields: &str, (err_code, why): (i32, &str)) {
     assert_eq!(id, error(400, err_code, why), "{fields}");
 }
 
-/// That schedules cannot be turned off again is in `tests/meta`.
-/// Fails if what is sent keeps a field of its schedule, or the schedule stays.
+/// `tests/meta` checks that schedules cannot be disabled. Fails if what is sent keeps a field of
+/// its schedule, or the schedule stays.
 #[test]
 fn jetstream_cluster_scheduled_delayed_message() {
     for storage in STORAGES {
