@@ -1,15 +1,15 @@
-//! What a tap costs those whom it listens to: `cargo bench -p jetwake-driver --bench tap`, with Go.
+//! The cost of a tap for the servers: `cargo bench -p jetwake-driver --bench tap`, with Go.
 //!
-//! One costs less than what a machine's speed changes from one second to the next. So there are several at a
-//! time, at all servers, and what they cost together is divided.
+//! One tap costs less than the noise of the machine. So several run at a time, at all servers, and
+//! their total cost is divided.
 
-#[expect(dead_code, reason = "the tests of interop use the rest")]
+#[expect(dead_code, unused_imports, reason = "the interop tests use the rest")]
 #[path = "../tests/interop/bed.rs"]
 mod bed;
-#[path = "../tests/ports/mod.rs"]
-mod ports;
+#[path = "../tests/support/mod.rs"]
+mod support;
 
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 
 use async_nats::jetstream::{self, Context};
 use futures_util::StreamExt;
@@ -17,7 +17,8 @@ use futures_util::stream::FuturesUnordered;
 use serde_json::json;
 use tokio::time::Instant;
 
-use bed::{Bed, HEARTBEAT, Plan, Release};
+use bed::{Bed, Plan, Release, orders};
+use support::{Process, eventually, jetwake};
 
 /// Messages of one measurement, and how many of them wait for their acknowledgements at a time.
 const MESSAGES: usize = 20_000;
@@ -39,9 +40,10 @@ struct Cost {
     taps: f64,
 }
 
-/// Seconds of processor time that a process has taken.
-fn seconds(process: u32) -> f64 {
-    let threads = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten();
+/// The seconds of processor time that a process has used.
+fn seconds(process: &Process) -> f64 {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", process.child.id()));
+    let threads = threads.into_iter().flatten();
     let taken = |thread: std::fs::DirEntry| {
         let text = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
         text.split(' ').next()?.parse::<f64>().ok()
@@ -65,45 +67,39 @@ async fn publish(js: &Context) {
     }
 }
 
-/// Starts taps, and waits until the servers say that they listen to all that they have to.
-async fn start(bed: &mut Bed) -> Vec<Child> {
-    let mut taps = Vec::new();
-    for tap in 0..TAPS {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-        program.args(["tap", "--server", &bed.url(tap % 3), "--user", "sys", "--password", "sys"]);
-        program.stdout(Stdio::null()).stderr(Stdio::null());
-        taps.push(program.spawn().expect("the program runs"));
-    }
+/// Starts taps, and waits until the servers have all their subscriptions.
+async fn start(bed: &mut Bed) -> Vec<Process> {
+    let spawn = |tap| {
+        let mut program = jetwake(&["tap", "--server", &bed.url(tap % 3), "--user", "sys"]);
+        Process::spawn(program.args(["--password", "sys"]).stderr(Stdio::null()))
+    };
+    let taps = (0..TAPS).map(spawn).collect();
     // A third of them is at each server.
     let subscriptions = TAPS / 3 * SUBJECTS;
     for server in 0..3 {
-        let asked = json!({"do": "client", "name": "jetwake tap"});
-        while bed.ask(server, asked.clone()).await.expect("its clients")["subscriptions"]
-            != subscriptions
-        {
-            tokio::time::sleep(HEARTBEAT / 10).await;
-        }
+        let query = json!({"do": "client", "name": "jetwake tap"});
+        eventually("the taps' subscriptions", async || {
+            bed.ask(server, query.clone())
+                .await
+                .is_ok_and(|it| it["subscriptions"] == subscriptions)
+        })
+        .await;
     }
     taps
 }
 
 async fn measure(bed: &mut Bed, js: &Context, with_taps: bool) -> Cost {
-    let mut taps = if with_taps { start(bed).await } else { Vec::new() };
-    let of_servers = || bed.processes().into_iter().map(seconds).sum::<f64>();
-    let of_taps = || taps.iter().map(Child::id).map(seconds).sum::<f64>();
+    let taps = if with_taps { start(bed).await } else { Vec::new() };
+    let of_servers = || (0..3).map(|server| seconds(bed.process(server))).sum::<f64>();
+    let of_taps = || taps.iter().map(seconds).sum::<f64>();
     let (servers, tapping, began) = (of_servers(), of_taps(), Instant::now());
     publish(js).await;
     let each = 1e6 / MESSAGES as f64;
-    let cost = Cost {
+    Cost {
         time: began.elapsed().as_secs_f64() * each,
         servers: (of_servers() - servers) * each,
         taps: (of_taps() - tapping) * each,
-    };
-    for tap in &mut taps {
-        let _ = tap.kill();
-        let _ = tap.wait();
     }
-    cost
 }
 
 /// The median, and between which two half of them are.
@@ -117,8 +113,7 @@ fn median(mut all: Vec<f64>) -> String {
 async fn main() {
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
     let client = bed.client_of_all().await;
-    let config = json!({"name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3});
-    let group = bed.create(&client, config).await;
+    let group = bed.create(&client, orders()).await;
     bed.leader(&group).await;
     let js = jetstream::new(client);
     measure(&mut bed, &js, false).await;

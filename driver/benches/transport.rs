@@ -3,7 +3,9 @@
 //! Each side has a thread and a runtime of its own, as a node has. Messages go one way; requests
 //! are answered, in a window of 8,192. Nothing is done with either: these are upper bounds.
 
-use std::collections::BTreeMap;
+#[path = "../tests/support/mod.rs"]
+mod support;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
@@ -18,12 +20,14 @@ use jetwake_driver::client::{Access, Client, NodeAddress};
 use jetwake_driver::clock::Clock;
 use jetwake_driver::transport::certificates::Authority;
 use jetwake_driver::transport::tls::Security;
-use jetwake_driver::transport::{Bounds, Inbound, Transport, TransportSettings, Way};
+use jetwake_driver::transport::{Inbound, Transport, TransportSettings};
+
+use support::{block_on, tempdir, test_access, transport_settings};
 
 const WINDOW: u64 = 8192;
 
 fn main() {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempdir();
     let authority = Authority::open(dir.path(), Clock::start().now(), 1).expect("an authority");
     let certify = |name| {
         let files = authority.certify_server(name, &["127.0.0.1".into()]).expect("a certificate");
@@ -49,25 +53,7 @@ fn rates(took: Duration, size: usize, many: u64) -> (f64, f64) {
 }
 
 fn settings(name: &str, security: Security, peers: &[(&str, &str)]) -> TransportSettings {
-    let peers = peers.iter().map(|(name, address)| ((*name).into(), (*address).into()));
-    TransportSettings {
-        name: name.into(),
-        cluster: "bench".into(),
-        listen: "127.0.0.1:0".into(),
-        peers: peers.collect::<BTreeMap<_, _>>(),
-        way: Way::Direct,
-        security,
-        bounds: Bounds::default(),
-        seed: 1,
-    }
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .expect("a runtime")
-        .block_on(future)
+    TransportSettings { security, ..transport_settings(name, peers) }
 }
 
 fn messages(sending: Security, receiving: Security, size: usize, many: u64) -> Duration {
@@ -137,7 +123,7 @@ fn requests(asking: Security, answering: Security, size: usize, many: u64) -> Du
     });
     let address = address.recv().expect("it listens");
     block_on(async {
-        let access = Access { name: "bench".into(), cluster: "bench".into(), security: asking };
+        let access = Access { security: asking, ..test_access() };
         let node: NodeAddress = address.parse().expect("an address");
         let mut client = Client::connect(&node, &access).await.expect("it listens");
         let request = Request::Publish {

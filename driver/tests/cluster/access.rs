@@ -1,22 +1,7 @@
 //! Certificates as an operator uses them: rights, names, expiry and revocation.
 
-use std::process::Output;
-
-use super::rig::{Cluster, eventually, jetwake};
-
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
-impl Cluster {
-    /// Runs `jetwake certify`, and returns its error if it fails.
-    fn run_certify(&self, arguments: &str) -> Result<(), String> {
-        let mut certify = jetwake();
-        certify.args(["certify", "--dir"]).arg(self.path("certs")).args(arguments.split(' '));
-        let output = certify.output().expect("the program runs");
-        if output.status.success() { Ok(()) } else { Err(stderr(&output)) }
-    }
-}
+use crate::rig::Cluster;
+use crate::support::{assert_contains, wait_for};
 
 #[test]
 fn certify_refuses_names_that_collide() {
@@ -32,8 +17,7 @@ fn certify_refuses_names_that_collide() {
         ("n9 --revoke nobody", "there is no certificate of this name"),
     ];
     for (arguments, expected) in cases {
-        let error = cluster.run_certify(arguments).expect_err(arguments);
-        assert!(error.contains(expected), "{arguments}: {error}");
+        cluster.certify(arguments).fails(2, expected);
         assert!(!cluster.path("certs/n9.pem").exists(), "{arguments} wrote files");
     }
 }
@@ -42,39 +26,38 @@ fn certify_refuses_names_that_collide() {
 fn a_restricted_client_learns_why_it_is_denied() {
     let cluster = Cluster::start();
     let publish = ["pub", "ORDERS", "orders.new", "one"];
-    cluster.run_certify("--revoke me --publisher me").expect("a new kind");
+    cluster.certify("--revoke me --publisher me").succeeds();
     cluster.output(&publish, None).expect("a publisher publishes");
     let error = cluster.output(&["peer", "remove", "ORDERS", "n3"], None).expect_err("denied");
     assert!(error.contains("a publisher certificate may not change a stream's members"), "{error}");
 
-    cluster.run_certify("--revoke me --read-only me").expect("a new kind");
+    cluster.certify("--revoke me --read-only me").succeeds();
     let error = cluster.output(&publish, None).expect_err("denied");
     assert!(error.contains("a read-only certificate may not publish"), "{error}");
-    eventually("the message", || (cluster.payloads(0) == ["one"]).then_some(()));
+    cluster.holds(0, &["one"]);
 }
 
 #[test]
 fn a_node_warns_of_a_certificate_that_expires_within_30_days() {
     let mut cluster = Cluster::stopped();
     for (node, days) in [29, 31].into_iter().enumerate() {
-        cluster.run_certify(&format!("n{} --days {days}", node + 1)).expect("a renewal");
-        cluster.run_logged(node, &[]);
+        cluster.certify(&format!("n{} --days {days}", node + 1)).succeeds();
+        cluster.run(node);
     }
-    assert!(cluster.log(0).contains("n1.pem expires within 29 days"), "{}", cluster.log(0));
+    assert_contains(&cluster.log(0), "n1.pem expires within 29 days");
     assert!(!cluster.log(1).contains("expires"), "{}", cluster.log(1));
 }
 
 #[test]
 fn a_reload_refuses_the_certificate_of_another_server() {
     let mut cluster = Cluster::stopped();
-    cluster.run_logged(0, &[]);
+    cluster.run(0);
     for kind in ["pem", "key"] {
         let file = |name| cluster.path(&format!("certs/{name}.{kind}"));
         std::fs::copy(file("n2"), file("n1")).expect("a copy");
     }
     cluster.sighup(0);
-    let log =
-        eventually("a reload", || Some(cluster.log(0)).filter(|log| log.contains("SIGHUP: ")));
-    assert!(log.contains("n1.pem: expected this server's certificate"), "{log}");
+    wait_for("a reload", || cluster.log(0).contains("SIGHUP: "));
+    assert_contains(cluster.log(0), "n1.pem: expected this server's certificate");
     cluster.output(&["info", "ORDERS"], Some(0)).expect("the earlier certificate is in use");
 }

@@ -1,15 +1,15 @@
 //! The client commands as an operator uses them: input, output, environment, logs and `--follow`.
 
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Child, Command, Output, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::process::Command;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, NAMES, eventually, jetwake};
+use crate::rig::Cluster;
+use crate::support::{
+    Ended, PROGRAM, Process, Run, assert_contains, jetwake, json_lines, tempdir, utf8,
+};
 
 /// A cluster in which only n1 runs, as the only member of ORDERS.
 fn single_node() -> Cluster {
@@ -19,21 +19,8 @@ fn single_node() -> Cluster {
     cluster
 }
 
-fn text(bytes: &[u8]) -> &str {
-    str::from_utf8(bytes).expect("UTF-8")
-}
-
-fn run(command: &mut Command) -> Output {
-    command.output().expect("the program runs")
-}
-
-fn publish(cluster: &Cluster, flags: &[&str], input: &[u8]) -> Output {
-    let mut command = cluster.client(&[&["pub", "ORDERS", "orders.x"], flags].concat(), None);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the program starts");
-    // A command that failed stops reading; its output shows why.
-    let _ = child.stdin.take().expect("piped").write_all(input);
-    child.wait_with_output().expect("it ends")
+fn publish(cluster: &Cluster, flags: &[&str], input: &[u8]) -> Ended {
+    cluster.client(&["pub", "ORDERS", "orders.x"], None).args(flags).run_with_input(input)
 }
 
 /// Runs a command on a pseudo-terminal, and returns its stdout and stderr.
@@ -42,15 +29,14 @@ fn on_terminal(command: &Command, no_color: &str) -> String {
     let line: String = words.map(|word| format!("'{}' ", word.display())).collect();
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).env("NO_COLOR", no_color).env("TERM", "xterm");
-    text(&run(script.stdin(Stdio::null())).stdout).replace("\r\n", "\n")
+    script.run().stdout.replace("\r\n", "\n")
 }
 
 #[test]
 fn ids_are_the_same_however_the_file_was_saved() {
     let cluster = single_node();
     let plain = "id1\t a \nid2\t\u{1f4e6}\n";
-    let first = publish(&cluster, &["--ids"], plain.as_bytes());
-    assert!(text(&first.stdout).starts_with("stored 2 "), "{first:?}");
+    assert!(publish(&cluster, &["--ids"], plain.as_bytes()).succeeds().starts_with("stored 2 "));
     let windows = format!("\u{feff}{}", plain.replace('\n', "\r\n"));
     let variants: [Vec<u8>; 5] = [
         windows.clone().into(),
@@ -60,15 +46,14 @@ fn ids_are_the_same_however_the_file_was_saved() {
         "\n  id1\ta\n \r\n    id2 \tb\n\n".into(),
     ];
     for input in variants {
-        let again = publish(&cluster, &["--ids"], &input);
-        assert!(again.status.success(), "{again:?}");
-        assert!(text(&again.stdout).contains("1 to 2, 2 already stored"), "{again:?}");
+        let again = publish(&cluster, &["--ids"], &input).succeeds();
+        assert_contains(again, "1 to 2, 2 already stored");
     }
     let no_id = publish(&cluster, &["--ids"], b"\n\tcolumn\tcolumn\n");
-    assert_eq!(text(&no_id.stderr), "error: line 2: found no id before the first tab\n");
+    assert_eq!(no_id.stderr, "error: line 2: found no id before the first tab\n");
 
     let bare_cr = publish(&cluster, &[], "\u{feff}  b\r\n\r\nc\r".as_bytes());
-    assert!(text(&bare_cr.stderr).starts_with("warning: a CR in the last line"), "{bare_cr:?}");
+    assert!(bare_cr.stderr.starts_with("warning: a CR in the last line"), "{bare_cr:?}");
     let all = cluster.output(&["get", "ORDERS", "-c", "0", "--format", "payload"], Some(0));
     assert_eq!(all.as_deref(), Ok(" a \n\u{1f4e6}\n  b\n\nc\r\n"));
 }
@@ -77,41 +62,35 @@ fn ids_are_the_same_however_the_file_was_saved() {
 fn a_huge_line_is_refused_briefly_and_keeps_its_number() {
     let cluster = single_node();
     let input = [b"one\n", &vec![b'x'; 100_000_000][..], b"\n", &vec![b'y'; 2 << 20], b"\nfour"];
-    let output = publish(&cluster, &[], &input.concat());
-    assert_eq!(output.status.code(), Some(1));
-    let errors: Vec<_> = text(&output.stderr).lines().collect();
+    let errors = publish(&cluster, &[], &input.concat()).fails(1, "refused");
+    let errors: Vec<_> = errors.lines().collect();
     assert_eq!(errors[0], "message 2 refused: the line is longer than 64 MiB");
     assert!(errors[1].starts_with("message 3 refused: "), "{errors:?}");
     assert_eq!(cluster.payloads(0), ["one", "four"]);
 
     let output = publish(&cluster, &["--ids"], &[&vec![0; 1 << 20][..], b"\tpayload"].concat());
-    assert!(
-        text(&output.stderr).contains("expected visible text"),
-        "{:.300}",
-        text(&output.stderr)
-    );
-    assert!(output.stderr.len() < 300);
+    assert!(output.stderr.len() < 300, "{:.300}", output.stderr);
+    assert_contains(output.stderr, "expected visible text");
 }
 
 #[test]
 fn every_format_keeps_odd_bytes_apart_and_off_the_terminal() {
     let cluster = single_node();
     let input = b"a\0b\na\\x00b\n\xc3\xa4\t\x1b[2J\x7f\xc2\x9b\n\xff\\\n";
-    assert!(publish(&cluster, &["--no-ids"], input).status.success());
+    publish(&cluster, &["--no-ids"], input).succeeds();
     let get = |format| cluster.client(&["get", "ORDERS", "-c", "0", "--format", format], Some(0));
     let escaped = [r"a\x00b", r"a\\x00b", r"ä\t\x1b[2J\x7f\u{9b}", r"\xff\\"];
 
     let lines: String =
         (1..).zip(escaped).map(|(at, it)| format!("{at} orders.x {it}\n")).collect();
-    assert_eq!(text(&run(&mut get("text")).stdout), lines);
-    assert_eq!(run(&mut get("payload")).stdout, input);
+    assert_eq!(get("text").run().stdout, lines);
+    assert_eq!(get("payload").output().expect("the program runs").stdout, input);
     assert_eq!(on_terminal(&get("payload"), ""), escaped.join("\n") + "\n");
 
-    let output = run(&mut get("json")).stdout;
-    assert!(!text(&output).replace('\n', "").contains(char::is_control), "{output:?}");
-    let parse = |line| serde_json::from_str::<Value>(line).expect(line);
-    let fields = |object: Value| json!([object["payload"], object["payload_base64"]]);
-    let found: Vec<_> = text(&output).lines().map(parse).map(fields).collect();
+    let output = get("json").run().stdout;
+    assert!(!output.replace('\n', "").contains(char::is_control), "{output:?}");
+    let fields = |object: &Value| json!([object["payload"], object["payload_base64"]]);
+    let found: Vec<_> = json_lines(&output).iter().map(fields).collect();
     let expected = [
         json!(["a\0b", null]),
         json!([r"a\x00b", null]),
@@ -121,9 +100,8 @@ fn every_format_keeps_odd_bytes_apart_and_off_the_terminal() {
     assert_eq!(found, expected);
 
     cluster.output(&["pub", "ORDERS", "orders.x", "m", "--id", "7"], Some(0)).expect("stored");
-    let output =
-        cluster.output(&["get", "ORDERS", "5", "--format", "json"], Some(0)).expect("read");
-    assert_eq!(parse(&output)["header"], "NATS/1.0\r\nNats-Msg-Id: 7\r\n\r\n");
+    let objects = json_lines(&get("json").run().succeeds());
+    assert_eq!(objects[4]["header"], "NATS/1.0\r\nNats-Msg-Id: 7\r\n\r\n");
 }
 
 #[test]
@@ -136,15 +114,12 @@ fn pub_does_not_wait_for_an_unknown_stream_or_a_wrong_certificate() {
 
     let certs = |cluster: &Cluster, file| cluster.path("certs").join(file);
     for (authority, client) in [(&other, &cluster), (&cluster, &other)] {
-        let mut command = jetwake();
-        command.args(["pub", "ORDERS", "orders.x", "m", "--node"]);
-        command.arg(format!("n1={}", cluster.addresses[0]));
+        let node = format!("n1={}", cluster.address(0));
+        let mut command = jetwake(&["pub", "ORDERS", "orders.x", "m", "--node", &node]);
         command.arg("--ca").arg(certs(authority, "ca.pem"));
         command.arg("--certificate").arg(certs(client, "me.pem"));
-        let output = run(command.arg("--key").arg(certs(client, "me.key")));
-        assert_eq!(output.status.code(), Some(1));
-        let error = text(&output.stderr);
-        assert!(error.contains("node n1=") && !error.contains("no leader"), "{error}");
+        let error = command.arg("--key").arg(certs(client, "me.key")).run().fails(1, "node n1=");
+        assert!(!error.contains("no leader"), "{error}");
     }
 }
 
@@ -152,7 +127,7 @@ fn pub_does_not_wait_for_an_unknown_stream_or_a_wrong_certificate() {
 fn variables_supply_missing_flags_and_never_reach_a_node() {
     let mut cluster = single_node();
     cluster.output(&["pub", "ORDERS", "orders.x", "m"], Some(0)).expect("stored");
-    let nodes = format!("n2={}, n1={},", cluster.addresses[1], cluster.addresses[0]);
+    let nodes = format!("n2={}, n1={},", cluster.address(1), cluster.address(0));
     let variables = [
         ("JETWAKE_NODES", &*nodes),
         ("JETWAKE_CA", "~/certs/ca.pem"),
@@ -174,25 +149,16 @@ fn variables_supply_missing_flags_and_never_reach_a_node() {
         (plaintext, &[], 2, "JETWAKE_INSECURE_PLAINTEXT conflicts with JETWAKE_CA"),
     ];
     for ((name, value), flags, code, expected) in cases {
-        let mut command = jetwake();
+        let mut command = jetwake(&["get", "ORDERS"]);
         command.env("HOME", cluster.path("")).envs(variables).env(name, value);
-        let output = run(command.args(["get", "ORDERS"]).args(flags));
-        let printed = text(if code == 0 { &output.stdout } else { &output.stderr });
-        assert_eq!(output.status.code(), Some(code), "{name}={value} {flags:?}: {output:?}");
+        let output = command.args(flags).run();
+        let printed = if code == 0 { &output.stdout } else { &output.stderr };
+        assert_eq!(output.code, Some(code), "{name}={value} {flags:?}: {output:?}");
         assert!(printed.contains(expected), "{name}={value} {flags:?}: {output:?}");
     }
 
     cluster.stop(0);
-    let mut command = node_until_ready(&cluster);
-    let output = run(command.envs(variables).env("JETWAKE_KEY", "absent").envs([plaintext]));
-    assert!(output.status.success(), "{output:?}");
-}
-
-/// n1, which stops as soon as it is ready if its stdin is empty.
-fn node_until_ready(cluster: &Cluster) -> Command {
-    let mut command = jetwake();
-    command.args(["node", "--until-stdin-closes", "--config"]).arg(cluster.path("n1.toml"));
-    command
+    cluster.node(0).envs(variables).env("JETWAKE_KEY", "absent").envs([plaintext]).run().succeeds();
 }
 
 #[test]
@@ -202,38 +168,37 @@ fn the_log_has_the_storage_engines_warnings_with_control_characters_escaped() {
     let stray = "a\r\n\x1b[2J\x7f\u{9b}z";
     // The library that reads format 2 warns of such a file.
     let write_format_2 = || {
-        let dir = cluster.path("data-n1");
+        let dir = cluster.dir(0);
         let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/disk/format-2.tar.gz");
-        assert!(run(Command::new("tar").args(["-xzf", archive, "-C"]).arg(&dir)).status.success());
+        Command::new("tar").args(["-xzf", archive, "-C"]).arg(&dir).run().succeeds();
         fs::write(dir.join("store/keyspaces").join(stray), "").expect("a file");
     };
 
     write_format_2();
-    let log = run(&mut node_until_ready(&cluster)).stderr;
-    let engine: Vec<_> = text(&log).lines().filter(|line| line.contains("log.target=")).collect();
-    let [warning] = engine[..] else { panic!("expected one line of the engine: {}", text(&log)) };
+    let log = cluster.node(0).run().stderr;
+    let engine: Vec<_> = log.lines().filter(|line| line.contains("log.target=")).collect();
+    let [warning] = engine[..] else { panic!("expected one line of the engine: {log}") };
     assert!(warning.contains(" WARN Found stray file "), "{warning}");
     assert!(warning.contains(r"a\r\n\x1b[2J\x7f\u{9b}z"), "{warning}");
 
     write_format_2();
-    let log = run(node_until_ready(&cluster).args(["--log-format", "json"])).stderr;
-    assert!(!text(&log).replace('\n', "").contains(char::is_control), "{log:?}");
-    let parse = |line| serde_json::from_str::<Value>(line).expect(line);
-    let lines: Vec<_> = text(&log).lines().map(parse).collect();
+    let log = cluster.node(0).args(["--log-format", "json"]).run().stderr;
+    assert!(!log.replace('\n', "").contains(char::is_control), "{log:?}");
+    let lines = json_lines(&log);
     let quotes = |line: &Value| line["message"].as_str().is_some_and(|it| it.contains(stray));
     assert!(lines.iter().any(|line| line["level"] == "WARN" && quotes(line)), "{lines:?}");
     assert!(lines.iter().any(|line| line["message"] == "ready" && line["name"] == "n1"));
 
-    let failed = run(jetwake().env("JETWAKE_LOG_FORMAT", "json").args(["replay", "absent"]));
-    assert_eq!(parse(text(&failed.stderr))["level"], "ERROR");
+    let failed = jetwake(&["replay", "absent"]).env("JETWAKE_LOG_FORMAT", "json").run();
+    assert_eq!(serde_json::from_str::<Value>(&failed.stderr).unwrap()["level"], "ERROR");
 }
 
 #[test]
 fn no_color_turns_off_colours_on_a_terminal() {
-    let cluster = Cluster::stopped();
-    let recording = cluster.path("cut.jsonl");
+    let dir = tempdir();
+    let recording = dir.path().join("cut.jsonl");
     fs::write(&recording, "{\"us\":1,\"subject\":\"a\",\"hex\":\"\"}\n{").expect("a file");
-    let recording = recording.to_str().expect("UTF-8");
+    let recording = utf8(&recording);
     // The truncated last line is logged as a warning.
     let cases: [(&[&str], _); 3] = [
         (&["decode", "--trace", recording], "WARN"),
@@ -241,8 +206,7 @@ fn no_color_turns_off_colours_on_a_terminal() {
         (&["--help"], "Usage"),
     ];
     for (arguments, word) in cases {
-        let mut command = jetwake();
-        command.args(arguments);
+        let command = jetwake(arguments);
         let coloured = on_terminal(&command, "");
         assert!(coloured.lines().any(|it| it.contains(word) && it.contains('\x1b')), "{coloured}");
         let plain = on_terminal(&command, "1");
@@ -255,8 +219,7 @@ fn errors_show_no_control_characters_and_no_passwords() {
     let url = "nats://user:secret@host";
     let cases: [&[&str]; 3] = [&["replay", "\x1b[2J\r\u{9b}"], &["info", "S", "-n", url], &[url]];
     for arguments in cases {
-        let error = run(jetwake().args(arguments)).stderr;
-        let error = text(&error).replace('\n', " ");
+        let error = jetwake(arguments).run().stderr.replace('\n', " ");
         assert!(error.starts_with("error: "), "{error}");
         assert!(!error.contains(char::is_control) && !error.contains("secret"), "{error:?}");
     }
@@ -267,48 +230,7 @@ fn bash_completes_a_flag() {
     let script = r#"source <("$0" completions bash)
         COMP_WORDS=(jetwake get --fol) COMP_CWORD=2
         _jetwake jetwake --fol get; echo "${COMPREPLY[@]}""#;
-    let output = run(Command::new("bash").args(["-c", script, env!("CARGO_BIN_EXE_jetwake")]));
-    assert_eq!(text(&output.stdout), "--follow\n", "{output:?}");
-}
-
-/// A running `get --follow`, killed when the test ends.
-struct Tail {
-    child: Child,
-    lines: Receiver<String>,
-}
-
-impl Tail {
-    /// Closes the pipe after `read` lines, as `head` does.
-    fn start(cluster: &Cluster, flags: &[&str], read: usize) -> Self {
-        let arguments = [&["get", "ORDERS", "--follow", "--format", "payload"], flags].concat();
-        let mut command = cluster.client(&arguments, None);
-        let mut child = command.stdout(Stdio::piped()).spawn().expect("the program starts");
-        let stdout = BufReader::new(child.stdout.take().expect("piped"));
-        let (sender, lines) = channel();
-        std::thread::spawn(move || {
-            stdout.lines().map_while(Result::ok).take(read).try_for_each(|line| sender.send(line))
-        });
-        Self { child, lines }
-    }
-
-    fn expect(&self, numbers: std::ops::Range<u32>) {
-        for number in numbers {
-            assert_eq!(self.lines.recv_timeout(Duration::from_secs(60)), Ok(number.to_string()));
-        }
-    }
-
-    fn ends_well(mut self) {
-        let status = eventually("its end", || self.child.try_wait().expect("a status"));
-        assert!(status.success(), "{status}");
-        assert_eq!(self.lines.recv().ok(), None);
-    }
-}
-
-impl Drop for Tail {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
+    assert_eq!(Command::new("bash").args(["-c", script, PROGRAM]).run().succeeds(), "--follow\n");
 }
 
 #[test]
@@ -316,30 +238,33 @@ fn follow_prints_each_message_once_while_nodes_die() {
     let mut cluster = Cluster::start();
     let send = |cluster: &Cluster, numbers: std::ops::Range<u32>| {
         let input: String = numbers.map(|number| format!("{number}\n")).collect();
-        let output = publish(cluster, &[], input.as_bytes());
-        assert!(output.status.success(), "{output:?}");
+        publish(cluster, &[], input.as_bytes()).succeeds();
     };
-    eventually("a leader", || cluster.leader());
-    let endless = Tail::start(&cluster, &[], usize::MAX);
-    let counted = Tail::start(&cluster, &["--count", "3"], usize::MAX);
-    let head = Tail::start(&cluster, &[], 2);
+    let prints = |follower: &Process, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| assert_eq!(follower.line(), Some(number.to_string())));
+    };
+    let follow = || cluster.client(&["get", "ORDERS", "--follow", "--format", "payload"], None);
+    cluster.leader();
+    let endless = Process::spawn(&mut follow());
+    let counted = Process::spawn(follow().args(["--count", "3"]));
+    let mut head = Process::spawn_head(&mut follow(), 2);
     send(&cluster, 0..2);
-    endless.expect(0..2);
-    head.expect(0..2);
-    head.ends_well();
+    prints(&endless, 0..2);
+    prints(&head, 0..2);
+    assert_eq!(head.exit_code(), Some(0));
 
     cluster.kill(0);
     send(&cluster, 2..3);
     send(&cluster, 3..4);
-    counted.expect(0..3);
+    prints(&counted, 0..3);
     counted.ends_well();
-    endless.expect(2..4);
+    prints(&endless, 2..4);
 
-    (0..NAMES.len()).for_each(|node| cluster.kill(node));
+    (0..3).for_each(|node| cluster.kill(node));
     // n1 comes back without the last messages.
-    (0..NAMES.len()).for_each(|node| cluster.run(node));
+    (0..3).for_each(|node| cluster.run(node));
     send(&cluster, 4..5);
-    endless.expect(4..5);
-    kill_process(Pid::from_child(&endless.child), Signal::INT).expect("a signal");
+    prints(&endless, 4..5);
+    endless.signal(Signal::INT);
     endless.ends_well();
 }

@@ -1,66 +1,32 @@
-//! Bits flip and files vanish on the disk of a stopped node: it says what it found, gets back what it
-//! lost from the others, and has every message again.
+//! Bits flip and files vanish on a node's disk. The node reports the damage, and recovers every
+//! message from the others.
 
 use std::fs;
-use std::io::Write;
 use std::os::unix::fs::FileExt;
-use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::path::Path;
 
-use crate::rig::{Cluster, NAMES, eventually, jetwake};
+use crate::rig::{Cluster, assert_acknowledged};
+use crate::support::{Run, ensure, jetwake, segments, wait_for};
 
-/// A way for the disk of a node to go bad, and words of what the node says of it then.
-struct Damage {
-    what: &'static str,
-    /// Does it in a data folder.
-    does: fn(&Path),
-    says: &'static str,
-}
+/// Damages a data directory.
+type Damage = fn(&Path);
 
-const DAMAGES: [Damage; 6] = [
-    Damage {
-        what: "a bit of a message that the log no longer holds",
-        does: |dir| flip_in(dir, &line(7)),
-        says: "block at sequence",
-    },
-    Damage {
-        what: "a bit of a recent record",
-        does: |dir| flip_in(dir, &line(3630)),
-        says: "wrong checksum",
-    },
-    Damage {
-        what: "the newest segment",
-        does: |dir| fs::remove_file(segments(dir).pop().expect("a segment")).expect("the file"),
-        says: "the segment is missing",
-    },
-    Damage {
-        what: "the index, and all that could replace it",
-        does: |dir| {
-            for name in ["index", "index.backup", "synced"] {
-                fs::write(dir.join("segments").join(name), [0; 4096]).expect("the file");
-            }
-        },
-        says: "the index is missing or corrupt",
-    },
-    Damage {
-        what: "the directory of the segments",
-        does: |dir| fs::remove_dir_all(dir.join("segments")).expect("the folder"),
-        says: "empty, but",
-    },
-    Damage {
-        what: "the whole disk",
-        does: |dir| fs::remove_dir_all(dir).expect("the folder"),
-        says: "empty, but",
-    },
+/// Each damage, with a part of the node's report.
+const DAMAGES: [(Damage, &str); 6] = [
+    // A message that the log no longer holds, and a recent record.
+    (|dir| flip_in(dir, &line(7)), "block at sequence"),
+    (|dir| flip_in(dir, &line(3630)), "wrong checksum"),
+    (|dir| fs::remove_file(segments(dir).pop().unwrap()).unwrap(), "the segment is missing"),
+    (erase_indexes, "the index is missing or corrupt"),
+    (|dir| fs::remove_dir_all(dir.join("segments")).unwrap(), "empty, but"),
+    (|dir| fs::remove_dir_all(dir).unwrap(), "empty, but"),
 ];
 
-/// The segment files, oldest first.
-fn segments(dir: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(dir.join("segments")).expect("the folder");
-    let mut found: Vec<_> = entries.map(|entry| entry.expect("an entry").path()).collect();
-    found.retain(|file| file.extension().is_some_and(|extension| extension == "seg"));
-    found.sort();
-    found
+/// Overwrites the index, and all files that could replace it.
+fn erase_indexes(dir: &Path) {
+    for name in ["index", "index.backup", "synced"] {
+        fs::write(dir.join("segments").join(name), [0; 4096]).expect("the file");
+    }
 }
 
 /// Flips a bit in every copy of a message.
@@ -77,30 +43,15 @@ fn flip_in(dir: &Path, message: &str) {
     }
 }
 
-/// What a line of the stream says, long enough that its messages fill files of their own.
+/// A payload that is long enough for the messages to fill several segments.
 fn line(number: usize) -> String {
     format!("line {number} {}", "of many words ".repeat(500))
 }
 
 fn publish(cluster: &Cluster, lines: std::ops::Range<usize>) {
-    let mut publishing = cluster
-        .client(&["pub", "ORDERS", "orders.new"], None)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the program starts");
-    let mut input = publishing.stdin.take().expect("stdin is piped");
-    let count = lines.len();
-    for number in lines {
-        writeln!(input, "{}", line(number)).expect("it reads");
-    }
-    drop(input);
-    let told = publishing.wait_with_output().expect("it ends");
-    let told = String::from_utf8(told.stdout).expect("text");
-    // After an election, some are sent again.
-    let all =
-        [format!("stored {count} at sequence "), format!("{count} acknowledged at sequence ")];
-    assert!(all.iter().any(|all| told.starts_with(all)), "{told}");
+    let input: String = lines.clone().map(|number| line(number) + "\n").collect();
+    let mut publisher = cluster.client(&["pub", "ORDERS", "orders.new"], None);
+    assert_acknowledged(&publisher.run_with_input(input.as_bytes()).succeeds(), lines.len());
 }
 
 #[test]
@@ -108,33 +59,30 @@ fn a_node_gets_back_what_its_disk_lost() {
     let mut cluster = Cluster::start();
     let mut stored = 3600;
     publish(&cluster, 0..stored);
-    for (place, damage) in DAMAGES.into_iter().enumerate() {
-        let Damage { what, does, says } = damage;
-        // Now a follower, now the leader: whoever was stopped gives up leadership.
-        let leader = eventually("a leader", || cluster.leader());
-        let node = if place == 3 { leader } else { 2 };
+    for (round, (damage, report)) in DAMAGES.into_iter().enumerate() {
+        // A leader that stops transfers its leadership, so the last node is mostly a follower.
+        let leader = cluster.leader();
+        let node = if round == 3 { leader } else { 2 };
         cluster.stop(node);
-        does(&cluster.path(&format!("data-{}", NAMES[node])));
+        damage(&cluster.dir(node));
         publish(&cluster, stored..stored + 20);
         stored += 20;
         cluster.run(node);
-        eventually(what, || {
-            let told = cluster.output(&["info", "ORDERS"], Some(node)).ok()?;
-            // Corrupt payloads are found only after the start.
-            (told.contains(" healthy") && told.contains(says)).then_some(())
+        // Corrupt payloads are found only after the start.
+        wait_for(report, || {
+            let info = cluster.output(&["info", "ORDERS"], Some(node))?;
+            ensure(info.contains(" healthy") && info.contains(report), info)
         });
-        // It counts again: with another one stopped, nothing is stored without it.
-        let other = (node + 1) % NAMES.len();
+        // With another node stopped, the quorum needs this one.
+        let other = (node + 1) % 3;
         cluster.stop(other);
         publish(&cluster, stored..stored + 20);
         stored += 20;
         cluster.run(other);
         let expected: Vec<_> = (0..stored).map(line).collect();
-        for replica in 0..NAMES.len() {
-            eventually(what, || {
-                let payloads = cluster.payloads(replica);
-                (payloads.len() == expected.len()).then(|| assert!(payloads == expected, "{what}"))
-            });
+        for replica in 0..3 {
+            let complete = || Some(cluster.payloads(replica)).filter(|all| all.len() == stored);
+            assert!(wait_for("every message", complete) == expected, "round {round}");
         }
     }
 }
@@ -142,24 +90,20 @@ fn a_node_gets_back_what_its_disk_lost() {
 #[test]
 fn a_running_leader_repairs_a_record_that_a_follower_needs() {
     let mut cluster = Cluster::stopped();
-    for (node, name) in NAMES.into_iter().enumerate() {
-        let file = cluster.path(&format!("{name}.toml"));
-        // `[limits]` is the last table.
-        fs::write(&file, fs::read_to_string(&file).unwrap() + "log_cache = 1\n").unwrap();
-        cluster.run_logged(node, &[]);
+    for node in 0..3 {
+        cluster.append_settings(node, "log_cache = 1");
+        cluster.run(node);
     }
     publish(&cluster, 0..5);
-    let behind = (eventually("a leader", || cluster.leader()) + 1) % NAMES.len();
+    let behind = (cluster.leader() + 1) % 3;
     cluster.stop(behind);
     publish(&cluster, 5..10);
     publish(&cluster, 10..15);
-    let leader = eventually("a leader", || cluster.leader().filter(|leader| *leader != behind));
-    flip_in(&cluster.path(&format!("data-{}", NAMES[leader])), &line(7));
+    let leader = cluster.leader_after(Some(behind));
+    flip_in(&cluster.dir(leader), &line(7));
     cluster.run(behind);
     let expected: Vec<_> = (0..15).map(line).collect();
-    for node in 0..NAMES.len() {
-        eventually("every message", || (cluster.payloads(node) == expected).then_some(()));
-    }
+    (0..3).for_each(|node| cluster.holds(node, &expected));
     let log = cluster.log(leader);
     assert!(log.contains("0000000001.seg at byte") && log.contains("wrong checksum"), "{log}");
     // It counts towards a quorum without a restart.
@@ -173,24 +117,21 @@ fn check_names_damage_and_a_node_recovers_on_the_salvaged_copy() {
     publish(&cluster, 0..5);
     publish(&cluster, 5..10);
     let expected: Vec<_> = (0..10).map(line).collect();
-    eventually("every message", || (cluster.payloads(0) == expected).then_some(()));
-    let (dir, old) = (cluster.path("data-n1"), cluster.path("old"));
-    let check = |dir: &Path, salvage: &[&Path]| {
-        let flags = salvage.iter().flat_map(|to| [Path::new("--salvage"), to]);
-        let output = jetwake().arg("check").arg(dir).args(flags).output().unwrap();
-        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    cluster.holds(0, &expected);
+    let (dir, old, other) = (cluster.dir(0), cluster.path("old"), cluster.dir(1));
+    let check = |dir: &Path, salvage: Option<&Path>, code, part| {
+        let flags = salvage.into_iter().flat_map(|to| [Path::new("--salvage"), to]);
+        let ended = jetwake(&["check"]).arg(dir).args(flags).run();
+        assert!(ended.code == Some(code) && ended.printed().contains(part), "{ended:?}");
     };
-    let expect = |(code, text): (Option<i32>, String), expected: i32, words: &str| {
-        assert!(code == Some(expected) && text.contains(words), "{code:?}: {text}");
-    };
-    expect(check(&dir, &[]), 1, "in use by another node");
+    check(&dir, None, 1, "in use by another node");
     cluster.stop(0);
-    expect(check(&dir, &[]), 0, "10 messages");
+    check(&dir, None, 0, "10 messages");
     fs::rename(&dir, &old).unwrap();
     flip_in(&old, &line(7));
-    expect(check(&old, &[]), 1, "wrong checksum; messages ");
-    expect(check(&old, &[&cluster.path("data-n2")]), 1, "expected a new or empty directory");
-    expect(check(&old, &[&dir]), 0, "copied what is readable");
+    check(&old, None, 1, "wrong checksum; messages ");
+    check(&old, Some(&other), 1, "expected a new or empty directory");
+    check(&old, Some(&dir), 0, "copied what is readable");
     cluster.run(0);
-    eventually("every message", || (cluster.payloads(0) == expected).then_some(()));
+    cluster.holds(0, &expected);
 }

@@ -1,9 +1,8 @@
 //! Nodes inside a program: state machines and streams through their handles, and the example.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use jetwake::command::Success;
@@ -16,9 +15,9 @@ use jetwake_driver::server::Server;
 use jetwake_driver::settings::{JetStream, RawSettings, ServerConfig, Settings};
 use tokio::task::JoinHandle;
 
-use crate::ports::Ports;
-
-const PATIENCE: Duration = Duration::from_secs(120);
+use crate::support::{
+    PATIENCE, PROGRAM, Ports, Process, assert_contains, eventually, tempdir, wait_for,
+};
 
 /// The concatenation of all entries.
 #[derive(Default)]
@@ -46,7 +45,7 @@ impl StateMachine for Tape {
 }
 
 fn raw(dir: &Path, ports: &Ports, number: usize, servers: usize, more: &str) -> RawSettings {
-    let address = |n| format!("127.0.0.1:{}", ports.port(n));
+    let address = |n| ports.address(n);
     RawSettings {
         name: Some(format!("n{number}")),
         listen: Some(address(number)),
@@ -61,20 +60,8 @@ fn run(server: Server) -> JoinHandle<()> {
     tokio::spawn(async { server.run(std::future::pending()).await.unwrap() })
 }
 
-async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Option<T>) -> T {
-    let found = async {
-        loop {
-            match probe().await {
-                Some(found) => return found,
-                None => tokio::time::sleep(Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, found).await.expect(what)
-}
-
 async fn leader<H: std::ops::Deref<Target = GroupHandle>>(handles: &[H]) -> usize {
-    until("a leader", async || {
+    eventually("a leader", async || {
         for (place, handle) in handles.iter().enumerate() {
             if handle.watch_leader().await.is_ok_and(|leader| leader.borrow().takes_proposals) {
                 return Some(place);
@@ -87,7 +74,7 @@ async fn leader<H: std::ops::Deref<Target = GroupHandle>>(handles: &[H]) -> usiz
 
 #[tokio::test]
 async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_parts() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let (dir, ports) = (tempdir(), Ports::claim());
     let limits = "[limits]\nlog_before_snapshot = \"256KiB\"\nsnapshot_part = \"64KiB\"";
     let (mut tapes, mut tasks) = (Vec::<MachineHandle<Tape>>::new(), Vec::new());
     for number in 0..4 {
@@ -111,15 +98,15 @@ async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_par
     assert_eq!(follower.propose("x").await, Err(HandleError::NotLeader { leader: name.clone() }));
     assert_eq!(follower.read(|_| ()).await, Err(HandleError::NotLeader { leader: name.clone() }));
 
-    until("the log is compacted", async || {
+    eventually("the log is compacted", async || {
         let Ok(Success::Done(info)) = tapes[first].request(Request::Info).await else { panic!() };
         let info = String::from_utf8_lossy(&info).into_owned();
         info.contains("\"snapshot\":{").then_some(())
     })
     .await;
-    until("n3 is added", async || tapes[first].add_member("n3").await.ok()).await;
+    eventually("n3 is added", async || tapes[first].add_member("n3").await.ok()).await;
     let state = |tape: &Tape| (tape.bytes.len() == 1_000_000).then_some(tape.restored);
-    assert!(until("n3 is current", async || tapes[3].read_local(state).await.unwrap()).await);
+    assert!(eventually("n3 is current", async || tapes[3].read_local(state).await.unwrap()).await);
 
     tasks[first].abort();
     assert!((&mut tasks[first]).await.unwrap_err().is_cancelled());
@@ -128,14 +115,14 @@ async fn a_state_machine_returns_results_and_a_new_member_gets_a_snapshot_in_par
     let second = &tapes[leader(&tapes).await];
     assert_eq!(second.read(|tape| tape.bytes[999_999]).await, Ok(99));
     let dead = format!("n{first}");
-    until("the dead server is removed", async || second.remove_member(&dead).await.ok()).await;
+    eventually("the dead server is removed", async || second.remove_member(&dead).await.ok()).await;
     let rest: Vec<_> = (0..4).filter(|n| *n != first).map(|n| format!("n{n}")).collect();
     assert_eq!(second.members().await.unwrap(), rest);
 }
 
 #[tokio::test]
 async fn a_stream_is_published_to_and_read_in_the_same_process() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let (dir, ports) = (tempdir(), Ports::claim());
     let stream = "[[stream]]\nname = \"S\"\nsubjects = [\"s.*\"]";
     let settings = Settings::try_from(raw(dir.path(), &ports, 0, 1, stream)).unwrap();
     let server = Server::start(&settings, None).await.unwrap();
@@ -157,13 +144,12 @@ async fn a_stream_is_published_to_and_read_in_the_same_process() {
     assert_eq!(stream.last("s.a").await.unwrap().unwrap().header, header);
     assert_eq!(stream.last("s.c").await, Ok(None));
     assert!(matches!(stream.publish("other", "").await, Err(HandleError::Refused(_))));
-    let refusal = unknown.publish("s.a", "").await.unwrap_err().to_string();
-    assert!(refusal.contains("stream not found"), "{refusal}");
+    assert_contains(unknown.publish("s.a", "").await.unwrap_err(), "stream not found");
 }
 
 #[tokio::test]
 async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
+    let (dir, ports) = (tempdir(), Ports::claim());
     let timers = "[timers]\nelection_min = \"1s\"\nelection_max = \"2s\"\nheartbeat = \"100ms\"";
     let (mut metas, mut tasks) = (Vec::new(), Vec::new());
     for number in 0..3 {
@@ -175,15 +161,15 @@ async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
         tasks.push(run(server));
     }
     let config = StreamConfig { num_replicas: 3, ..StreamConfig::new("S", ["s.*".into()]) };
-    until("a stream", async || metas[leader(&metas).await].create_stream(&config).await.ok()).await;
+    eventually("a stream", async || metas[leader(&metas).await].create_stream(&config).await.ok())
+        .await;
     let streams: Vec<_> = metas.iter().map(|meta| meta.stream("S")).collect();
     for payload in ["1", "2", "3", "4"] {
         streams[leader(&streams).await].publish("s.a", payload).await.unwrap();
     }
     let meta = &metas[leader(&metas).await];
     let mut config = ConsumerConfig { ack_policy: AckPolicy::Explicit, ..Default::default() };
-    let refusal = meta.create_consumer("S", &config).await.unwrap_err().to_string();
-    assert!(refusal.contains("durable_name"), "{refusal}");
+    assert_contains(meta.create_consumer("S", &config).await.unwrap_err(), "durable_name");
     (config.durable_name, config.ack_wait, config.max_batch) = ("C".into(), 3_000_000_000, 10);
     meta.create_consumer("S", &config).await.unwrap();
 
@@ -203,8 +189,7 @@ async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
     consumer.nak(&rest[1], Duration::from_nanos(1)).await.unwrap();
     let again = consumer.receive().await.unwrap();
     assert_eq!((&again.message, again.deliveries), (&rest[1].message, 2));
-    let refusal = consumer.fetch(11, PATIENCE).await.unwrap_err().to_string();
-    assert!(refusal.contains("MaxRequestBatch of 10"), "{refusal}");
+    assert_contains(consumer.fetch(11, PATIENCE).await.unwrap_err(), "MaxRequestBatch of 10");
     assert!(matches!(consumers[0].ack(&again).await, Err(HandleError::NotLeader { .. })));
     assert!(matches!(meta.consumer("S", "D").ack(&again).await, Err(HandleError::Refused(_))));
 
@@ -244,57 +229,33 @@ async fn a_durable_consumer_continues_on_another_node_without_a_nats_server() {
     assert!(matches!(meta.stream("S").publish("s.a", "").await, Err(HandleError::Refused(_))));
 }
 
-/// A process of `examples/kv.rs`. Dropping it sends SIGKILL.
-struct Example(Child, BufReader<ChildStdout>);
-
-impl Example {
-    fn start(dir: &Path, ports: &Ports, number: usize) -> Self {
-        let program = Path::new(env!("CARGO_BIN_EXE_jetwake")).with_file_name("examples/kv");
-        let mut child = Command::new(program)
-            .arg(number.to_string())
-            .arg(dir)
-            .args((0..3).map(|n| format!("127.0.0.1:{}", ports.port(n))))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("examples/kv, which `cargo test --workspace` builds unless a target is named");
-        let output = BufReader::new(child.stdout.take().unwrap());
-        Self(child, output)
-    }
-
-    fn ask(&mut self, command: &str) -> String {
-        writeln!(self.0.stdin.as_mut().unwrap(), "{command}").unwrap();
-        let mut line = String::new();
-        assert_ne!(self.1.read_line(&mut line).unwrap(), 0, "the example has ended");
-        line.trim_end().into()
-    }
+/// A process of `examples/kv.rs`, which `cargo test --workspace` builds unless a target is named.
+fn example(dir: &Path, ports: &Ports, number: usize) -> Process {
+    let mut command = Command::new(Path::new(PROGRAM).with_file_name("examples/kv"));
+    command.arg(number.to_string()).arg(dir).args((0..3).map(|n| ports.address(n)));
+    Process::spawn(command.stderr(Stdio::null()))
 }
 
-impl Drop for Example {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
-}
-
-#[tokio::test]
-async fn the_key_value_example_survives_kills() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::claim());
-    let start = |number| (number, Example::start(dir.path(), &ports, number));
+#[test]
+fn the_key_value_example_survives_kills() {
+    let (dir, ports) = (tempdir(), Ports::claim());
+    let start = |number| (number, example(dir.path(), &ports, number));
     let mut nodes: BTreeMap<_, _> = (1..=3).map(start).collect();
-    let ask = async |nodes: &mut BTreeMap<usize, Example>, command: &str| {
-        until(command, async || {
-            let mut answers = nodes.iter_mut().map(|(number, node)| (*number, node.ask(command)));
-            answers.find(|(_, answer)| !answer.starts_with("error"))
+    let ask = |nodes: &mut BTreeMap<usize, Process>, command: &str| {
+        wait_for(command, || {
+            nodes.iter_mut().find_map(|(number, node)| {
+                node.send(command);
+                let answer = node.line().expect("the example runs");
+                (!answer.starts_with("error")).then_some((*number, answer))
+            })
         })
-        .await
     };
-    let (leader, _) = ask(&mut nodes, "put a 1").await;
+    let (leader, _) = ask(&mut nodes, "put a 1");
     nodes.remove(&leader);
-    assert_eq!(ask(&mut nodes, "get a").await.1, "Some(\"1\")");
-    assert_eq!(ask(&mut nodes, "put a 2").await.1, "stored, was Some(\"1\")");
+    assert_eq!(ask(&mut nodes, "get a").1, "Some(\"1\")");
+    assert_eq!(ask(&mut nodes, "put a 2").1, "stored, was Some(\"1\")");
     nodes.clear();
     nodes.extend((1..=3).map(start));
-    assert_eq!(ask(&mut nodes, "get a").await.1, "Some(\"2\")");
+    assert_eq!(ask(&mut nodes, "get a").1, "Some(\"2\")");
     assert!(include_str!("../../tokio/examples/kv.rs").lines().count() <= 120);
 }

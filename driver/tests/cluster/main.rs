@@ -1,4 +1,4 @@
-//! Three real nodes, run and asked as a user would: kills of leaders, disks that go bad, and a fourth that joins.
+//! Three real nodes, operated as a user would: killed leaders, damaged disks, and a fourth node.
 
 mod access;
 mod cli;
@@ -8,9 +8,9 @@ mod joins;
 mod kills;
 mod meta;
 mod monitoring;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod rig;
 mod safety;
 mod settings;
+#[path = "../support/mod.rs"]
+mod support;
 mod upgrade;

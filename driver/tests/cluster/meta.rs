@@ -6,15 +6,12 @@ use jetwake_driver::client::{Access, Client, ClientError, META_GROUP};
 use jetwake_driver::transport::tls::{Security, TlsFiles};
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, JOINER, NAMES, eventually, jetwake};
+use crate::rig::{Cluster, JOINER, NAMES};
+use crate::support::{assert_contains, block_on, wait_for};
 
 fn api(subject: &str, body: &Value) -> Request {
     let (subject, payload) = (format!("$JS.API.{subject}").into(), body.to_string().into());
     Request::Api { client: Bytes::new(), subject, payload }
-}
-
-fn block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
 impl Cluster {
@@ -24,7 +21,7 @@ impl Cluster {
         let timers = ["heartbeat=300ms", "election_min=1s", "election_max=2s", "lost_quorum=2s"];
         let timers = timers.map(|timer| ["--timer", timer]).concat();
         let own = ["--jetstream", "--tag", &tag, "--http", &http];
-        self.run_logged(node, &[&own[..], &timers, flags].concat());
+        self.run_with(node, &[&own[..], &timers, flags].concat());
     }
 
     /// Connects to one node with the certificate of this client.
@@ -33,7 +30,7 @@ impl Cluster {
         let (certificate, key) = (file(&format!("{who}.pem")), file(&format!("{who}.key")));
         let security = Security::load(&TlsFiles { ca: file("ca.pem"), certificate, key }).unwrap();
         let access = Access { name: who.into(), cluster: "jetwake".into(), security };
-        let node = format!("n{}={}", node + 1, self.addresses[node]).parse().unwrap();
+        let node = format!("n{}={}", node + 1, self.address(node)).parse().unwrap();
         Client::connect(&node, &access).await
     }
 
@@ -51,11 +48,8 @@ impl Cluster {
 
     /// Repeats an API request on all nodes until one of them grants it.
     fn api(&self, subject: &str, body: &Value) -> Value {
-        let mut nodes = (0..self.nodes.len()).cycle();
-        let print = |error: &ClientError| eprintln!("{subject}: {error}");
-        eventually(subject, || {
-            self.api_as("me", nodes.next()?, subject, body).inspect_err(print).ok()
-        })
+        let mut nodes = (0..self.size).cycle();
+        wait_for(subject, || self.api_as("me", nodes.next().unwrap(), subject, body))
     }
 
     /// Creates a stream with one replica on the server that has this tag, or with three replicas.
@@ -69,8 +63,7 @@ impl Cluster {
 
     /// Waits for `info --check`, and returns the stream, node and health of each line.
     fn checked(&self, flags: &[&str], node: Option<usize>) -> Vec<String> {
-        let arguments = [&["info", "--check"], flags].concat();
-        let table = eventually("health", || self.output(&arguments, node).ok());
+        let table = self.insist(&[&["info", "--check"], flags].concat(), node);
         let rows = table.lines().skip(1).map(|row| row.split_whitespace().collect::<Vec<_>>());
         // The remarks below a replica's line have no number of members.
         let rows = rows.filter(|row| row.len() > 9 && row[3].len() == 1);
@@ -81,9 +74,7 @@ impl Cluster {
 #[test]
 fn the_commands_and_metrics_see_created_streams_beside_configured_ones() {
     let mut cluster = Cluster::stopped();
-    let mut certify = jetwake();
-    certify.args(["certify", "--publisher", "app", "--dir"]).arg(cluster.path("certs"));
-    assert!(certify.output().unwrap().status.success());
+    cluster.certify("--publisher app").succeeds();
     (0..3).for_each(|node| cluster.run_jetstream(node, &[]));
     cluster.create("ALL", None);
     cluster.create("ONE", Some("n2"));
@@ -92,7 +83,7 @@ fn the_commands_and_metrics_see_created_streams_beside_configured_ones() {
     let denied = cluster.api_as("app", 0, "STREAM.DELETE.ALL", &json!({})).unwrap_err();
     assert!(denied.to_string().contains("permission denied"), "{denied}");
 
-    let rows = eventually("the consumer", || {
+    let rows = wait_for("the consumer", || {
         let rows = cluster.checked(&["--consumers"], Some(0));
         rows.iter().any(|row| row.starts_with("ONE.c")).then_some(rows)
     });
@@ -102,7 +93,7 @@ fn the_commands_and_metrics_see_created_streams_beside_configured_ones() {
     cluster.checked(&[], None);
     for (stream, subject) in [("ALL", "ALL"), ("ONE", "ONE"), ("ORDERS", "orders.new")] {
         cluster.output(&["pub", stream, subject, "first"], Some(0)).expect(stream);
-        let read = eventually(stream, || cluster.output(&["get", stream], Some(2)).ok());
+        let read = cluster.insist(&["get", stream], Some(2));
         assert_eq!(read, format!("1 {subject} first\n"));
     }
     let refused = cluster.output(&["peer", "remove", "ALL", "n3"], None).unwrap_err();
@@ -136,31 +127,27 @@ fn a_server_joins_and_leaves_the_meta_group() {
     let mut cluster = Cluster::stopped();
     (0..3).for_each(|node| cluster.run_jetstream(node, &[]));
     cluster.create("ALL", None);
-    eventually("a publish", || cluster.output(&["pub", "ALL", "ALL", "first"], None).ok());
+    cluster.insist(&["pub", "ALL", "ALL", "first"], None);
     cluster.kill(2);
-    cluster.name(JOINER);
+    cluster.add_server();
     for node in [0, 1, 3] {
         cluster.write_settings(node, &format!("servers = {NAMES:?}"));
     }
     (0..2).for_each(|node| cluster.sighup(node));
     cluster.run_jetstream(3, &["--joins"]);
-    eventually("the addition", || cluster.output(&["peer", "add", "--meta", JOINER], Some(0)).ok());
+    cluster.insist(&["peer", "add", "--meta", JOINER], Some(0));
     cluster.create("NEW", Some(JOINER));
-    eventually("a publish", || cluster.output(&["pub", "NEW", "NEW", "second"], Some(0)).ok());
-    eventually("the removal", || cluster.output(&["peer", "remove", "--meta", "n3"], Some(3)).ok());
+    cluster.insist(&["pub", "NEW", "NEW", "second"], Some(0));
+    cluster.insist(&["peer", "remove", "--meta", "n3"], Some(3));
     let expected = [".meta n4 healthy", "ALL n4 healthy", "NEW n4 healthy"];
-    eventually("the replica of n3 on n4", || {
-        (cluster.checked(&[], Some(3)) == expected).then_some(())
-    });
+    wait_for("the replica of n3 on n4", || cluster.checked(&[], Some(3)) == expected);
     assert_eq!(cluster.output(&["get", "ALL"], Some(3)).unwrap(), "1 ALL first\n");
 }
 
 #[test]
 fn metrics_name_a_limited_number_of_created_streams() {
     let mut cluster = Cluster::stopped();
-    let settings = std::fs::read_to_string(cluster.path("n1.toml")).unwrap();
-    let settings = format!("{settings}[jetstream]\nservers = 'n1'\nmax_memory_store = '1MiB'");
-    std::fs::write(cluster.path("n1.toml"), settings).unwrap();
+    cluster.append_settings(0, "[jetstream]\nservers = 'n1'\nmax_memory_store = '1MiB'");
     cluster.run_jetstream(0, &[]);
     let stream = |number: u64, max_bytes: i64| {
         let config =
@@ -171,7 +158,7 @@ fn metrics_name_a_limited_number_of_created_streams() {
     cluster.api(&subject, &config);
     // The reservation is reported within two heartbeats, and then leaves no room for a second one.
     let (subject, config) = stream(300, 600_000);
-    eventually("a refusal", || match cluster.api_as("me", 0, &subject, &config) {
+    wait_for("a refusal", || match cluster.api_as("me", 0, &subject, &config) {
         Ok(_) => cluster.api("STREAM.DELETE.S300", &json!({})).get("error").map(drop),
         Err(error) => error.to_string().contains("insufficient").then_some(()),
     });
@@ -198,36 +185,32 @@ fn a_running_server_with_the_only_replica_of_a_stream_is_not_removed() {
     cluster.checked(&[], None);
     // The command also works through the two followers, which must not forward it.
     for node in 0..3 {
-        eventually("the leader's refusal", || {
+        wait_for("the leader's refusal", || {
             let refused = cluster.output(&["peer", "remove", "--meta", "n2"], Some(node));
-            refused.unwrap_err().contains("only replica of stream \"ONE\"").then_some(())
+            refused.unwrap_err().contains("only replica of stream \"ONE\"")
         });
     }
     cluster.kill(1);
-    eventually("the removal", || cluster.output(&["peer", "remove", "--meta", "n2"], None).ok());
+    cluster.insist(&["peer", "remove", "--meta", "n2"], None);
 }
 
 #[test]
 fn a_node_stops_if_its_settings_take_the_name_or_a_subject_of_a_created_stream() {
     let mut cluster = Cluster::stopped();
-    let settings = std::fs::read_to_string(cluster.path("n1.toml")).unwrap();
-    std::fs::write(cluster.path("n1.toml"), format!("{settings}[jetstream]\nservers = 'n1'"))
-        .unwrap();
+    cluster.append_settings(0, "[jetstream]\nservers = 'n1'");
     cluster.run_jetstream(0, &[]);
     ["MADE", "GONE"].into_iter().for_each(|name| cluster.create(name, Some("n1")));
-    eventually("a publish", || cluster.output(&["pub", "MADE", "MADE", "first"], Some(0)).ok());
+    cluster.insist(&["pub", "MADE", "MADE", "first"], Some(0));
     cluster.api("STREAM.DELETE.GONE", &json!({}));
     cluster.kill(0);
     for (stream, conflict) in [("MADE=other", "the name"), ("OTHER=*", "a subject")] {
         cluster.run_jetstream(0, &["--stream", stream]);
-        let node = cluster.nodes[0].as_mut().unwrap();
-        assert!(!eventually("the exit", || node.try_wait().unwrap()).success());
-        let log = cluster.log(0);
-        assert!(log.contains(&format!("has {conflict} of stream \"MADE\"")), "{log}");
+        assert_ne!(cluster.process_mut(0).exit_code(), Some(0));
+        assert_contains(cluster.log(0), &format!("has {conflict} of stream \"MADE\""));
     }
     // The log still names the deleted stream.
     cluster.run_jetstream(0, &["--stream", "GONE=GONE"]);
     cluster.create("LATER", Some("n1"));
-    let read = eventually("a read", || cluster.output(&["get", "MADE"], Some(0)).ok());
+    let read = cluster.insist(&["get", "MADE"], Some(0));
     assert_eq!(read, "1 MADE first\n");
 }

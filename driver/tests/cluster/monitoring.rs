@@ -2,39 +2,25 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, Permissions};
-use std::io::{Read, Write};
-use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use jetwake::ids::PeerId;
 
-use crate::rig::{Cluster, NAMES, eventually, jetwake};
+use crate::rig::{Cluster, NAMES};
+use crate::support::{Run, assert_contains, http_get, jetwake, tree, utf8, wait_for};
 
 impl Cluster {
-    pub(crate) fn http_address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.ports.port(8 + node))
-    }
-
     /// Starts a node with `--http` and a trace.
     fn run_monitored(&mut self, node: usize) {
         let (http, trace) = (self.http_address(node), self.path(&format!("{node}.trace")));
-        self.run_logged(node, &["--http", &http, "--trace", trace.to_str().unwrap()]);
-    }
-
-    /// The status and body of the response to a GET request.
-    fn http_get(&self, node: usize, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(self.http_address(node)).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: test\r\n\r\n").unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").expect(&response);
-        (head[9..12].parse().unwrap(), body.to_owned())
+        self.run_with(node, &["--http", &http, "--trace", utf8(&trace)]);
     }
 
     pub(crate) fn scrape(&self, node: usize) -> Metrics {
-        let answered = || Some(self.http_get(node, "/metrics")).filter(|(code, _)| *code == 200);
-        Metrics(eventually("metrics", answered).1)
+        let get = || http_get(&self.http_address(node), "/metrics");
+        let answered = || Some(get()).filter(|(code, _)| *code == 200);
+        Metrics(wait_for("metrics", answered).1)
     }
 
     /// Adds a stream that only this node keeps to its settings.
@@ -85,22 +71,22 @@ fn health_and_metrics_follow_the_cluster() {
     let mut cluster = Cluster::stopped();
     cluster.run_monitored(0);
     let names_the_stream = |cluster: &Cluster, node| {
-        let (status, why) = cluster.http_get(node, "/healthz");
-        (status == 503 && why.starts_with("ORDERS: ")).then_some(())
+        let (status, why) = http_get(&cluster.http_address(node), "/healthz");
+        status == 503 && why.starts_with("ORDERS: ")
     };
-    eventually("a reason", || names_the_stream(&cluster, 0));
+    wait_for("a reason", || names_the_stream(&cluster, 0));
     assert_eq!(cluster.scrape(0).get("healthy{stream='ORDERS'}"), 0.0);
 
     (1..3).for_each(|node| cluster.run_monitored(node));
     (0..3).for_each(|_| cluster.must_publish("ORDERS", "orders.new", "payload", None));
     for node in 0..3 {
-        let ok = || (cluster.http_get(node, "/healthz") == (200, "ok\n".into())).then_some(());
-        eventually("health", ok);
+        let ok = || http_get(&cluster.http_address(node), "/healthz") == (200, "ok\n".into());
+        wait_for("health", ok);
         let stored = || cluster.scrape(node).get("stream_messages{stream='ORDERS'}") == 3.0;
-        eventually("all messages", || stored().then_some(()));
+        wait_for("all messages", stored);
         cluster.output(&["info", "UNKNOWN"], Some(node)).unwrap_err();
     }
-    let (leader, metrics) = eventually("a leader", || {
+    let (leader, metrics) = wait_for("a leader", || {
         let mut all = (0..3).map(|node| (node, cluster.scrape(node)));
         all.find(|(_, metrics)| metrics.get("role{stream='ORDERS',role='leader'}") == 1.0)
     });
@@ -131,18 +117,17 @@ fn health_and_metrics_follow_the_cluster() {
     cluster.kill(dead);
     cluster.must_publish("ORDERS", "orders.new", "missed", None);
     let lag = format!("replica_lag{{stream='ORDERS',replica='{}'}}", NAMES[dead]);
-    eventually("lag", || {
+    wait_for("lag", || {
         let mut all = [leader, (leader + 2) % 3].map(|node| cluster.scrape(node)).into_iter();
         let led = all.find(|it| it.get("role{stream='ORDERS',role='leader'}") == 1.0)?;
         (led.get(&lag) > 0.0).then_some(())
     });
     cluster.kill((leader + 2) % 3);
-    eventually("a lost quorum", || names_the_stream(&cluster, leader));
+    wait_for("a lost quorum", || names_the_stream(&cluster, leader));
 
     cluster.stop(leader);
-    let trace = cluster.path(&format!("{leader}.trace"));
-    let replayed = jetwake().arg("replay").arg(trace).output().unwrap();
-    assert!(replayed.status.success(), "scrapes changed the replay: {replayed:?}");
+    // The scrapes must not change the replay.
+    jetwake(&["replay"]).arg(cluster.path(&format!("{leader}.trace"))).run().succeeds();
     let log = cluster.log(leader);
     for name in NAMES {
         assert!(!log.contains(&PeerId::from_name(name).to_string()), "{log}");
@@ -155,7 +140,7 @@ fn info_lists_and_checks_all_streams() {
     cluster.add_local_stream(0);
     (0..3).for_each(|node| cluster.run(node));
     cluster.must_publish("LOCAL", "local", "one", Some(0));
-    let table = eventually("health", || cluster.output(&["info", "--check"], None).ok());
+    let table = cluster.insist(&["info", "--check"], None);
     let rows: Vec<Vec<_>> = table.lines().map(|row| row.split_whitespace().collect()).collect();
     let summary = |row: &Vec<&str>| [&row[..2], &row[3..5], &row[9..]].concat().join(" ");
     let expected = [
@@ -170,11 +155,10 @@ fn info_lists_and_checks_all_streams() {
     assert_eq!(rows.iter().map(summary).collect::<Vec<_>>(), expected);
     let one = cluster.output(&["info", "ORDERS"], Some(0)).unwrap();
     assert_eq!(one.lines().next().unwrap().split_whitespace().collect::<Vec<_>>(), rows[0][1..]);
-    let missing = cluster.output(&["info", "LOCAL"], Some(1)).unwrap_err();
-    assert!(missing.contains("stream not found"), "{missing}");
+    assert_contains(cluster.output(&["info", "LOCAL"], Some(1)).unwrap_err(), "stream not found");
 
-    eventually("a removal", || cluster.output(&["peer", "remove", "ORDERS", "n3"], None).ok());
-    eventually("a failed check of the removed node", || {
+    cluster.insist(&["peer", "remove", "ORDERS", "n3"], None);
+    wait_for("a failed check of the removed node", || {
         let failed = cluster.output(&["info", "--check"], Some(2)).err()?;
         failed.contains("ORDERS on n3: removed from this stream").then_some(())
     });
@@ -182,18 +166,11 @@ fn info_lists_and_checks_all_streams() {
     cluster.kill(1);
     let failed = cluster.output(&["info", "--check"], None).unwrap_err();
     assert!(failed.ends_with("error: 1 of 3 nodes did not answer\n"), "{failed}");
-    let failed =
-        eventually("a lost quorum", || cluster.output(&["info", "--check"], Some(0)).err());
+    let failed = wait_for("a lost quorum", || cluster.output(&["info", "--check"], Some(0)).err());
     assert!(failed.starts_with("ORDERS on n1: "), "{failed}");
     assert!(failed.ends_with("error: 1 replica is not healthy\n"), "{failed}");
     cluster.output(&["info"], Some(0)).expect("only --check fails for health");
     cluster.output(&["info", "LOCAL", "--check"], Some(0)).expect("this stream is healthy");
-}
-
-/// A directory and everything in it.
-fn tree(path: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(path).into_iter().flatten();
-    entries.flat_map(|entry| tree(&entry.unwrap().path())).chain([path.to_owned()]).collect()
 }
 
 fn set_mode(path: &Path, mode: u32) {
@@ -208,7 +185,7 @@ fn mode(path: &Path) -> u32 {
 fn data_is_private_even_if_an_earlier_version_left_it_open() {
     let mut cluster = Cluster::stopped();
     cluster.add_local_stream(0);
-    let data = cluster.path("data-n1");
+    let data = cluster.dir(0);
     let run_and_check = |cluster: &mut Cluster| {
         cluster.run_monitored(0);
         cluster.must_publish("LOCAL", "local", "secret", Some(0));
@@ -237,7 +214,7 @@ fn data_is_private_even_if_an_earlier_version_left_it_open() {
 fn a_stream_that_left_the_settings_is_named_and_kept() {
     let mut cluster = Cluster::stopped();
     cluster.add_local_stream(0);
-    cluster.run_logged(0, &[]);
+    cluster.run(0);
     // 50 KiB that the store cannot compress.
     let payload: String =
         (0..6400).map(|n| PeerId::from_name(&n.to_string()).to_string()).collect();
@@ -246,8 +223,8 @@ fn a_stream_that_left_the_settings_is_named_and_kept() {
     assert!(!cluster.log(0).contains("is kept"), "{}", cluster.log(0));
 
     cluster.write_settings(0, "");
-    fs::create_dir(cluster.path("data-n1/log.damaged-1")).unwrap();
-    cluster.run_logged(0, &[]);
+    fs::create_dir(cluster.dir(0).join("log.damaged-1")).unwrap();
+    cluster.run(0);
     cluster.stop(0);
     let log = cluster.log(0);
     let warnings: Vec<_> = log.lines().filter(|line| line.contains("is kept")).collect();
@@ -260,7 +237,6 @@ fn a_stream_that_left_the_settings_is_named_and_kept() {
 
     cluster.add_local_stream(0);
     cluster.run(0);
-    let get = ["get", "LOCAL", "1", "--format", "payload"];
-    let kept = eventually("the message", || cluster.output(&get, Some(0)).ok());
+    let kept = cluster.insist(&["get", "LOCAL", "1", "--format", "payload"], Some(0));
     assert_eq!(kept.trim_end(), payload);
 }

@@ -2,20 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::process::Stdio;
 
 use jetwake::config::GroupKind;
 use jetwake::event::Request;
 use jetwake::ids::Sequence;
 use jetwake::limits::{Limits, Timers};
 use jetwake::wire::StreamConfig;
-use jetwake_driver::client::{Access, Client};
+use jetwake_driver::client::Client;
 use jetwake_driver::server::Server;
-use jetwake_driver::settings::{Given, ServerConfig, Settings};
-use jetwake_driver::transport::tls::Security;
+use jetwake_driver::settings::{RawSettings, ServerConfig, Settings};
 use serde_json::{Value, json};
 
-use crate::rig::{Cluster, JOINER, NAMES, eventually, jetwake};
+use crate::rig::{Cluster, JOINER};
+use crate::support::{
+    Ended, Run, assert_contains, connect_to_node, ensure, eventually, jetwake, tempdir, wait_for,
+};
 
 const SERVER: &str =
     "name = 'n1'\nlisten = '127.0.0.1:0'\ndir = 'data'\ninsecure_plaintext = true\n";
@@ -28,7 +29,7 @@ const JSON: &str = r#"{"name": "J", "subjects": ["j.\u003e"], "retention": "limi
 
 /// Writes a settings file, with `j.json` beside it.
 fn write(text: &str) -> (tempfile::TempDir, std::path::PathBuf) {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempdir();
     let path = dir.path().join("node.toml");
     fs::write(&path, text).expect("a file");
     fs::write(dir.path().join("j.json"), JSON).expect("a file");
@@ -164,12 +165,12 @@ fn a_file_of_the_first_release_yields_the_same_stream() {
             num_replicas: 7,
             ..StreamConfig::new("S", [">".into()])
         };
-        let old = Given::read(&path).and_then(Settings::try_from).expect("valid");
+        let old = RawSettings::read(&path).and_then(Settings::try_from).expect("valid");
         assert_eq!(first_stream(&old), expected);
         assert_eq!(first_stream(&ServerConfig::read(&path).expect("valid").settings), expected);
     }
     let (_dir, path) = write(&format!("{SERVER}{STREAM}max_age = '1d'"));
-    let error = Given::read(&path).expect_err("it would drop max_age").to_string();
+    let error = RawSettings::read(&path).expect_err("it would drop max_age").to_string();
     assert!(error.contains("stream[0].max_age: ") && error.contains("ServerConfig"), "{error}");
 }
 
@@ -196,8 +197,7 @@ fn a_json_file_is_a_stream() {
         ("false", "true", "option_of_a_newer_server: unknown or unsupported"),
         ("}}", "}", "invalid JSON: EOF while parsing an object at line 4"),
     ] {
-        let error = load(&JSON.replace(old, new)).expect_err(new);
-        assert!(error.contains(expected), "{error}");
+        assert_contains(load(&JSON.replace(old, new)).expect_err(new), expected);
     }
 }
 
@@ -245,13 +245,11 @@ fn errors_are_short_printable_and_without_passwords() {
 #[test]
 fn flags_take_home_paths_lists_and_json_files() {
     let (dir, path) = write(&SERVER.replace("'data'", "'~/data'"));
-    let home = tempfile::tempdir().expect("a temporary directory");
+    let home = tempdir();
     fs::write(home.path().join("j.json"), JSON).expect("a file");
     let run = |flags: &[&str]| {
-        let mut node = jetwake();
-        node.args(["node", "--until-stdin-closes", "--config"]).arg(&path).args(flags);
-        let output = node.env("HOME", home.path()).stdin(Stdio::null()).output().expect("it runs");
-        String::from_utf8(output.stderr).expect("text")
+        let mut node = jetwake(&["node", "--until-stdin-closes", "--config"]);
+        node.arg(&path).args(flags).env("HOME", home.path()).run().stderr
     };
     let log = run(&["--stream=~/j.json", "--limit", "message=64KiB", "--limit=stored_bytes=-1"]);
     assert!(log.contains("num_replicas is 1, not 3") && log.contains("ready"), "{log}");
@@ -264,8 +262,7 @@ fn flags_take_home_paths_lists_and_json_files() {
     // The first release created this directory, and its data must stay in use.
     let literal = dir.path().join("~/data");
     fs::create_dir_all(&literal).expect("a directory");
-    let log = run(&["--stream=S=s"]);
-    assert!(log.contains("in a directory named \"~\""), "{log}");
+    assert_contains(run(&["--stream=S=s"]), "in a directory named \"~\"");
     assert_ne!(fs::read_dir(literal).expect("a directory").count(), 0);
 }
 
@@ -273,12 +270,10 @@ fn flags_take_home_paths_lists_and_json_files() {
 fn http_comes_from_the_file_unless_a_flag_overrides_it() {
     for (http, flags) in [("127.0.0.1:0", &[][..]), ("127.0.0.1:none", &["--http=127.0.0.1:0"])] {
         let (_dir, path) = write(&format!("http = '{http}'\n{SERVER}{STREAM}"));
-        let mut node = jetwake();
-        node.args(["node", "--until-stdin-closes", "--config"]).arg(path).args(flags);
-        let output = node.stdin(Stdio::null()).output().expect("it runs");
-        let log = String::from_utf8_lossy(&output.stderr);
+        let mut node = jetwake(&["node", "--until-stdin-closes", "--config"]);
+        let Ended { stdout, stderr: log, .. } = node.arg(path).args(flags).run();
         assert!(log.contains("/metrics on http://127.0.0.1:") && !log.contains(".1:0"), "{log}");
-        assert_eq!(String::from_utf8_lossy(&output.stdout).lines().count(), 1);
+        assert_eq!(stdout.lines().count(), 1);
     }
 }
 
@@ -325,11 +320,9 @@ async fn stream_options_take_effect() {
     let (_dir, path) = write(&text);
     let config = ServerConfig::read(&path).expect("valid");
     let server = Server::start_with(&config, None).await.expect("it starts");
-    let address = server.address().to_string().parse().expect("an address");
-    let access =
-        Access { name: "test".into(), cluster: "jetwake".into(), security: Security::Plaintext };
+    let address = server.address().to_string();
     let checks = async {
-        let mut client = Client::connect(&address, &access).await.expect("it listens");
+        let mut client = connect_to_node(&address).await;
         for (n, (options, messages, expected, _)) in cases.iter().enumerate() {
             let stream = format!("S{n}");
             let mut reply = String::new();
@@ -363,26 +356,19 @@ async fn stream_options_take_effect() {
 /// Repeats a request until the node leads the stream, and returns the reply as text.
 async fn ask_leader(client: &mut Client, stream: &str, request: &Request) -> String {
     await_info(client, stream, |info| info["cluster"]["leader"] == "n1").await;
-    for _ in 0..3000 {
+    eventually("a leader", async || {
         let reply = format!("{:?}", client.request(stream, request).await).replace('\\', "");
-        if !reply.contains("\"err_code\":10009") {
-            return reply;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    panic!("{stream} has no leader");
+        (!reply.contains("\"err_code\":10009")).then_some(reply)
+    })
+    .await
 }
 
 async fn await_info(client: &mut Client, stream: &str, holds: impl Fn(&Value) -> bool) {
-    let mut info = Value::Null;
-    for _ in 0..3000 {
-        info = client.info(stream).await.unwrap_or_default();
-        if holds(&info) {
-            return;
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-    }
-    panic!("{stream} stays at {info}");
+    eventually(stream, async || {
+        let info = client.info(stream).await.unwrap_or_default();
+        ensure(holds(&info), info)
+    })
+    .await;
 }
 
 impl Cluster {
@@ -390,7 +376,7 @@ impl Cluster {
     fn reload_settings(&self, node: usize) -> String {
         let before = self.log(node).len();
         self.sighup(node);
-        eventually("a reload", || {
+        wait_for("a reload", || {
             let log = self.log(node).split_off(before);
             (log.contains("settings reloaded") || log.contains("nothing changed")).then_some(log)
         })
@@ -399,37 +385,33 @@ impl Cluster {
 
 #[test]
 fn sighup_applies_peers_and_leaves_the_members_alone() {
-    let mut cluster = Cluster::stopped();
-    (0..NAMES.len()).for_each(|node| cluster.run_logged(node, &[]));
-    eventually("a message", || cluster.output(&["pub", "ORDERS", "orders.a", "one"], None).ok());
+    let mut cluster = Cluster::start();
+    cluster.insist(&["pub", "ORDERS", "orders.a", "one"], None);
 
-    cluster.name(JOINER);
-    for node in 0..NAMES.len() {
+    cluster.add_server();
+    for node in 0..3 {
         cluster.write_settings(node, "");
         let log = cluster.reload_settings(node);
         assert!(log.contains("settings reloaded") && !log.contains("restart"), "{log}");
     }
-    let joiner = NAMES.len();
+    let joiner = 3;
     cluster.write_settings(joiner, "servers = 'n1, n2, n3'\njoins = true");
     cluster.run(joiner);
-    eventually("a fourth replica", || {
-        let added = cluster.output(&["peer", "add", "ORDERS", JOINER], None);
-        (added.as_deref() == Ok("n4 was added\n")).then_some(())
-    });
-    eventually("the message on it", || (cluster.payloads(joiner) == ["one"]).then_some(()));
+    assert_eq!(cluster.insist(&["peer", "add", "ORDERS", JOINER], None), "n4 was added\n");
+    cluster.holds(joiner, &["one"]);
 }
 
 #[test]
 fn sighup_reports_what_it_cannot_apply() {
     let mut cluster = Cluster::stopped();
-    cluster.run_logged(0, &["--timer", "lost_quorum=20s"]);
+    cluster.run_with(0, &["--timer", "lost_quorum=20s"]);
     let path = cluster.path("n1.toml");
     let original = fs::read_to_string(&path).expect("a file");
     let cases = [
         ("[peers]", "[peers", "nothing changed: config file"),
         ("n1.key", "n2.key", "nothing changed: "),
         ("name = 'n1'", "name = 'n2'", "this server runs as \"n1\""),
-        ("data-n1", "other", "need a restart: dir\n"),
+        ("dir = 'n1'", "dir = 'other'", "need a restart: dir\n"),
         ("'50ms'", "'60ms'\nlost_quorum = '1s'", "need a restart: timers.heartbeat\n"),
         ("[tls]", "max_age = '1h'\n[tls]", "need a restart: stream ORDERS.max_age\n"),
         ("ORDERS", "OTHERS", "need a restart: stream ORDERS, stream OTHERS\n"),
@@ -445,7 +427,7 @@ fn sighup_reports_what_it_cannot_apply() {
 #[test]
 fn sighup_applies_certificates() {
     let (mut cluster, renewed) = (Cluster::stopped(), Cluster::stopped());
-    cluster.run_logged(0, &[]);
+    cluster.run(0);
     let info = || cluster.output(&["get", "NONE"], Some(0)).expect_err("there is no such stream");
     for file in ["ca.pem", "n1.pem", "n1.key", "me.pem", "me.key"] {
         let file = format!("certs/{file}");
@@ -453,7 +435,7 @@ fn sighup_applies_certificates() {
     }
     assert!(!info().contains("stream not found"), "the node still has the old CA");
     cluster.reload_settings(0);
-    assert!(info().contains("stream not found"), "{}", info());
+    assert_contains(&info(), "stream not found");
 }
 
 const MANUAL: &str = include_str!("../../../docs/configuration.md");
@@ -481,15 +463,11 @@ fn the_manual_has_every_key() {
         let list = list.split(" in ").next().unwrap_or(list);
         list.split(", ").map(|key| key.trim_matches('`').to_owned()).collect()
     };
+    #[cfg(feature = "nats")]
+    let later_keys = ["http", "jetstream", "nats_leaf"].map(str::to_owned);
     let sections = [
         #[cfg(feature = "nats")]
-        (
-            "Server",
-            listed("")
-                .into_iter()
-                .chain(["http", "jetstream", "nats_leaf"].map(str::to_owned))
-                .collect(),
-        ),
+        ("Server", listed("").into_iter().chain(later_keys).collect()),
         ("JetStream", listed("[jetstream]")),
         #[cfg(feature = "nats")]
         ("NATS", listed("[nats]")),
@@ -506,8 +484,7 @@ fn the_manual_has_every_key() {
 #[test]
 #[cfg(feature = "nats")]
 fn the_manual_has_every_flag() {
-    let help = jetwake().args(["node", "--help"]).output().expect("it runs").stdout;
-    let help = String::from_utf8(help).expect("text");
+    let help = jetwake(&["node", "--help"]).run().succeeds();
     let flags = help.lines().filter_map(|line| line.strip_prefix("      --")?.split(' ').next());
     // The flags for logging belong to every command.
     let flags = flags.filter(|flag| !flag.starts_with("log")).map(|flag| format!("--{flag}"));
@@ -558,10 +535,8 @@ fn login_flags_apply_to_a_nats_connection_of_the_file() {
     let section = "servers = ['nats://127.0.0.1:1']\ncredentials = 'of-the-file.creds'\n";
     for (top, name) in [("", "nats_leaf"), ("", "nats_clients"), ("transport = 'nats'\n", "nats")] {
         let (dir, path) = write(&format!("{SERVER}{top}{STREAM}[{name}]\n{section}"));
-        let mut node = jetwake();
-        node.args(["node", "--until-stdin-closes", "--user", "u", "--config"]).arg(path);
-        let output = node.arg("--server-ca").arg(dir.path().join("missing.pem")).output().unwrap();
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(!output.status.success() && error.contains("missing.pem"), "{name}: {error}");
+        let mut node = jetwake(&["node", "--until-stdin-closes", "--user", "u", "--config"]);
+        node.arg(path).arg("--server-ca").arg(dir.path().join("missing.pem"));
+        node.run().fails(1, "missing.pem");
     }
 }

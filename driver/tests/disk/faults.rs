@@ -1,45 +1,52 @@
-//! What goes wrong with disks: kills, flipped bits, no space.
+//! Faults of disks: kills, flipped bits, and lack of space.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command as Program, Stdio};
+use std::process::Command as Program;
 
 use bytes::Bytes;
 use jetwake::command::LogChange;
 use jetwake::event::{Damage, Damaged, Event, Failure, TermAndVote};
 use jetwake::ids::{Index, Term};
+use rustix::process::Signal;
 
-use crate::files::{flip, segments};
 use crate::rig::{A, B, Rig, names, record};
+use crate::support::{Ended, Process, segments, tempdir};
 
-/// Where a child finds its folder; without it, the children's tests have nothing to do.
-const FOLDER: &str = "JETWAKE_DISK_TEST_FOLDER";
+/// The variable with a child's directory. Without it, the children's tests do nothing.
+const DIR: &str = "JETWAKE_DISK_TEST_DIR";
 
 /// This program again, with one test.
-fn child(test: &str, folder: &Path) -> Program {
+fn child(test: &str, dir: &Path) -> Program {
     let mut program = Program::new(std::env::current_exe().unwrap());
-    program.args(["--exact", test, "--nocapture"]).env(FOLDER, folder);
+    program.args(["--exact", test, "--nocapture"]).env(DIR, dir);
     program
 }
 
 #[test]
 fn a_killed_node_lost_nothing_that_it_reported() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let (mut first, mut reported, mut term) = (1, 0, 0);
     for round in 0..5 {
-        let mut child = child("faults::child_that_writes", folder.path())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let killed_after = 150 + 90 * round;
-        follow(&mut child, killed_after, |word, number| match word {
-            "log" => reported = number,
-            "first" => first = number,
-            "term" => term = number,
-            _ => {}
-        });
-        let mut rig = Rig::open(folder.path());
+        let mut child = Process::spawn(&mut child("faults::child_that_writes", dir.path()));
+        let mut left = 150 + 90 * round;
+        while let Some(line) = child.line() {
+            let Some((word, Ok(number))) = line.split_once(' ').map(|(a, b)| (a, b.parse())) else {
+                continue;
+            };
+            match word {
+                "log" => reported = number,
+                "first" => first = number,
+                "term" => term = number,
+                _ => {}
+            }
+            left -= 1;
+            if left == 0 {
+                child.signal(Signal::KILL);
+            }
+        }
+        assert!(left <= 0 && child.exit_code().is_none(), "the child ended early");
+        let mut rig = Rig::open(dir.path());
         let opened = &rig.opened[0];
         assert_eq!(opened.damage, [], "round {round}");
         let (begin, last) = opened.log.unwrap();
@@ -52,36 +59,16 @@ fn a_killed_node_lost_nothing_that_it_reported() {
     }
 }
 
-fn follow(child: &mut Child, lines: usize, mut tell: impl FnMut(&str, u64)) {
-    let mut seen = 0;
-    for line in BufReader::new(child.stdout.take().unwrap()).lines() {
-        let line = line.unwrap();
-        if let Some((word, number)) = line.split_once(' ')
-            && let Ok(number) = number.parse()
-        {
-            tell(word, number);
-            seen += 1;
-        }
-        if seen == lines {
-            child.kill().unwrap();
-        }
-    }
-    child.wait().unwrap();
-    assert!(seen >= lines, "the child ended early");
-}
-
-/// Goes on where the folder ends, and says what was reported as written, until it is killed.
+/// Appends to the directory's log, and prints what is durable, until it is killed.
 #[test]
 fn child_that_writes() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let mut rig = Rig::open(folder.as_ref());
+    let Some(dir) = std::env::var_os(DIR) else { return };
+    let mut rig = Rig::open(dir.as_ref());
     let mut last = rig.opened[0].log.map_or(0, |(_, last)| last.get());
     let mut sequence = rig.opened[1].store.map_or(0, |mark| mark.last.get());
     loop {
-        let ids: Vec<_> =
-            (last + 1..=last + 5).map(|index| rig.append(A, index, &record(A, index))).collect();
+        rig.fill(A, last + 1, last + 5);
         last += 5;
-        rig.await_written(ids[4]);
         println!("log {last}");
         sequence += 1;
         rig.add(B, &[sequence], 300);
@@ -97,12 +84,18 @@ fn child_that_writes() {
     }
 }
 
+fn flip(file: &Path, at: usize) {
+    let mut bytes = fs::read(file).unwrap();
+    bytes[at] ^= 1 << (at % 8);
+    fs::write(file, bytes).unwrap();
+}
+
 /// The engine's own tests flip bits everywhere on a simulated volume. This checks real files, and
 /// that lost messages can be replaced.
 #[test]
 fn a_flipped_bit_in_a_message_is_named_and_repaired_and_harms_no_other_group() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
     for hundred in 0..24 {
         let sequences: Vec<_> = (1..=100).map(|at| hundred * 100 + at).collect();
         rig.add(A, &sequences, 9000);
@@ -110,11 +103,11 @@ fn a_flipped_bit_in_a_message_is_named_and_repaired_and_harms_no_other_group() {
     }
     rig.remove(A, &[(200, 210), (555, 555)]);
     rig.disk.close();
-    for file in segments(folder.path()) {
+    for file in segments(dir.path()) {
         flip(&file, 20_000);
     }
     for lost in [2, 0] {
-        let mut rig = Rig::open(folder.path());
+        let mut rig = Rig::open(dir.path());
         assert!(rig.opened.iter().all(|opened| opened.damage.is_empty()));
         rig.check(B, 1, 24);
         assert_eq!(read_all(&mut rig), lost);
@@ -123,18 +116,17 @@ fn a_flipped_bit_in_a_message_is_named_and_repaired_and_harms_no_other_group() {
 
 #[test]
 fn a_flipped_bit_in_a_record_fails_the_load_that_starts_there() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
     rig.fill(A, 1, 10);
     rig.disk.close();
-    let file = segments(folder.path()).remove(0);
+    let file = segments(dir.path()).remove(0);
     let (bytes, fifth) = (fs::read(&file).unwrap(), record(A, 5));
     let at = bytes.windows(fifth.len()).position(|window| window == fifth).unwrap();
     flip(&file, at + 30);
-    let mut rig = Rig::open(folder.path());
-    assert!(
-        matches!(rig.load(A, 1, 10, u64::MAX), Event::Loaded { records, .. } if records.len() == 4)
-    );
+    let mut rig = Rig::open(dir.path());
+    let before = rig.load(A, 1, 10, u64::MAX);
+    assert!(matches!(before, Event::Loaded { records, .. } if records.len() == 4));
     let Event::LoadFailed { failure: Failure::Damaged(damage), .. } = rig.load(A, 5, 10, 1) else {
         panic!("the load does not fail")
     };
@@ -163,10 +155,10 @@ fn read_all(rig: &mut Rig) -> usize {
             Event::MessagesLost { lost, .. } => {
                 let removed = |sequence: &u64| (200..=210).contains(sequence) || *sequence == 555;
                 let all = lost.first.get()..=lost.last.get().min(2400);
-                let lacking: Vec<_> = all.filter(|sequence| !removed(sequence)).collect();
-                assert_eq!(lost.count, Some(lacking.len() as u64));
+                let missing: Vec<_> = all.filter(|sequence| !removed(sequence)).collect();
+                assert_eq!(lost.count, Some(missing.len() as u64));
                 repairs += 1;
-                rig.mend(A, (lost.first, lost.last), &lacking, 9000);
+                rig.repair(A, (lost.first, lost.last), &missing, 9000);
             }
             other => panic!("{other:?}"),
         }
@@ -176,13 +168,11 @@ fn read_all(rig: &mut Rig) -> usize {
 }
 
 #[test]
-fn a_log_that_begins_behind_its_snapshot_is_damage() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+fn a_log_that_begins_after_its_snapshot_is_damage() {
+    let mut rig = Rig::new();
     rig.fill(A, 1, 10);
     rig.write(A, LogChange::Compact { through: Index::new(5) });
-    rig.disk.close();
-    let rig = Rig::open(folder.path());
+    let rig = rig.reopen();
     let [Damaged::Snapshot(Damage { what, .. })] = &rig.opened[0].damage[..] else {
         panic!("{:?}", rig.opened[0].damage)
     };
@@ -191,8 +181,8 @@ fn a_log_that_begins_behind_its_snapshot_is_damage() {
 
 #[test]
 fn a_full_disk_is_reported_and_writes_resume_when_there_is_room() {
-    let folder = tempfile::tempdir().unwrap();
-    let mounted = folder.path().join("small");
+    let dir = tempdir();
+    let mounted = dir.path().join("small");
     fs::create_dir(&mounted).unwrap();
     let child = child("faults::child_that_fills_its_disk", &mounted);
     // A file system of its own, seen by the child alone and gone with it.
@@ -202,31 +192,23 @@ fn a_full_disk_is_reported_and_writes_resume_when_there_is_room() {
         .arg(&mounted)
         .arg(child.get_program())
         .args(child.get_args())
-        .env(FOLDER, &mounted)
+        .env(DIR, &mounted)
         .output();
-    let said = output.map_or_else(
-        |error| error.to_string(),
-        |output| {
-            [output.stdout, output.stderr]
-                .map(|said| String::from_utf8_lossy(&said).into_owned())
-                .concat()
-        },
-    );
-    // Not every system lets a user mount; where it does, the child must have seen it all.
+    let log =
+        if let Err(error) = &output { error.to_string() } else { Ended::from(output).printed() };
+    // Not every system lets a user mount. Where it does, the child must pass.
     let refused = ["not permitted", "No such file", "denied", "Invalid argument"];
-    assert!(
-        said.contains("full disk: seen") || refused.iter().any(|word| said.contains(word)),
-        "{said}"
-    );
+    let skipped = refused.iter().any(|word| log.contains(word));
+    assert!(log.contains("full disk: seen") || skipped, "{log}");
 }
 
 #[test]
 fn child_that_fills_its_disk() {
-    let Some(folder) = std::env::var_os(FOLDER) else { return };
-    let folder = PathBuf::from(folder);
-    let (ballast, folder) = (folder.join("ballast"), folder.join("disk"));
+    let Some(dir) = std::env::var_os(DIR) else { return };
+    let dir = PathBuf::from(dir);
+    let (ballast, dir) = (dir.join("ballast"), dir.join("disk"));
     fs::write(&ballast, vec![1; 24 << 20]).unwrap();
-    let mut rig = Rig::open(&folder);
+    let mut rig = Rig::open(&dir);
     let large = vec![0xCD; 256 << 10];
     // The warning comes while writes still succeed.
     let (mut last, mut full) = (0, false);
@@ -256,7 +238,7 @@ fn child_that_fills_its_disk() {
         awaited.retain(|other| *other != event);
     }
     rig.disk.close();
-    let mut rig = Rig::open(&folder);
+    let mut rig = Rig::open(&dir);
     assert_eq!(rig.opened[0].damage, []);
     let Event::Loaded { records, .. } = rig.load(A, 1, last, u64::MAX) else { panic!() };
     assert!(records.len() as u64 == last && records.iter().all(|record| *record == large));

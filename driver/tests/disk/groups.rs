@@ -1,7 +1,6 @@
 //! Groups that are opened, closed and erased while the disk runs.
 
 use std::fs;
-use std::path::Path;
 
 use bytes::Bytes;
 use jetwake::command::{Command, LogChange};
@@ -9,8 +8,8 @@ use jetwake::event::{Event, Opened, RecoveryStatus, TermAndVote};
 use jetwake::ids::{GroupId, GroupName, Index, Term};
 use jetwake::wire::StorageType;
 
-use crate::files::{copy, files};
-use crate::rig::{A, Rig, mark, record};
+use crate::rig::{A, Rig, copy, mark, record};
+use crate::support::{tempdir, tree};
 
 const C: GroupId = GroupId(7);
 const D: GroupId = GroupId(4_000_000_000);
@@ -27,7 +26,7 @@ fn open(rig: &Rig, group: GroupId, name: &GroupName, storage: StorageType) -> Op
     }
 }
 
-fn blank() -> Opened {
+pub(crate) fn blank() -> Opened {
     Opened { standing: RecoveryStatus::Unknown, ..Opened::default() }
 }
 
@@ -50,15 +49,9 @@ fn populate(rig: &mut Rig, group: GroupId) -> Opened {
     }
 }
 
-fn listing(dir: &Path) -> Vec<std::path::PathBuf> {
-    let mut found = Vec::new();
-    files(dir, &mut found);
-    found
-}
-
 #[test]
 fn a_closed_group_keeps_its_data_under_its_name() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     for name in [name("S-R3F-plain"), name("odd/too")] {
         let mut rig = Rig::open(dir.path());
         assert_eq!(open(&rig, C, &name, StorageType::File), blank());
@@ -78,11 +71,11 @@ fn a_closed_group_keeps_its_data_under_its_name() {
 #[test]
 fn an_erased_group_is_gone_once_a_later_write_is_durable() {
     for (name, restart) in [(name("S-R3F-plain"), false), (name("odd/too"), true)] {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = tempdir();
         let (live, crashed) = (dir.path().join("live"), dir.path().join("crashed"));
         let mut rig = Rig::open(&live);
         let kept = populate(&mut rig, A);
-        let before = listing(&live);
+        let before = tree(&live);
         open(&rig, C, &name, StorageType::File);
         populate(&mut rig, C);
         rig.ask(Command::CloseGroup(C));
@@ -92,7 +85,7 @@ fn an_erased_group_is_gone_once_a_later_write_is_durable() {
         }
         rig.ask(Command::EraseGroup(name.clone()));
         rig.write(A, LogChange::Standing(RecoveryStatus::Whole));
-        assert_eq!(listing(&live), before);
+        assert_eq!(tree(&live), before);
         copy(&live, &crashed);
         for mut rig in [rig, Rig::open(&crashed)] {
             assert_eq!(open(&rig, D, &name, StorageType::File), blank());
@@ -106,7 +99,7 @@ fn an_erased_group_is_gone_once_a_later_write_is_durable() {
 
 #[test]
 fn a_group_may_be_closed_and_erased_before_it_is_reported_as_open() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let (rig, name) = (Rig::open(dir.path()), name("S"));
     rig.ask(Command::OpenGroup { group: C, name: name.clone(), storage: StorageType::File });
     rig.ask(Command::CloseGroup(C));
@@ -119,7 +112,7 @@ fn a_group_may_be_closed_and_erased_before_it_is_reported_as_open() {
 #[test]
 #[cfg(target_os = "linux")]
 fn an_idle_group_holds_no_descriptor() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let mut rig = Rig::open(dir.path());
     let held = || {
         let links = fs::read_dir("/proc/self/fd").unwrap().flatten();
@@ -136,10 +129,10 @@ fn an_idle_group_holds_no_descriptor() {
 
 #[test]
 fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let (mut rig, name) = (Rig::open(dir.path()), name("S-R3M-memory"));
     rig.fill(A, 1, 1);
-    let before = listing(dir.path());
+    let before = tree(dir.path());
     let (log, fsyncs) = std::sync::mpsc::channel();
     let store = log.clone();
     rig.disk.observe_fsyncs(move |took| _ = log.send(took), move |took| _ = store.send(took));
@@ -151,7 +144,7 @@ fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
         matches!(rig.load(D, 3, 3, 1), Event::Loaded { records, .. } if records == [record(C, 3)])
     );
     assert_eq!(rig.sequences(D, 50), [1, 2, 3]);
-    assert_eq!((listing(dir.path()), fsyncs.try_iter().count()), (before, 0));
+    assert_eq!((tree(dir.path()), fsyncs.try_iter().count()), (before, 0));
     // Its report covers an earlier write to a file, and so must wait for that fsync.
     rig.append(A, 2, b"on disk");
     rig.fill(D, 6, 6);
@@ -167,7 +160,7 @@ fn a_memory_group_costs_no_file_and_no_fsync_and_is_blank_after_a_restart() {
 /// nats-server's `TestNRGMemoryWALEmptiesSnapshotsDir`.
 #[test]
 fn nrg_memory_wal_empties_snapshots_dir() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let (mut rig, name) = (Rig::open(dir.path()), name("S-R3M-memory"));
     open(&rig, C, &name, StorageType::Memory);
     assert!(populate(&mut rig, C).snapshot.is_some());

@@ -1,7 +1,6 @@
 //! The disk of a node, on real files.
 
 mod faults;
-mod files;
 mod groups;
 mod log;
 mod parts;
@@ -9,3 +8,5 @@ mod rig;
 mod starts;
 mod store;
 mod streams;
+#[path = "../support/mod.rs"]
+mod support;

@@ -5,6 +5,7 @@ use jetwake::command::{Command, LogChange, SnapshotFile};
 use jetwake::event::{Event, Failure, Opened, SnapshotFound, TermAndVote};
 use jetwake::ids::{ByteCount, GroupId, Index, LoadId, Term};
 
+use crate::log::{snapshot, whole};
 use crate::rig::{A, B, Rig};
 
 const MIB: usize = 1 << 20;
@@ -36,27 +37,17 @@ fn loaded(part: &'static [u8]) -> Event {
     Event::SnapshotLoaded { load: LoadId::ZERO, part: Bytes::from_static(part) }
 }
 
-/// What a start says of a group's snapshot.
+/// The snapshot that a start found.
 fn found(opened: &Opened) -> Option<SnapshotFound> {
     assert_eq!(opened.damage, []);
     opened.snapshot.clone()
 }
 
-fn whole(bytes: &'static [u8]) -> Option<SnapshotFound> {
-    Some(SnapshotFound::Whole(Bytes::from_static(bytes)))
-}
-
 #[test]
 fn parts_become_the_snapshot_when_they_are_placed_and_not_before() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.write(A, LogChange::TermAndVote(TermAndVote::default()));
-    let before = LogChange::Snapshot {
-        index: Index::new(4),
-        term: Term::new(1),
-        file: Bytes::from_static(b"before"),
-    };
-    rig.write(A, before);
+    rig.write(A, snapshot(4, b"before"));
     rig.write(A, part(0, "of another"));
     for (offset, bytes) in [(0, "abc"), (3, "de"), (5, "f")] {
         rig.ask_write(A, part(offset, bytes));
@@ -67,9 +58,7 @@ fn parts_become_the_snapshot_when_they_are_placed_and_not_before() {
     rig.ask_write(A, place(7, 6));
     assert_eq!(load(&mut rig, A, SnapshotFile::Current, 0, 2), loaded(b"ab"));
     rig.write(A, part(0, "begun and never placed"));
-    rig.disk.close();
-
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     assert_eq!(found(&rig.opened[0]), whole(b"abcdef"));
     let unplaced = load(&mut rig, A, SnapshotFile::Parts, 0, 9);
     assert!(matches!(unplaced, Event::LoadFailed { .. }), "{unplaced:?}");
@@ -77,29 +66,24 @@ fn parts_become_the_snapshot_when_they_are_placed_and_not_before() {
 
 #[test]
 fn a_large_snapshot_is_not_handed_in_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     for at in 0..5_u64 {
         rig.ask_write(B, part(at * MIB as u64, vec![at as u8; MIB]));
     }
     rig.write(B, place(7, 5 * MIB as u64));
-    rig.disk.close();
-
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     assert_eq!(found(&rig.opened[1]), Some(SnapshotFound::InParts { length: 5 * MIB as u64 }));
     let border = load(&mut rig, B, SnapshotFile::Current, 3 * MIB as u64 - 2, 4);
     assert_eq!(border, loaded(&[2, 2, 3, 3]));
     // The next one takes its place, and is whole again.
     rig.write(B, part(0, "small"));
     rig.write(B, place(8, 5));
-    rig.disk.close();
-    assert_eq!(found(&Rig::open(folder.path()).opened[1]), whole(b"small"));
+    assert_eq!(found(&rig.reopen().opened[1]), whole(b"small"));
 }
 
 #[test]
 fn parts_that_are_dropped_leave_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.write(A, part(0, vec![1; MIB]));
     rig.write(A, LogChange::DropSnapshotParts);
     rig.write(A, LogChange::DropSnapshotParts);
@@ -114,8 +98,7 @@ fn parts_that_are_dropped_leave_nothing() {
 #[test]
 fn parts_that_do_not_join_are_a_failed_write() {
     for wrong in [part(3, "gap"), part(1, "overlap"), place(7, 3)] {
-        let folder = tempfile::tempdir().unwrap();
-        let mut rig = Rig::open(folder.path());
+        let mut rig = Rig::new();
         rig.write(A, part(0, "ab"));
         rig.ask_write(A, wrong);
         let Event::WriteFailed { failure: Failure::Io(damage), .. } = rig.event() else {

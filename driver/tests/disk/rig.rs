@@ -1,14 +1,17 @@
-//! A disk in a folder of its own, and the words to speak with it.
+//! An open disk, with one method for each kind of command.
 
-use std::path::Path;
-use std::sync::mpsc::{Receiver, channel};
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use bytes::Bytes;
-use jetwake::command::{Command, LogChange, Mend, Place, StoreChange};
+use jetwake::command::{Command, LogChange, Place, RepairRange, StoreChange};
 use jetwake::event::{Event, Opened, StoreMark, StoredMessage};
 use jetwake::ids::{ByteCount, GroupId, GroupName, Index, LoadId, Sequence, StoreId, WriteId};
 use jetwake_driver::disk::Disk;
+
+use crate::support::{open_disk, tempdir, tree};
 
 pub(crate) const A: GroupId = GroupId(0);
 pub(crate) const B: GroupId = GroupId(1);
@@ -19,6 +22,9 @@ pub(crate) struct Rig {
     pub(crate) opened: Vec<Opened>,
     events: Receiver<Event>,
     number: u64,
+    path: PathBuf,
+    /// The directory, if the rig owns it.
+    temporary: Option<tempfile::TempDir>,
 }
 
 pub(crate) fn names() -> Vec<GroupName> {
@@ -26,23 +32,26 @@ pub(crate) fn names() -> Vec<GroupName> {
 }
 
 impl Rig {
-    pub(crate) fn open(folder: &Path) -> Self {
-        Self::with(folder, &names())
+    /// Opens a new temporary directory.
+    pub(crate) fn new() -> Self {
+        let dir = tempdir();
+        let rig = Self::open(dir.path());
+        Self { temporary: Some(dir), ..rig }
     }
 
-    pub(crate) fn with(folder: &Path, groups: &[GroupName]) -> Self {
-        let (sender, events) = channel();
-        let (disk, opened) = Disk::open(folder, groups, move |event| {
-            // These depend on the time that a test takes.
-            if !matches!(
-                event,
-                Event::Corrupt { .. } | Event::CompactLog(_) | Event::DiskExhausted(_)
-            ) {
-                let _ = sender.send(event);
-            }
-        })
-        .unwrap();
-        Self { disk, opened, events, number: 0 }
+    pub(crate) fn open(dir: &Path) -> Self {
+        Self::with(dir, &names())
+    }
+
+    pub(crate) fn with(dir: &Path, groups: &[GroupName]) -> Self {
+        let (disk, events, opened) = open_disk(dir, groups);
+        Self { disk, opened, events, number: 0, path: dir.to_owned(), temporary: None }
+    }
+
+    /// Closes the disk, and opens its directory again.
+    pub(crate) fn reopen(self) -> Self {
+        self.disk.close();
+        Self { temporary: self.temporary, ..Self::open(&self.path) }
     }
 
     pub(crate) fn id(&mut self) -> u64 {
@@ -50,8 +59,12 @@ impl Rig {
         self.number
     }
 
+    /// The next event, apart from those that depend on how long a test takes.
     pub(crate) fn event(&self) -> Event {
-        self.events.recv_timeout(Duration::from_secs(30)).expect("the disk says something")
+        match self.events.recv_timeout(Duration::from_secs(30)).expect("an event") {
+            Event::Corrupt { .. } | Event::CompactLog(_) | Event::DiskExhausted(_) => self.event(),
+            event => event,
+        }
     }
 
     pub(crate) fn ask(&self, command: Command) {
@@ -143,15 +156,12 @@ impl Rig {
     /// Adds messages that name themselves, as one block.
     pub(crate) fn add(&mut self, group: GroupId, sequences: &[u64], size: usize) {
         let (block, places) = block(sequences, size);
-        self.store(
-            group,
-            StoreChange::Messages { block, places },
-            mark(*sequences.last().unwrap()),
-        );
+        let last = *sequences.last().unwrap();
+        self.store(group, StoreChange::Messages { block, places }, mark(last));
     }
 
     /// Puts messages in the place of lost ones.
-    pub(crate) fn mend(
+    pub(crate) fn repair(
         &mut self,
         group: GroupId,
         (first, last): (Sequence, Sequence),
@@ -159,7 +169,7 @@ impl Rig {
         size: usize,
     ) {
         let (block, places) = block(sequences, size);
-        let change = StoreChange::Mend(Box::new(Mend { first, last, block, places }));
+        let change = StoreChange::Mend(Box::new(RepairRange { first, last, block, places }));
         self.store(group, change, mark(*sequences.last().unwrap()));
     }
 
@@ -207,6 +217,19 @@ impl Rig {
             message.sequence.get()
         };
         messages.iter().map(check).collect()
+    }
+}
+
+/// Copies a directory, as a crash would leave it.
+pub(crate) fn copy(from: &Path, to: &Path) {
+    for path in tree(from) {
+        let target = to.join(path.strip_prefix(from).unwrap());
+        let copied = if path.is_dir() {
+            fs::create_dir_all(target)
+        } else {
+            fs::copy(path, target).map(drop)
+        };
+        copied.unwrap();
     }
 }
 

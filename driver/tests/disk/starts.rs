@@ -1,4 +1,4 @@
-//! Starts: what the system refuses.
+//! Starts that the system or the disk refuses, and salvaged copies.
 
 use std::error::Error;
 use std::fs;
@@ -6,73 +6,70 @@ use std::os::unix::fs::symlink;
 
 use bytes::Bytes;
 use jetwake::command::LogChange;
-use jetwake::event::{Damaged, Standing, TermAndVote};
+use jetwake::event::{Damaged, RecoveryStatus, TermAndVote};
 use jetwake::ids::{Index, Term};
 use jetwake_driver::disk::check::check;
 use jetwake_driver::disk::{Disk, DiskError, Owner};
 
-use crate::files::{copy, files, segments};
-use crate::rig::{A, B, Rig, names, record};
+use crate::rig::{A, B, Rig, copy, names, record};
+use crate::support::{assert_contains, segments, tempdir, tree};
 
-/// Red when a file that cannot be opened now counts as lost: the log goes with it then, and is whole.
+/// Fails if a file that cannot be opened for the moment counts as lost, which would discard the log.
 #[test]
-fn what_the_system_refuses_ends_a_start_and_costs_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+fn an_io_error_ends_a_start_and_loses_nothing() {
+    let dir = tempdir();
+    let mut rig = Rig::open(dir.path());
     rig.fill(A, 1, 10);
     let (index, term) = (Index::new(5), Term::new(1));
     rig.write(A, LogChange::TermAndVote(TermAndVote { term, vote: None }));
-    rig.write(A, LogChange::Standing(Standing::Whole));
+    rig.write(A, LogChange::Standing(RecoveryStatus::Whole));
     rig.write(A, LogChange::Snapshot { index, term, file: Bytes::from_static(b"up to five") });
     rig.write(A, LogChange::Compact { through: index });
     rig.disk.close();
     for file in ["segments/index", "segments/0000000001.seg"] {
-        let file = folder.path().join(file);
-        let aside = folder.path().join("aside");
+        let file = dir.path().join(file);
+        let aside = dir.path().join("aside");
         fs::rename(&file, &aside).unwrap();
-        // Nobody can follow a link to itself, whatever he may do else.
+        // Not even root can follow a link to itself.
         symlink(&file, &file).unwrap();
-        let error = Disk::open(folder.path(), &names(), |_| {}).unwrap_err();
+        let error = Disk::open(dir.path(), &names(), |_| {}).unwrap_err();
         let name = file.file_name().unwrap().to_str().unwrap();
-        assert!(
-            matches!(error, DiskError::Io { .. }) && error.to_string().contains(name),
-            "{error}"
-        );
-        assert!(error.source().is_none(), "what the system said is in the message: {error}");
+        assert!(matches!(error, DiskError::Io { .. }), "{error}");
+        assert_contains(&error, name);
+        assert!(error.source().is_none(), "the system's error is in the message: {error}");
         fs::rename(&aside, &file).unwrap();
     }
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::open(dir.path());
     assert_eq!(rig.opened[0].damage, []);
-    assert_eq!(rig.opened[0].standing, Standing::Whole);
+    assert_eq!(rig.opened[0].standing, RecoveryStatus::Whole);
     rig.check(A, 6, 10);
 }
 
 #[test]
-fn a_volume_that_was_just_made_is_no_foreign_folder() {
-    let folder = tempfile::tempdir().unwrap();
-    fs::create_dir(folder.path().join("lost+found")).unwrap();
-    let mut rig = Rig::open(folder.path());
+fn a_volume_that_was_just_made_is_no_foreign_directory() {
+    let dir = tempdir();
+    fs::create_dir(dir.path().join("lost+found")).unwrap();
+    let mut rig = Rig::open(dir.path());
     rig.fill(A, 1, 3);
     rig.disk.close();
-    Rig::open(folder.path()).check(A, 1, 3);
+    Rig::open(dir.path()).check(A, 1, 3);
 }
 
 #[test]
 fn a_directory_refuses_every_server_but_the_first() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let open = |name| Disk::open_as(dir.path(), Some(Owner { name, alone: false }), &[], drop);
     // An earlier release recorded no name.
     Rig::open(dir.path()).fill(A, 1, 3);
     drop(open("n1").unwrap());
-    let error = open("n2").unwrap_err().to_string();
-    assert!(error.contains(r#"of server "n1", not of "n2""#), "{error}");
+    assert_contains(open("n2").unwrap_err(), r#"of server "n1", not of "n2""#);
     drop(open("n1").unwrap());
     Rig::open(dir.path()).check(A, 1, 3);
 }
 
 #[test]
 fn a_salvaged_copy_has_what_follows_a_gap_and_reports_the_loss() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let [live, crashed, whole, salvaged] =
         ["live", "crashed", "whole", "salvaged"].map(|name| dir.path().join(name));
     Rig::open(&live).disk.close();
@@ -92,11 +89,7 @@ fn a_salvaged_copy_has_what_follows_a_gap_and_reports_the_loss() {
     let at = bytes.windows(tenth.len()).position(|window| window == tenth).unwrap();
     bytes[at..][..1000].fill(0);
     fs::write(&segment, bytes).unwrap();
-    let contents = || {
-        let mut paths = Vec::new();
-        files(&crashed, &mut paths);
-        paths.into_iter().map(|path| (fs::read(&path).unwrap(), path)).collect::<Vec<_>>()
-    };
+    let contents = || Vec::from_iter(tree(&crashed).into_iter().map(|it| (fs::read(&it).ok(), it)));
     let before = contents();
     let damage = check(&crashed, Some(&salvaged)).unwrap().damage;
     assert!(damage[0].contains("0000000001.seg") && damage[1].contains("record 10 "), "{damage:?}");

@@ -1,7 +1,7 @@
 //! Stores: blocks, removals, reads, marks.
 
 use bytes::Bytes;
-use jetwake::command::{Command, Mend, StoreChange};
+use jetwake::command::{Command, RepairRange, StoreChange};
 use jetwake::event::{Damaged, Event, Failure, StoreMark};
 use jetwake::ids::{Sequence, StoreId};
 
@@ -9,14 +9,12 @@ use crate::rig::{A, B, Rig, block, mark, message};
 
 #[test]
 fn messages_come_back_and_after_reopening() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.add(A, &[1, 2, 3], 100);
     rig.add(A, &[4, 7, 9], 100);
     rig.add(B, &[5], 2000);
     assert_eq!(rig.sequences(A, 100), [1, 2, 3, 4, 7, 9]);
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     assert_eq!(rig.opened[0].store, Some(mark(9)));
     assert_eq!(rig.opened[0].damage, []);
     assert_eq!(rig.sequences(A, 100), [1, 2, 3, 4, 7, 9]);
@@ -24,9 +22,8 @@ fn messages_come_back_and_after_reopening() {
 }
 
 #[test]
-fn a_store_remembers_how_its_stream_is() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+fn a_store_keeps_its_streams_configuration() {
+    let mut rig = Rig::new();
     assert_eq!(rig.opened[0].configured, None);
     for entry in [&b"so"[..], b"otherwise"] {
         rig.store(A, StoreChange::Configure(Bytes::from_static(entry)), mark(0));
@@ -34,33 +31,29 @@ fn a_store_remembers_how_its_stream_is() {
     }
     rig.add(A, &[1, 2], 100);
     rig.store(A, StoreChange::Clear, mark(2));
-    rig.disk.close();
-    let rig = Rig::open(folder.path());
+    let rig = rig.reopen();
     assert_eq!(rig.opened[0].configured, Some(Bytes::from_static(b"otherwise")));
     assert_eq!(rig.opened[0].schedules, rig.opened[0].configured);
     assert_eq!((&rig.opened[1].configured, &rig.opened[0].damage), (&None, &vec![]));
 }
 
 #[test]
-fn what_a_store_only_adds_up_to_is_kept_as_long_as_its_mark_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+fn a_catchup_target_is_kept_as_long_as_the_mark_refers_to_it() {
+    let mut rig = Rig::new();
     let until = Bytes::from_static(b"what it has then");
     let only_added = |last| StoreMark { only_added: true, ..mark(last) };
     rig.add(A, &[1, 2], 100);
     rig.store(A, StoreChange::OnlyAdds(until.clone()), only_added(2));
     let (bytes, places) = block(&[3], 100);
     rig.store(A, StoreChange::Messages { block: bytes, places }, only_added(3));
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     assert_eq!(rig.opened[0].store, Some(only_added(3)));
     assert_eq!(rig.opened[0].only_adds, Some(until));
     assert_eq!(rig.opened[1].only_adds, None);
     rig.store(A, StoreChange::Mark, mark(3));
     rig.store(A, StoreChange::Mark, only_added(4));
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
-    // A mark that says so with nothing that tells up to what: it went with the mark before.
+    let mut rig = rig.reopen();
+    // The mark refers to a target that was dropped with the mark before it.
     assert_eq!((&rig.opened[0].store, &rig.opened[0].only_adds), (&Some(only_added(4)), &None));
     let [Damaged::Store(damage)] = &rig.opened[0].damage[..] else { panic!("{:?}", rig.opened[0]) };
     assert!(damage.what.contains("catchup target"), "{damage:?}");
@@ -69,8 +62,7 @@ fn what_a_store_only_adds_up_to_is_kept_as_long_as_its_mark_says_so() {
 
 #[test]
 fn a_read_is_bounded_and_says_where_to_go_on() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.add(A, &[1, 2, 3], 100);
     rig.add(A, &[10, 11, 12], 100);
     rig.remove(A, &[(2, 2)]);
@@ -90,8 +82,7 @@ fn a_read_is_bounded_and_says_where_to_go_on() {
 
 #[test]
 fn removed_messages_never_come_back() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.add(A, &(1..=100).collect::<Vec<_>>(), 50);
     rig.add(A, &(101..=200).map(|at| at * 2).collect::<Vec<_>>(), 50);
     rig.add(A, &[1000], 50);
@@ -109,37 +100,32 @@ fn removed_messages_never_come_back() {
         rig.remove(A, ranges);
         expected.retain(|at| !ranges.iter().any(|(from, to)| from <= at && at <= to));
         assert_eq!(rig.sequences(A, 50), expected, "after {ranges:?}");
-        rig.disk.close();
-        rig = Rig::open(folder.path());
+        rig = rig.reopen();
         assert_eq!(rig.opened[0].damage, []);
         assert_eq!(rig.sequences(A, 50), expected, "after {ranges:?} and reopening");
     }
     rig.remove(A, &[(0, u64::MAX)]);
     assert_eq!(rig.sequences(A, 50), [0u64; 0]);
-    rig.disk.close();
-    assert_eq!(Rig::open(folder.path()).sequences(A, 50), [0u64; 0]);
+    assert_eq!(rig.reopen().sequences(A, 50), [0u64; 0]);
 }
 
 #[test]
 fn clear_takes_all_and_lower_sequences_may_follow() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.add(A, &[50, 51], 10);
     rig.add(B, &[60], 10);
     rig.remove(A, &[(51, 51)]);
     rig.store(A, StoreChange::Clear, mark(0));
     assert_eq!(rig.sequences(A, 10), [0u64; 0]);
     rig.add(A, &[50, 51], 12);
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     assert_eq!(rig.sequences(A, 12), [50, 51]);
     assert_eq!(rig.sequences(B, 10), [60]);
 }
 
 #[test]
 fn large_blocks_are_cut_and_large_messages_are_not() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     let sequences: Vec<u64> = (1..=40).collect();
     rig.add(A, &sequences, 100_000);
     rig.add(A, &[41, 42], 1 << 20);
@@ -147,8 +133,7 @@ fn large_blocks_are_cut_and_large_messages_are_not() {
     assert_eq!(messages.len(), 40);
     assert_eq!(rig.read(A, 42, 42, 1, 0).0[0].record, message(42, 1 << 20));
     rig.remove(A, &[(1, 20), (42, 42)]);
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = rig.reopen();
     let (messages, _) = rig.read(A, 0, 40, 99, u64::MAX);
     assert_eq!(messages.len(), 20);
     for message in messages {
@@ -157,27 +142,25 @@ fn large_blocks_are_cut_and_large_messages_are_not() {
 }
 
 #[test]
-fn messages_are_mended_in_one_piece() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+fn a_range_of_messages_is_repaired_atomically() {
+    let mut rig = Rig::new();
     rig.add(A, &[1, 2, 3], 2000);
     rig.add(A, &[4, 6, 9], 2000);
     rig.add(A, &[12, 13], 2000);
     let range = |first, last| (Sequence::new(first), Sequence::new(last));
-    rig.mend(A, range(4, 11), &[5, 6, 7, 8], 1000);
-    rig.mend(A, range(12, 13), &[13], 1000);
-    rig.disk.close();
-    let mut rig = Rig::open(folder.path());
+    rig.repair(A, range(4, 11), &[5, 6, 7, 8], 1000);
+    rig.repair(A, range(12, 13), &[13], 1000);
+    let mut rig = rig.reopen();
     let (messages, _) = rig.read(A, 0, 99, 99, u64::MAX);
     let read: Vec<_> = messages.iter().map(|message| message.sequence.get()).collect();
     assert_eq!(read, [1, 2, 3, 5, 6, 7, 8, 13]);
     assert_eq!(messages[4].record, message(6, 1000));
-    // What lies around them in the same blocks stays.
-    rig.mend(A, range(2, 2), &[2], 500);
-    rig.mend(A, range(7, 13), &[11], 500);
+    // The other messages of the same blocks stay.
+    rig.repair(A, range(2, 2), &[2], 500);
+    rig.repair(A, range(7, 13), &[11], 500);
     rig.store(A, StoreChange::Remove(vec![range(5, 5)]), mark(13));
     let (first, last) = range(6, 6);
-    let mend = Mend { first, last, block: Bytes::new(), places: Vec::new() };
+    let mend = RepairRange { first, last, block: Bytes::new(), places: Vec::new() };
     rig.store(A, StoreChange::Mend(Box::new(mend)), mark(13));
     for _ in 0..2 {
         let (messages, _) = rig.read(A, 0, 99, 99, u64::MAX);
@@ -185,34 +168,30 @@ fn messages_are_mended_in_one_piece() {
         let length = |size| message(1, size).len();
         let expected = [(1, 2000), (2, 500), (3, 2000), (11, 500)];
         assert_eq!(read.collect::<Vec<_>>(), expected.map(|(at, size)| (at, length(size))));
-        rig.disk.close();
-        rig = Rig::open(folder.path());
+        rig = rig.reopen();
     }
-    // Nobody could say where what is not of the run belongs.
+    // A message outside the range is refused.
     let (block, places) = block(&[4], 10);
     let (first, last) = range(2, 3);
-    let mend = Mend { first, last, block, places };
+    let mend = RepairRange { first, last, block, places };
     rig.ask_store(A, StoreChange::Mend(Box::new(mend)), mark(13));
     assert!(matches!(rig.event(), Event::StoreFailed { group: A, .. }));
 }
 
 #[test]
 fn the_mark_moves_with_its_change_or_alone() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     let through = rig.store(A, StoreChange::Mark, mark(77));
     rig.ask(Command::SyncStore { group: A, through });
     assert_eq!(rig.event(), Event::StoreSynced { group: A, through });
-    rig.disk.close();
-    let rig = Rig::open(folder.path());
+    let rig = rig.reopen();
     assert_eq!(rig.opened[0].store, Some(mark(77)));
     assert_eq!(rig.opened[1].store, None);
 }
 
 #[test]
 fn messages_out_of_place_fail_and_so_does_all_that_follows_in_their_group() {
-    let folder = tempfile::tempdir().unwrap();
-    let mut rig = Rig::open(folder.path());
+    let mut rig = Rig::new();
     rig.add(A, &[1, 2], 10);
     let (block, places) = block(&[2], 10);
     rig.ask_store(A, StoreChange::Messages { block, places }, mark(2));
@@ -224,6 +203,5 @@ fn messages_out_of_place_fail_and_so_does_all_that_follows_in_their_group() {
     assert!(refused(rig.event()));
     rig.add(B, &[1], 10);
     assert_eq!(rig.sequences(A, 10), [1, 2]);
-    rig.disk.close();
-    assert_eq!(Rig::open(folder.path()).opened[0].store, Some(mark(2)));
+    assert_eq!(rig.reopen().opened[0].store, Some(mark(2)));
 }

@@ -2,15 +2,14 @@
 
 use std::fs;
 use std::path::Path;
-use std::sync::mpsc::{Receiver, channel};
+use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, Command};
-use jetwake::config::{Config, GroupConfig, GroupKind};
+use jetwake::config::{GroupConfig, GroupKind};
 use jetwake::event::{Damaged, Event, Request};
 use jetwake::ids::{RequestId, Sequence};
-use jetwake::limits::{Limits, Timers};
 use jetwake::node::Node;
 use jetwake::options::Options;
 use jetwake::status::Role;
@@ -18,8 +17,8 @@ use jetwake::time::Time;
 use jetwake::wire::StreamConfig;
 use jetwake_driver::disk::{Disk, usage};
 
-use crate::files::segments;
 use crate::rig::{A, names};
+use crate::support::{assert_contains, core_config, noise, open_disk, segments, tempdir};
 
 struct Member {
     node: Node,
@@ -43,24 +42,12 @@ impl Member {
 
     /// Starts the member, and waits until it leads.
     fn open(dir: &Path, read_summaries: bool) -> Self {
-        let (report, events) = channel();
         let name = names().remove(0);
-        let (disk, mut opened) =
-            Disk::open(dir, std::slice::from_ref(&name), move |event| drop(report.send(event)))
-                .unwrap();
+        let (disk, events, mut opened) = open_disk(dir, std::slice::from_ref(&name));
         let config = StreamConfig::new("S", ["s".to_owned(), "s.*".to_owned()]);
         let kind = GroupKind::Stream(StreamConfig { allow_msg_ttl: true, ..config });
         let groups = vec![GroupConfig { name, members: vec!["n1".into()], kind }];
-        let (limits, timers) = (Limits::default(), Timers::default());
-        let node = Node::new(Config {
-            name: "n1".into(),
-            domain: String::new(),
-            seed: 1,
-            limits,
-            timers,
-            groups,
-        })
-        .unwrap();
+        let node = Node::new(core_config("n1", groups)).unwrap();
         let (now, corrupt) = (Time::ZERO + Duration::from_secs(1), Vec::new());
         let mut member =
             Self { node, now, disk, events, requests: 0, answer: None, read: 0, corrupt };
@@ -113,11 +100,8 @@ impl Member {
     }
 
     fn publish(&mut self, payload: impl Into<Bytes>) -> String {
-        self.ask(Request::Publish {
-            subject: "s".into(),
-            header: Bytes::new(),
-            payload: payload.into(),
-        })
+        let (subject, header) = ("s".into(), Bytes::new());
+        self.ask(Request::Publish { subject, header, payload: payload.into() })
     }
 
     fn purge(&mut self) -> String {
@@ -127,7 +111,7 @@ impl Member {
 
 #[test]
 fn a_delete_without_no_erase_removes_the_message_from_every_file() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let on_disk = |text: &str| {
         let mut files = segments(dir.path()).into_iter().filter_map(|file| fs::read(file).ok());
         files.any(|bytes| bytes.windows(text.len()).any(|window| window == text.as_bytes()))
@@ -142,32 +126,28 @@ fn a_delete_without_no_erase_removes_the_message_from_every_file() {
     member.run_until(|_| !on_disk("the secret") && !on_disk("s.hidden"));
     drop(member);
     assert!(on_disk("the survivor") && !on_disk("the secret"));
-    let info = Member::start(dir.path()).ask(Request::Info);
-    assert!(info.contains("\"messages\":3"), "{info}");
+    assert_contains(Member::start(dir.path()).ask(Request::Info), "\"messages\":3");
 }
 
 #[test]
 fn a_purge_frees_the_space_of_the_log_too() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let used = || usage(dir.path()).parts.iter().map(|(_, bytes)| bytes).sum::<u64>();
     let (mut member, mut random) = (Member::start(dir.path()), jetwake::random::Random::new(1));
-    let payload: Bytes = (0..1 << 16).flat_map(|_| random.bits().to_le_bytes()).collect();
+    let payload = Bytes::from(noise(&mut random, 1 << 19));
     let empty = used();
     for _ in 0..20 {
         member.publish(payload.clone());
     }
-    assert!(
-        (10 << 20..11 << 20).contains(&(used() - empty + (1 << 19))),
-        "{} bytes",
-        used() - empty
-    );
+    let grown = used() - empty;
+    assert!((10 << 20..11 << 20).contains(&(grown + (1 << 19))), "{grown} bytes");
     assert!(member.purge().contains("\"purged\":21"));
     member.run_until(|_| used() < empty + (1 << 20));
 }
 
 #[test]
 fn a_full_disk_stops_publishes_but_not_purges() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let mut member = Member::start(dir.path());
     member.handle(Event::DiskFull(true));
     assert!(member.publish("refused").contains("\"err_code\":10023"));
@@ -178,7 +158,7 @@ fn a_full_disk_stops_publishes_but_not_purges() {
 
 #[test]
 fn a_start_from_summaries_reads_no_message_and_has_the_same_state() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = tempdir();
     let publish = |member: &mut Member, subject: &str, fields: &str, length: usize| {
         let header =
             if fields.is_empty() { String::new() } else { format!("NATS/1.0\r\n{fields}\r\n\r\n") };
@@ -210,14 +190,13 @@ fn a_start_from_summaries_reads_no_message_and_has_the_same_state() {
     assert_eq!((state(&mut member), member.read), (expected, 0));
     assert!(publish(&mut member, "s.a", "Nats-Msg-Id: one", 1).contains("\"duplicate\""));
     member.now = member.now + Duration::from_hours(2);
-    let answer = publish(&mut member, "s.a", "Nats-Expected-Last-Msg-Id: last", 1);
-    assert!(answer.contains("\"seq\":7"), "{answer}");
+    assert_contains(publish(&mut member, "s.a", "Nats-Expected-Last-Msg-Id: last", 1), "\"seq\":7");
     assert_eq!(state(&mut member)["messages"], 5, "one was added, and one has expired");
 }
 
 #[test]
-fn the_disk_reports_corruption_that_nobody_reads() {
-    let dir = tempfile::tempdir().unwrap();
+fn the_disk_reports_corruption_that_is_never_read() {
+    let dir = tempdir();
     let mut member = Member::start(dir.path());
     member.publish("the victim");
     member.ask(Request::Snapshot);

@@ -8,22 +8,19 @@ use async_nats::{Client, HeaderMap};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use super::bed::{api, nats_tool, publish};
-use super::leaf::{Layout, Rig, eventually};
+use super::bed::{api, create, nats_tool, publish};
+use super::leaf::Rig;
+use crate::support::{Run, assert_contains, noise, tempdir};
 
 const MESSAGES: u64 = 60;
 const DELETED: [u64; 5] = [1, 2, 30, 31, MESSAGES];
 
 /// Runs the tool with a directory as its last argument, and returns its error output if it fails.
 async fn nats(rig: &Rig, command: &str, directory: &Path) -> Result<(), String> {
-    let home = tempfile::tempdir().expect("a temporary directory");
-    let mut tool = Command::new(nats_tool().expect("Go was found before"));
+    let (home, mut tool) = (tempdir(), Command::new(nats_tool().expect("Go was found before")));
     tool.env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
-    tool.args(["--server", &rig.url(0), "--timeout", "30s"])
-        .args(command.split(' '))
-        .arg(directory);
-    let output = tokio::process::Command::from(tool).output().await.expect("the tool runs");
-    output.status.success().then_some(()).ok_or(String::from_utf8_lossy(&output.stderr).into())
+    tool.args(["--server", &rig.url(0), "--timeout", "30s"]).args(command.split(' '));
+    tool.arg(directory).run_async().await.result().map(drop)
 }
 
 async fn ask(client: &Client, subject: &str, request: Value) -> Value {
@@ -39,8 +36,7 @@ async fn fill(client: &Client) {
     ask(client, "STREAM.CREATE.S", json!({"name": "S", "subjects": ["s.>"]})).await;
     let mut random = jetwake::random::Random::new(1);
     for number in 1..=MESSAGES {
-        let payload: Vec<u8> =
-            (0..number * 100).flat_map(|_| random.bits().to_le_bytes()).collect();
+        let payload = noise(&mut random, number as usize * 800);
         let mut headers = HeaderMap::new();
         if number % 2 == 0 {
             headers.insert("Nats-Msg-Id", number.to_string());
@@ -108,45 +104,36 @@ async fn assert_contents(client: &Client, expected: &[Value]) {
 
 #[tokio::test]
 async fn a_backup_of_either_restores_into_the_other() {
-    let config = "jetstream { store_dir: STORE }".into();
-    let Some(real) = Rig::spawn(Layout { config, ..Layout::of(0) }) else { return };
-    let Some(mut ours) = Rig::start(3).await else { return };
-    let (of_real, of_ours) = (real.client(0).await, ours.client(0).await);
-    let directory = tempfile::tempdir().expect("a temporary directory");
+    let Some(real) = Rig::jetstream().await else { return };
+    let Some(mut leaf) = Rig::start(3).await else { return };
+    let (of_real, of_leaf) = (real.client(0).await, leaf.client(0).await);
+    let directory = tempdir();
     let (first, second) = (directory.path().join("first"), directory.path().join("second"));
     fill(&of_real).await;
     let expected = contents(&of_real).await;
     nats(&real, "stream backup S", &first).await.expect("a backup");
-    let probe = json!({"name": "PROBE", "num_replicas": 3});
-    eventually("three nodes", async || api(&of_ours, "STREAM.CREATE.PROBE", &probe).await).await;
+    create(&of_leaf, &json!({"name": "PROBE", "num_replicas": 3})).await;
 
     let file = first.join("stream.arc.s2");
     let archive = std::fs::read(&file).expect("an archive");
     std::fs::write(&file, &archive[..archive.len() - 1]).expect("a writable file");
-    let error = nats(&ours, "stream restore --replicas 3", &first).await.expect_err("truncated");
-    assert!(
-        error.contains(&format!("at byte {} of the backup (after message", archive.len() - 1)),
-        "{error}"
-    );
+    let error = nats(&leaf, "stream restore --replicas 3", &first).await.expect_err("truncated");
+    assert_contains(error, &format!("at byte {} of the backup (after message", archive.len() - 1));
     std::fs::write(&file, &archive).expect("a writable file");
-    nats(&ours, "stream restore --replicas 3", &first).await.expect("a restore");
-    (0..3).for_each(|node| ours.kill(node));
-    (0..3).for_each(|node| ours.run(node));
+    nats(&leaf, "stream restore --replicas 3", &first).await.expect("a restore");
+    (0..3).for_each(|node| leaf.kill(node));
+    (0..3).for_each(|node| leaf.run(node));
     for subject in ["STREAM.INFO.S", "CONSUMER.INFO.S.C", "CONSUMER.INFO.S.P"] {
-        eventually("a leader", async || {
-            let info = api(&of_ours, subject, &json!({})).await?;
-            info["cluster"]["leader"].as_str().map(drop).ok_or(info.clone())
-        })
-        .await;
+        leaf.leader_in(&of_leaf, subject).await;
     }
-    assert_contents(&of_ours, &expected).await;
+    assert_contents(&of_leaf, &expected).await;
 
-    nats(&ours, "stream backup S --check --chunk-size 16KiB", &second).await.expect("a backup");
-    nats(&ours, "backup validate", &second).await.expect("a valid backup");
+    nats(&leaf, "stream backup S --check --chunk-size 16KiB", &second).await.expect("a backup");
+    nats(&leaf, "backup validate", &second).await.expect("a valid backup");
     ask(&of_real, "STREAM.DELETE.S", json!({})).await;
     nats(&real, "stream restore --replicas 1", &second).await.expect("a restore");
     assert_contents(&of_real, &expected).await;
-    for client in [&of_real, &of_ours] {
+    for client in [&of_real, &of_leaf] {
         assert_eq!(publish(client, "s.1", "next").await.expect("an ack")["seq"], MESSAGES + 1);
     }
 }

@@ -3,9 +3,6 @@
 //! `JETWAKE_ROUNDS` sets the number of rounds, and `JETWAKE_SEED` the choice of faults.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::io::{Read, Write};
-use std::net::TcpStream;
-use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -17,8 +14,9 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
-use super::bed::api;
-use super::leaf::{Layout, Rig, eventually, name};
+use super::bed::{api, granted};
+use super::leaf::{Layout, Rig};
+use crate::support::{ensure, env_number, eventually, json_lines, node_name, tree};
 
 const NODES: usize = 5;
 const REPLICAS: [usize; 3] = [1, 3, 5];
@@ -58,8 +56,7 @@ impl Stream {
         let Self { name, replicas, .. } = self;
         let config =
             json!({ "name": name, "subjects": [format!("{name}.>")], "num_replicas": replicas });
-        let subject = format!("STREAM.{verb}.{name}");
-        eventually(&subject, async || api(client, &subject, &config).await).await;
+        granted(client, &format!("STREAM.{verb}.{name}"), &config).await;
     }
 
     async fn delete(self, client: &Client) {
@@ -78,30 +75,26 @@ impl Stream {
     async fn verify(&self, rig: &Rig) -> usize {
         let count = || self.acked.lock().unwrap().len();
         let before = count();
-        eventually("more acks", async || (count() > before + 10).then_some(()).ok_or(&self.name))
-            .await;
+        eventually("more acks", async || ensure(count() > before + 10, &self.name)).await;
         let acked = self.acked.lock().unwrap().clone();
-        let nodes: Vec<_> = (0..NODES).map(|node| rig.address(node)).collect();
+        let nodes = Vec::from_iter(0..NODES);
         let holders = eventually("the wanted replicas", async || {
-            let infos =
-                jetwake(&["info", &self.name, "--json", "--check"], &nodes.join(",")).await?;
-            let own = |line| serde_json::from_str::<Value>(line).unwrap()["jetwake"].take();
-            let infos: Vec<_> = infos.lines().map(own).collect();
+            let lines = rig.jetwake(&["info", &self.name, "--json", "--check"], &nodes).await?;
+            let infos: Vec<_> = json_lines(&lines).iter().map(|it| it["jetwake"].clone()).collect();
             let settled = infos.iter().all(|own| own["cluster_size"] == self.replicas);
-            (settled && infos.len() == self.replicas)
-                .then_some(infos.clone())
-                .ok_or(json!(infos).to_string())
+            if settled && infos.len() == self.replicas { Ok(infos) } else { Err(lines) }
         })
         .await;
-        for node in (0..NODES).filter(|node| holders.iter().any(|own| own["node"] == name(*node))) {
+        for node in (0..NODES).filter(|at| holders.iter().any(|own| own["node"] == node_name(*at)))
+        {
             eventually("every acknowledged message", async || {
-                let text = jetwake(&["get", &self.name, "1", "--count", "0"], &nodes[node]).await?;
+                let text = rig.jetwake(&["get", &self.name, "1", "--count", "0"], &[node]).await?;
                 let stored: BTreeSet<&str> = text.lines().collect();
                 let line = |(sequence, payload): &(u64, _)| {
                     format!("{sequence} {}.a {payload}", self.name)
                 };
                 let missing = acked.iter().map(line).find(|line| !stored.contains(line.as_str()));
-                missing.map_or(Ok(()), |line| Err(format!("{} lacks {line}", name(node))))
+                missing.map_or(Ok(()), |line| Err(format!("node {node} is missing {line}")))
             })
             .await;
         }
@@ -109,46 +102,25 @@ impl Stream {
     }
 }
 
-/// Runs a client command, and returns its output or its error.
-pub(crate) async fn jetwake(arguments: &[&str], nodes: &str) -> Result<String, String> {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-    command.args(arguments).args(["--insecure-plaintext", "--node", nodes]);
-    let output = tokio::process::Command::from(command).output().await.expect("the program runs");
-    let text = |bytes| String::from_utf8(bytes).expect("text");
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
-pub(crate) fn metrics(rig: &Rig, node: usize) -> String {
-    let (mut socket, mut text) =
-        (TcpStream::connect(rig.http_address(node)).unwrap(), String::new());
-    socket.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-    socket.read_to_string(&mut text).unwrap();
-    text
-}
-
 /// Checks that a stopped node has no data of any stream that it ever opened.
 fn assert_no_orphans(rig: &Rig, node: usize) {
     let log = rig.log(node);
     let words = log.split_whitespace().filter_map(|word| word.strip_prefix("id="));
     let groups: BTreeSet<_> = words.map(|group| GroupName::new(group).expect(group)).collect();
-    let mut paths = vec![rig.dir(node)];
-    while let Some(path) = paths.pop() {
+    for path in tree(&rig.dir(node)) {
         let text = path.display().to_string();
         assert!(!groups.iter().any(|group| text.contains(group.as_str())), "{text} is left");
-        paths.extend(path.read_dir().into_iter().flatten().map(|entry| entry.unwrap().path()));
     }
     let groups = Vec::from_iter(groups);
     let (_disk, opened) = Disk::open(&rig.dir(node), &groups, drop).expect("an intact directory");
     let left: BTreeMap<_, _> =
         (groups.iter().zip(opened)).filter(|(_, disk)| !disk.is_blank()).collect();
-    assert!(!groups.is_empty() && left.is_empty(), "{} of {groups:?}: {left:?}", name(node));
+    assert!(!groups.is_empty() && left.is_empty(), "node {node}, of {groups:?}: {left:?}");
 }
 
 #[tokio::test]
 async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
-    let variable =
-        |name, default| std::env::var(name).map_or(default, |it| it.parse().expect(name));
-    let mut random = Random::new(variable("JETWAKE_SEED", 1) as u64);
+    let mut random = Random::new(env_number("JETWAKE_SEED", 1) as u64);
     // Small logs, so that new members and restarted nodes need snapshots and catchups.
     let layout = Layout { servers: 2, ..Layout::of(NODES) };
     let layout = layout.flags(&["--limit", "log_before_snapshot=4KiB"]);
@@ -159,11 +131,11 @@ async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
         stream.configure(&client, "CREATE").await;
         stream.verify(&rig).await;
     }
-    let metrics = (0..NODES).map(|node| metrics(&rig, node)).collect::<String>();
+    let metrics: String = (0..NODES).map(|node| rig.http_get(node, "/metrics").1).collect();
     let mut commits = metrics.lines().filter(|line| line.contains("commit_latency_seconds_count"));
     assert!(commits.any(|line| line.contains("S1") && !line.ends_with(" 0")), "{metrics}");
     let mut verified = 0;
-    for round in 2..2 + variable("JETWAKE_ROUNDS", 2_usize) {
+    for round in 2..2 + env_number("JETWAKE_ROUNDS", 2) {
         let oldest = streams.pop_front().expect("two streams");
         let others: Vec<_> = REPLICAS.into_iter().filter(|it| *it != streams[0].replicas).collect();
         streams[0].replicas = others[random.below(others.len())];
@@ -176,7 +148,7 @@ async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
             sleep(delay).await;
             victims.iter().for_each(|node| rig.kill(*node));
             sleep(delay).await;
-            rig.kill_server(server);
+            rig.servers.kill(server);
             sleep(outage).await;
             victims.iter().for_each(|node| rig.run(*node));
             rig.run_server(server);
@@ -193,8 +165,8 @@ async fn streams_come_scale_and_go_through_kills_without_loss_or_orphans() {
     }
     for node in 0..NODES {
         eventually("only the meta group is left", async || {
-            let table = jetwake(&["info", "--check"], &rig.address(node)).await?;
-            (table.lines().count() == 2).then_some(()).ok_or(table)
+            let table = rig.jetwake(&["info", "--check"], &[node]).await?;
+            ensure(table.lines().count() == 2, table)
         })
         .await;
     }

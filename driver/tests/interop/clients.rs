@@ -1,6 +1,7 @@
-//! NATS clients of streams of ours, unchanged: what JetStream's client of async-nats is served.
+//! Unchanged NATS clients, async-nats and nats.go, on configured streams.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 use std::time::Duration;
 
 use async_nats::Client;
@@ -10,98 +11,73 @@ use async_nats::jetstream::stream::LastRawMessageErrorKind;
 use async_nats::jetstream::{self, Context};
 use futures_util::TryStreamExt;
 use jetwake::random::Random;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use super::bed::{Bed, Plan, Release, api, publish, publish_from_go};
-use super::nodes::{Nodes, Settings, refused};
-
-pub(crate) const STREAMS: &str = "[[stream]]\nname = \"ORDERS\"\nsubjects = [\"orders.>\"]\n\
-                      [[stream]]\nname = \"BILLS\"\nsubjects = [\"bills\", \"dues.*\"]\n";
-
-/// One NATS server without JetStream.
-pub(crate) fn plain(release: Release) -> Plan {
-    Plan { jetstream: false, ..Plan::of(release, 1) }
-}
-
-/// Peers and clients at the bed's servers, both in the account of applications.
-pub(crate) fn ways(bed: &Bed, more: &str) -> String {
-    let access = format!("servers = {:?}, user = \"app\", password = \"app\"", bed.urls());
-    format!(
-        "transport = \"nats\"\nnats = {{ {access}, prefix = \"peers\" }}\n\
-         nats_clients = {{ {access}{more} }}\n"
-    )
-}
-
-fn start(bed: &Bed) -> Nodes {
-    Nodes::start(&Settings { ways: &ways(bed, ""), streams: STREAMS })
-}
+use super::bed::{Bed, Plan, Release, api, build, publish};
+use super::nodes::{APP, Nodes};
+use crate::support::{PATIENCE, Run, assert_contains, eventually, noise, within};
 
 fn message(payload: &str) -> PublishMessage {
     PublishMessage::build().payload(payload.to_owned().into())
 }
 
-/// Publishes, again while nobody leads.
+/// Publishes with the payload as its id until it is acknowledged, and returns its sequence.
 pub(crate) async fn stored(js: &Context, subject: &str, payload: &str) -> u64 {
-    for _ in 0..200 {
+    // The future of `eventually` is not `Send`, and this one is spawned.
+    let start = tokio::time::Instant::now();
+    loop {
         let sent = js.send_publish(subject.to_owned(), message(payload).message_id(payload));
         if let Ok(ack) = sent.await
             && let Ok(Ok(ack)) = timeout(Duration::from_secs(2), ack.into_future()).await
         {
             return ack.sequence;
         }
+        assert!(start.elapsed() < PATIENCE, "{payload} is not stored");
         sleep(Duration::from_millis(50)).await;
     }
-    panic!("{payload} is not stored");
 }
 
-/// What a client of the stream ORDERS was told: sequences, and what is in them.
-pub(crate) struct Kept(BTreeMap<u64, String>);
+/// The sequence and payload of each acknowledged message of the stream ORDERS.
+pub(crate) struct Acked(BTreeMap<u64, String>);
 
-impl Kept {
-    /// Publishes so many messages one after the other, each until it is acknowledged.
+impl Acked {
+    /// Publishes so many messages, one after the other.
     pub(crate) async fn publish(client: Client, messages: usize) -> Self {
         let (js, mut acked) = (jetstream::new(client), BTreeMap::new());
         for n in 0..messages {
             let payload = format!("kept {n}");
             acked.insert(stored(&js, "orders.kept", &payload).await, payload);
         }
-        assert_eq!(acked.len(), messages, "each has a sequence of its own");
+        assert_eq!(acked.len(), messages, "each has its own sequence");
         Self(acked)
     }
 
-    /// The stream has them, and nothing else.
-    pub(crate) async fn is_all(&self, client: Client) {
-        let stream = jetstream::new(client).get_stream("ORDERS").await.expect("a stream");
-        assert_eq!(stream.cached_info().state.messages, self.0.len() as u64, "none is doubled");
+    /// Checks that the stream has these messages and no others. A busy machine may cause an election
+    /// at any time, during which gets fail and a lagging follower reports the stream's state.
+    pub(crate) async fn assert_stored(&self, client: Client) {
+        let stream = jetstream::new(client).get_stream_no_info("ORDERS").await.expect("a name");
         for (sequence, payload) in &self.0 {
-            let found = stream.get_raw_message(*sequence).await.expect("a message");
-            assert_eq!(found.payload, payload.as_bytes(), "{sequence}");
+            let get = async || stream.get_raw_message(*sequence).await;
+            assert_eq!(eventually(payload, get).await.payload, payload.as_bytes(), "{sequence}");
         }
+        let state = eventually("the leader's info", async || {
+            let info = stream.get_info().await.ok()?;
+            info.cluster?.leader.map(|_| info.state)
+        });
+        assert_eq!(state.await.messages, self.0.len() as u64, "each is stored once");
     }
 }
 
-#[tokio::test]
-async fn clients_publish_to_our_streams_and_ask_about_them_at_the_newest_server() {
-    serve(Release::Newest).await;
-}
+with_both_releases!(clients_publish_to_configured_streams_and_query_them);
 
-#[tokio::test]
-async fn clients_publish_to_our_streams_and_ask_about_them_at_an_older_server() {
-    serve(Release::Older).await;
-}
-
-async fn serve(release: Release) {
-    let Some(bed) = Bed::start(&plain(release)).await else { return };
-    let nodes = start(&bed);
-    let client = bed.client(0).await;
-    for stream in ["ORDERS", "BILLS"] {
-        nodes.leader(&client, stream).await;
-    }
+async fn clients_publish_to_configured_streams_and_query_them(release: Release) {
+    let Some(bed) = Bed::start(&Plan::plain(release)).await else { return };
+    let (_nodes, client) = Nodes::start(&bed).await;
     let js = jetstream::new(client.clone());
     publishes(&js).await;
-    asks(&js).await;
-    is_refused(&client).await;
+    queries(&js).await;
+    refusals(&client).await;
 }
 
 async fn publishes(js: &Context) {
@@ -122,14 +98,14 @@ async fn publishes(js: &Context) {
     assert!(refused.to_string().contains("10174"), "{refused}");
     let with_header = message("three").header("Their", "own").header("Another", "one");
     assert_eq!(send(with_header).await.expect("an ack").sequence, 3);
-    // Nobody waits for an answer to this, and it is stored all the same.
+    // A message without a reply subject is stored too.
     js.client().publish("dues.may", "unanswered".into()).await.expect("sent");
     assert_eq!(stored(js, "bills", "four").await, 2);
     let nowhere = js.send_publish("dues.may.x", message("five")).await.expect("sent").await;
     assert_eq!(nowhere.expect_err("no stream").kind(), PublishErrorKind::StreamNotFound);
 }
 
-async fn asks(js: &Context) {
+async fn queries(js: &Context) {
     let orders = js.get_stream("ORDERS").await.expect("a stream");
     let info = orders.cached_info();
     assert_eq!((info.state.messages, info.state.last_sequence), (3, 3));
@@ -147,26 +123,22 @@ async fn asks(js: &Context) {
     assert!(orders.get_raw_message(2).await.is_err(), "it is gone");
     let purged = orders.purge().keep(1).await.expect("an answer");
     assert_eq!((purged.success, purged.purged), (true, 1));
-    // The library hands lists out from their end.
+    // The library returns lists in reverse.
     let names: Vec<String> = js.stream_names().try_collect().await.expect("a list");
     assert_eq!(names, ["ORDERS", "BILLS"]);
     assert_eq!(js.stream_by_subject("dues.may").await.expect("an answer"), "BILLS");
-    // A follower may tell, who applies the purge a moment later.
-    let told = timeout(Duration::from_secs(10), async {
-        loop {
-            let all: Vec<_> = js.streams().try_collect().await.expect("a list");
-            let told = all.iter().map(|info| (info.config.name.clone(), info.state.messages));
-            if told.eq([("ORDERS".to_owned(), 1), ("BILLS".to_owned(), 2)]) {
-                break;
-            }
-        }
+    // A follower may respond, and it applies the purge a moment later.
+    let listed = within(Duration::from_secs(10), async || {
+        let all: Vec<_> = js.streams().try_collect().await.expect("a list");
+        let counts = all.iter().map(|info| (info.config.name.as_str(), info.state.messages));
+        counts.eq([("ORDERS", 1), ("BILLS", 2)])
     });
-    told.await.expect("the streams with what is left of them");
+    listed.await.expect("the streams with their remaining messages");
     assert!(js.get_stream("NONE").await.is_err(), "there is no such stream");
 }
 
-async fn is_refused(client: &async_nats::Client) {
-    for (asked, payload, code) in [
+async fn refusals(client: &Client) {
+    for (subject, payload, code) in [
         ("STREAM.INFO.NONE", json!({}), 10059),
         ("STREAM.PURGE.ORDERS", json!({"keep": 1, "seq": 1}), 10003),
         ("STREAM.PURGE.ORDERS", json!({"keep": "one"}), 10025),
@@ -179,44 +151,38 @@ async fn is_refused(client: &async_nats::Client) {
         ("CONSUMER.LIST.NONE", json!({}), 10059),
         ("WHAT.IS.THIS", json!({}), 10003),
     ] {
-        let refused = api(client, asked, &payload).await.expect_err(asked);
-        assert_eq!(refused["err_code"], code, "{asked}: {refused}");
+        let refused = api(client, subject, &payload).await.expect_err(subject);
+        assert_eq!(refused["err_code"], code, "{subject}: {refused}");
     }
-    let nobody = publish(client, "nobody.there", "").await.expect_err("no stream has it");
-    assert!(nobody.to_string().contains("no responders"), "{nobody}");
-    // The server takes it of a client, and would not take it of a leader with what stands around it.
-    let largest = noise(client.max_payload());
-    let refused = publish(client, "bills", largest).await.expect_err("peers would not get it");
+    assert_contains(publish(client, "no.stream", "").await.unwrap_err(), "no responders");
+    // The server accepts this from a client, but not inside the leader's append entry.
+    let mut largest = noise(&mut Random::new(1), client.max_payload());
+    let refused = publish(client, "bills", largest.clone()).await.expect_err("too large for peers");
     assert_eq!(refused["err_code"], 10054, "{refused}");
-    let fits = noise(client.max_payload() - (66 << 10));
-    assert_eq!(publish(client, "bills", fits).await.expect("an ack")["seq"], 3);
+    largest.truncate(client.max_payload() - (66 << 10));
+    assert_eq!(publish(client, "bills", largest).await.expect("an ack")["seq"], 3);
 }
 
-/// Bytes that no log makes shorter.
-fn noise(length: usize) -> Vec<u8> {
-    let mut random = Random::new(1);
-    (0..length).map(|_| random.bits() as u8).collect()
-}
-
+/// See `tests/interop/publisher/main.go`.
 #[tokio::test]
-async fn the_client_of_go_publishes_to_our_streams() {
-    let Some(bed) = Bed::start(&plain(Release::Newest)).await else { return };
-    let nodes = start(&bed);
-    nodes.leader(&bed.client(0).await, "ORDERS").await;
-    let told = publish_from_go(&bed.url(0), "ORDERS", "orders.go").await;
+async fn the_go_client_publishes_to_configured_streams() {
+    let Some(bed) = Bed::start(&Plan::plain(Release::Newest)).await else { return };
+    let mut publisher = Command::new(build("publisher", "go.mod", ".", "publisher"));
+    let _nodes = Nodes::start(&bed).await;
+    publisher.args([&bed.url(0), "app", "app", "ORDERS", "orders.go"]);
+    let report: Value = serde_json::from_str(&publisher.run().succeeds()).expect("JSON");
     let ack = |duplicate| json!({"stream": "ORDERS", "seq": 1, "duplicate": duplicate});
-    assert_eq!((&told["first"], &told["again"]), (&ack(false), &ack(true)));
-    assert_eq!((&told["refused"], &told["async"]), (&json!(10071), &json!(500)));
-    assert_eq!((&told["messages"], &told["last"]), (&json!(501), &json!("async 499")));
+    assert_eq!((&report["first"], &report["again"]), (&ack(false), &ack(true)));
+    assert_eq!([&report["refused"], &report["async"], &report["messages"]], [10071, 500, 501]);
+    assert_eq!(report["last"], "async 499");
 }
 
 #[tokio::test]
 async fn nothing_acknowledged_is_lost_when_the_leader_is_killed() {
-    let Some(bed) = Bed::start(&plain(Release::Newest)).await else { return };
-    let mut nodes = start(&bed);
-    let client = bed.client(0).await;
+    let Some(bed) = Bed::start(&Plan::plain(Release::Newest)).await else { return };
+    let (mut nodes, client) = Nodes::start(&bed).await;
     let mut leader = nodes.leader(&client, "ORDERS").await;
-    let publishing = tokio::spawn(Kept::publish(client.clone(), 600));
+    let publishing = tokio::spawn(Acked::publish(client.clone(), 600));
     for _ in 0..3 {
         sleep(Duration::from_millis(400)).await;
         nodes.kill(leader);
@@ -225,55 +191,45 @@ async fn nothing_acknowledged_is_lost_when_the_leader_is_killed() {
         nodes.run(leader);
         leader = next;
     }
-    publishing.await.expect("all are stored").is_all(client).await;
+    publishing.await.expect("all are stored").assert_stored(client).await;
 }
 
 #[tokio::test]
-async fn who_is_left_answers_clients_while_nobody_leads() {
-    let Some(bed) = Bed::start(&plain(Release::Newest)).await else { return };
-    let mut nodes = start(&bed);
-    let client = bed.client(0).await;
-    for stream in ["ORDERS", "BILLS"] {
-        nodes.leader(&client, stream).await;
-    }
+async fn the_last_node_responds_to_clients_without_a_leader() {
+    let Some(bed) = Bed::start(&Plan::plain(Release::Newest)).await else { return };
+    let (mut nodes, client) = Nodes::start(&bed).await;
     assert_eq!(stored(&jetstream::new(client.clone()), "orders.new", "one").await, 1);
     nodes.kill(0);
     nodes.kill(1);
-    let info = timeout(Duration::from_secs(20), async {
-        loop {
-            let told = api(&client, "STREAM.INFO.ORDERS", &json!({})).await;
-            match told {
-                Ok(info) if info["cluster"]["leader"].is_null() => return info,
-                _ => sleep(Duration::from_millis(100)).await,
-            }
-        }
+    let info = within(Duration::from_secs(20), async || {
+        let info = api(&client, "STREAM.INFO.ORDERS", &json!({})).await;
+        info.ok().filter(|info| info["cluster"]["leader"].is_null())
     });
-    let info = info.await.expect("an answer that names no leader");
+    let info = info.await.expect("a response that names no leader");
     assert_eq!(info["state"]["messages"], 1, "{info}");
     let names = api(&client, "STREAM.NAMES", &json!({})).await.expect("names");
     assert_eq!(names["streams"].as_array().map(Vec::len), Some(2), "{names}");
     let list = api(&client, "STREAM.LIST", &json!({})).await.expect("a list");
     assert_eq!(list["streams"].as_array().map(Vec::len), Some(2), "{list}");
-    for (asked, code) in [("INFO.NONE", 10059), ("MSG.GET.ORDERS", 10008), ("PURGE.BILLS", 10008)] {
-        let told = api(&client, &format!("STREAM.{asked}"), &json!({ "seq": 1 })).await;
-        assert_eq!(told.expect_err("nobody leads")["err_code"], code, "{asked}");
+    for (verb, code) in [("INFO.NONE", 10059), ("MSG.GET.ORDERS", 10008), ("PURGE.BILLS", 10008)] {
+        let response = api(&client, &format!("STREAM.{verb}"), &json!({ "seq": 1 })).await;
+        assert_eq!(response.expect_err("no leader")["err_code"], code, "{verb}");
     }
 }
 
 #[tokio::test]
-async fn where_jetstream_answers_itself_clients_are_served_in_a_domain_or_not_at_all() {
+async fn beside_a_real_jetstream_clients_are_served_only_in_a_domain() {
     let Some(bed) = Bed::start(&Plan::of(Release::Newest, 1)).await else { return };
-    let said = refused(&Settings { ways: &ways(&bed, ""), streams: STREAMS });
-    assert!(said.contains("the account has JetStream, which answers at $JS.API.>"), "{said}");
+    let conflict = "the account has JetStream, which answers at $JS.API.>";
+    Nodes::stopped(&bed, APP, "").refuse_to_start(conflict);
 
-    let ways = ways(&bed, ", domain = \"ours\"");
-    let _nodes = Nodes::start(&Settings { ways: &ways, streams: STREAMS });
+    let _nodes = Nodes::stopped(&bed, APP, "domain = 'edge'").run_all();
     let client = bed.client(0).await;
-    let js = jetstream::with_domain(client.clone(), "ours");
+    let js = jetstream::with_domain(client.clone(), "edge");
     assert_eq!(stored(&js, "orders.new", "one").await, 1);
     let acknowledged = js.publish("orders.new", "two".into()).await.expect("sent").await;
-    assert_eq!(acknowledged.expect("it is stored").domain, "ours");
-    let ours = js.get_stream("ORDERS").await.expect("our stream");
-    assert_eq!(ours.cached_info().state.messages, 2);
-    assert!(jetstream::new(client).get_stream("ORDERS").await.is_err(), "it is not theirs");
+    assert_eq!(acknowledged.expect("it is stored").domain, "edge");
+    let stream = js.get_stream("ORDERS").await.expect("the nodes' stream");
+    assert_eq!(stream.cached_info().state.messages, 2);
+    assert!(jetstream::new(client).get_stream("ORDERS").await.is_err(), "the server has none");
 }

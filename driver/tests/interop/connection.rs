@@ -1,37 +1,26 @@
 //! The transport's NATS connection against real nats-servers, with the test as its event loop.
 
-use std::collections::{BTreeMap, VecDeque};
-use std::process::Command;
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jetwake::command::{Answer, ClientCommand, Role};
 use jetwake::event::{ClientEvent, ClientMessage, Request};
 use jetwake_driver::transport::nats::{NatsAccess, ServedStream, Service};
-use jetwake_driver::transport::tls::Security;
-use jetwake_driver::transport::{Bounds, Inbound, PeerTransport, Transport, TransportSettings};
-use rustix::process::{Pid, Signal, kill_process};
+use jetwake_driver::transport::{Bounds, Inbound, Transport, TransportSettings};
+use rustix::process::Signal;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::bed::{self, Bed, PATIENCE, Plan, Release};
-use super::leaf::{DEFAULT_DOMAIN, Layout, Rig, eventually};
-use super::ports::Ports;
+use super::bed::{self, Bed, Plan, Release, granted};
+use super::leaf::{DEFAULT_DOMAIN, Layout, Rig};
 use super::raw::{Raw, header};
+use crate::support::{PATIENCE, Ports, certify, ensure, eventually, tempdir, transport_settings};
 
 async fn transport() -> (Transport, tokio::sync::mpsc::Receiver<Inbound>) {
     let (ping, handshake) = (Duration::from_secs(1), PATIENCE);
-    let settings = TransportSettings {
-        name: "n1".into(),
-        cluster: "test".into(),
-        listen: "127.0.0.1:0".into(),
-        peers: BTreeMap::new(),
-        way: PeerTransport::Direct,
-        security: Security::Plaintext,
-        bounds: Bounds { client_bytes: 1 << 20, ping, handshake, ..Bounds::default() },
-        seed: 1,
-    };
+    let bounds = Bounds { client_bytes: 1 << 20, ping, handshake, ..Bounds::default() };
+    let settings = TransportSettings { bounds, ..transport_settings("n1", &[]) };
     Transport::start(settings).await.expect("a free port")
 }
 
@@ -39,7 +28,7 @@ async fn transport() -> (Transport, tokio::sync::mpsc::Receiver<Inbound>) {
 struct Link {
     transport: Transport,
     events: VecDeque<ClientEvent>,
-    /// The core's backlog, as the transport is told.
+    /// The core's backlog, as reported to the transport.
     backlog: u64,
 }
 
@@ -111,7 +100,7 @@ impl Link {
         rig: &Rig,
         subscriptions: &[(&'static str, &'static str)],
     ) -> Raw {
-        let mut client = Raw::connect(&rig.server_address(0));
+        let mut client = rig.raw();
         client.send("SUB ready 1\r\n");
         client.sync();
         let subscribe = |(subject, queue): &(&'static str, &'static str)| {
@@ -124,12 +113,8 @@ impl Link {
 
     /// Waits until the reason why there is no connection contains a text.
     async fn reports(&self, text: &str) {
-        let problem = async || self.transport.nats_problem().unwrap_or_default();
-        eventually(text, async || match problem().await {
-            problem if problem.contains(text) => Ok(()),
-            other => Err(other),
-        })
-        .await;
+        let problem = || self.transport.nats_problem().unwrap_or_default();
+        eventually(text, async || ensure(problem().contains(text), problem())).await;
     }
 }
 
@@ -145,11 +130,6 @@ fn publish(subject: impl Into<Bytes>, payload: impl Into<Bytes>) -> ClientComman
 fn server(leaf: bool, config: &str, leafnodes: &str) -> Option<Rig> {
     let (config, leafnodes) = (config.to_owned(), leafnodes.to_owned());
     Rig::spawn(Layout { leaf, config, leafnodes, ..Layout::of(0) })
-}
-
-fn signal(process: u32, signal: Signal) {
-    let process = Pid::from_raw(process.cast_signed()).expect("a process ID");
-    kill_process(process, signal).expect("the rig's process runs");
 }
 
 #[tokio::test]
@@ -261,12 +241,12 @@ async fn a_server_that_stalls_causes_congestion_and_then_counts_as_dead() {
     fill(&mut link);
     assert_eq!(link.next().await, ClientEvent::Congested(true));
     assert_eq!(link.next().await, ClientEvent::Congested(false));
-    signal(rig.server_process(0), Signal::STOP);
+    rig.servers.process(0).signal(Signal::STOP);
     fill(&mut link);
     assert_eq!(link.next().await, ClientEvent::Congested(true));
     while link.next().await != ClientEvent::Disconnected {}
     link.reports("the server does not answer PINGs").await;
-    signal(rig.server_process(0), Signal::CONT);
+    rig.servers.process(0).signal(Signal::CONT);
     assert!(matches!(link.next().await, ClientEvent::Connected { .. }));
 }
 
@@ -277,7 +257,7 @@ async fn a_leaf_names_the_line_that_the_server_lacks_and_connects_once_it_is_the
     let mut link = Link::start(&rig, "user = 'a'\npassword = 'a'").await.expect("it keeps trying");
     let line = "default_js_domain { \"APP\": \"\" }";
     link.reports(&format!("add the line `{line}`")).await;
-    rig.kill_server(0);
+    rig.servers.kill(0);
     rig.layout.config += line;
     rig.run_server(0);
     assert!(matches!(link.next().await, ClientEvent::Connected { .. }));
@@ -298,20 +278,20 @@ fn account(settings: &str, others: &str) -> String {
 /// One node behind a server with this configuration, and a client.
 async fn node_behind(config: String) -> Option<(Rig, Raw)> {
     let rig = Rig::start_with(Layout { config, ..Layout::of(1) }).await?;
-    let client = Raw::connect(&rig.server_address(0));
+    let client = rig.raw();
     Some((rig, client))
 }
 
-/// Waits until the first node's `/healthz` has a text. A fault must be in the log too.
+const HEALTHY: &str = "status 200";
+
+/// Waits until the first node's `/healthz` is [`HEALTHY`] or has a text. A fault must be logged too.
 async fn health_has(rig: &Rig, text: &str) {
-    let health = eventually(text, async || {
-        let mut http = tokio::net::TcpStream::connect(rig.http_address(0)).await.expect("a node");
-        http.write_all(b"GET /healthz HTTP/1.1\r\nConnection: close\r\n\r\n").await.expect("HTTP");
-        let mut health = String::new();
-        http.read_to_string(&mut health).await.expect("a response");
-        if health.contains(text) { Ok(health) } else { Err(health) }
+    let status = eventually(text, async || {
+        let (status, body) = rig.http_get(0, "/healthz");
+        let matches = if text == HEALTHY { status == 200 } else { body.contains(text) };
+        matches.then_some(status).ok_or(body)
     });
-    if health.await.starts_with("HTTP/1.1 503") {
+    if status.await == 503 {
         rig.logs(0, text).await;
     }
 }
@@ -324,9 +304,8 @@ async fn add_stream(rig: &Rig, name: &str) {
 /// Creates a consumer of the stream `S`.
 async fn add_consumer(rig: &Rig, name: &str) {
     let config = json!({"durable_name": name, "ack_policy": "explicit"});
-    let (client, request) = (rig.client(0).await, json!({"stream_name": "S", "config": config}));
-    let subject = format!("CONSUMER.CREATE.S.{name}");
-    eventually("a consumer", async || bed::api(&client, &subject, &request).await).await;
+    let request = json!({"stream_name": "S", "config": config});
+    granted(&rig.client(0).await, &format!("CONSUMER.CREATE.S.{name}"), &request).await;
 }
 
 /// Publishes until a stream stores the message.
@@ -340,7 +319,7 @@ async fn store(client: &mut Raw, subject: &str, payload: &[u8]) {
 
 /// The next message of a consumer of the stream `S`.
 fn pull(rig: &Rig, consumer: &str) -> super::raw::Received {
-    let mut client = Raw::connect(&rig.server_address(0));
+    let mut client = rig.raw();
     client.request(format!("$JS.API.CONSUMER.MSG.NEXT.S.{consumer}").as_bytes(), b"", b"1");
     client.receive()
 }
@@ -375,18 +354,17 @@ async fn a_max_payload_that_a_reload_raises_is_found_before_a_larger_message_is_
     let Some((rig, _)) = node_behind(config).await else { return };
     add_stream(&rig, "S").await;
     add_consumer(&rig, "C").await;
-    let file = rig.dir(0).with_file_name(bed::name(0)).with_extension("conf");
+    let file = rig.servers.file(0, "conf");
     let config = std::fs::read_to_string(&file).expect("the server's configuration");
     std::fs::write(file, config.replace("payload: 10000", "payload: 30001")).expect("a file");
-    signal(rig.server_process(0), Signal::HUP);
-    let reloaded = async || rig.server_log(0).contains("Reloaded server").then_some(()).ok_or("");
-    eventually("a reload", reloaded).await;
-    let (mut client, large) = (Raw::connect(&rig.server_address(0)), vec![b'x'; 30_001]);
+    rig.servers.process(0).signal(Signal::HUP);
+    rig.servers.logs(0, "Reloaded server").await;
+    let (mut client, large) = (rig.raw(), vec![b'x'; 30_001]);
     assert_eq!(client.ask(b"S.a", b"", &large)["error"]["err_code"], 10054);
     rig.logs(0, "max_payload is 30001 bytes").await;
     store(&mut client, "S.a", &large).await;
     assert!(pull(&rig, "C").payload == large);
-    health_has(&rig, "200 OK").await;
+    health_has(&rig, HEALTHY).await;
 }
 
 #[tokio::test]
@@ -400,12 +378,12 @@ async fn a_response_above_the_accounts_max_payload_does_not_cost_the_connection(
     assert!(refused["error"].to_string().contains("max_payload of 5000"), "{refused}");
     assert!(!rig.log(0).contains("disconnected from"));
 
-    rig.kill_server(0);
+    rig.servers.kill(0);
     rig.layout.config = account("limits { max_payload: 4000 }", "");
     rig.run_server(0);
     rig.logs(0, "max_payload is 4000 bytes").await;
     add_consumer(&rig, "D").await;
-    let mut client = Raw::connect(&rig.server_address(0));
+    let mut client = rig.raw();
     client.request(b"$JS.API.CONSUMER.MSG.NEXT.S.D", b"", b"1");
     client.flush();
     health_has(&rig, "max_payload of 4000 bytes, so consumers cannot receive it").await;
@@ -426,7 +404,7 @@ async fn consumers_share_subscriptions_at_the_servers_limit_and_refused_ones_are
     let delivery = pull(&rig, "C9");
     client.request(&delivery.reply, b"", b"+ACK");
     assert_eq!(client.receive().header, b"");
-    health_has(&rig, "200 OK").await;
+    health_has(&rig, HEALTHY).await;
 
     let subjects: Vec<_> = (0..30).map(|number| format!("many.{number}")).collect();
     let api = rig.client(0).await;
@@ -434,7 +412,7 @@ async fn consumers_share_subscriptions_at_the_servers_limit_and_refused_ones_are
     add_stream(&rig, "LAST").await;
     health_has(&rig, "raise max_subscriptions").await;
     bed::api(&api, "STREAM.DELETE.MANY", &json!({})).await.expect("the stream is deleted");
-    store(&mut Raw::connect(&rig.server_address(0)), "LAST.a", b"x").await;
+    store(&mut rig.raw(), "LAST.a", b"x").await;
 }
 
 #[tokio::test]
@@ -448,14 +426,12 @@ async fn a_message_that_two_imports_merge_is_reported() {
     for name in ["S", "T", "U"] {
         add_stream(&rig, name).await;
     }
-    let shop = async_nats::ConnectOptions::with_user_and_password("shop".into(), "shop".into());
-    let shop = shop.connect(rig.url(0)).await.expect("the server accepts the user");
+    let shop = bed::connect(&[rig.url(0)], "shop").await;
     for subject in ["S.old", "T.new"] {
         shop.publish(subject, "x".into()).await.expect("a connection");
     }
-    let (client, last) = (rig.client(0).await, json!({"seq": 1}));
-    eventually("a message", async || bed::api(&client, "STREAM.MSG.GET.T", &last).await).await;
-    health_has(&rig, "200 OK").await;
+    granted(&rig.client(0).await, "STREAM.MSG.GET.T", &json!({"seq": 1})).await;
+    health_has(&rig, HEALTHY).await;
     shop.publish("S.new.1", "x".into()).await.expect("a connection");
     health_has(&rig, "misses messages: the account also imports them as").await;
 }
@@ -470,7 +446,7 @@ async fn a_subject_that_the_permissions_deny_is_reported_while_a_stream_has_it()
     rig.create(&client, json!({"name": "S", "subjects": ["hidden"]})).await;
     health_has(&rig, "the permissions of the node's user do not allow it").await;
     bed::api(&client, "STREAM.DELETE.S", &json!({})).await.expect("the stream is deleted");
-    health_has(&rig, "200 OK").await;
+    health_has(&rig, HEALTHY).await;
 }
 
 #[tokio::test]
@@ -478,12 +454,12 @@ async fn a_node_at_its_storage_limit_is_unhealthy_until_messages_are_removed() {
     let layout = Layout::of(1).flags(&["--limit", "stored_bytes=1000"]);
     let Some(rig) = Rig::start_with(layout).await else { return };
     add_stream(&rig, "S").await;
-    let mut client = Raw::connect(&rig.server_address(0));
+    let mut client = rig.raw();
     store(&mut client, "S.a", &[0; 1000]).await;
     assert_eq!(client.ask(b"S.a", b"", b"x")["error"]["err_code"], 10023);
     health_has(&rig, "stored_bytes is reached").await;
     assert_eq!(client.ask(b"$JS.API.STREAM.PURGE.S", b"", b"")["error"], Value::Null);
-    health_has(&rig, "200 OK").await;
+    health_has(&rig, HEALTHY).await;
 }
 
 #[tokio::test]
@@ -507,13 +483,13 @@ async fn a_delivery_fits_max_payload_without_the_field_that_names_its_source() {
 async fn a_subject_with_an_at_sign_is_delivered_whole_or_reported() {
     for release in [Release::Newest, Release::Older] {
         let ports = Ports::claim();
-        let address = format!("127.0.0.1:{}", ports.port(0));
+        let address = ports.address(0);
         let accounts = Some(format!("{}leafnodes {{ listen: {address:?} }}\n", account("", "")));
-        let plan = Plan { accounts, ..super::clients::plain(release) };
+        let plan = Plan { accounts, ..Plan::plain(release) };
         let Some(bed) = Bed::start(&plan).await else { return };
         let mut link = Link::at(true, &address, "").await.expect("the server accepts the leaf");
         assert!(matches!(link.next().await, ClientEvent::Connected { .. }));
-        let mut client = Raw::connect(&bed.url(0).replace("nats://", ""));
+        let mut client = Raw::connect(&bed.address(0));
         client.send("SUB inbox 1\r\n");
         client.sync();
         let reply = "$JS.ACK.S.C.1.1.1.1.0".into();
@@ -522,7 +498,7 @@ async fn a_subject_with_an_at_sign_is_delivered_whole_or_reported() {
             .await;
         let is_cut = client.receive().subject != b"to.me@example.org";
         let is_reported = link.transport.nats_warnings().concat().contains("to.me@example.org");
-        let is_old = release.played() == Release::Older;
+        let is_old = release.effective() == Release::Older;
         assert_eq!((is_cut, is_reported), (is_old, is_old), "{release:?}");
     }
 }
@@ -550,7 +526,7 @@ async fn refused(started: Result<Link, String>, expected: &str) {
 
 #[tokio::test]
 async fn every_kind_of_credentials_is_accepted_or_refused() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
+    let dir = tempdir();
     let Some(keys) = bed::keys(dir.path()) else { return };
     let file = |key: &str, name: &str| format!("{key} = {:?}", dir.path().join(name));
     let user = |password: &str| format!("user = 'a'\npassword = '{password}'");
@@ -596,10 +572,8 @@ async fn every_kind_of_credentials_is_accepted_or_refused() {
 
 #[tokio::test]
 async fn tls_verifies_both_sides_also_if_the_handshake_comes_first() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut certify = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-    certify.args(["certify", "S1", "--client", "app", "--dir"]).arg(dir.path());
-    assert!(certify.output().expect("the program runs").status.success());
+    let dir = tempdir();
+    certify(dir.path(), "S1 --client app").succeeds();
     let [ca, certificate, key, own, own_key] =
         ["ca.pem", "S1.pem", "S1.key", "app.pem", "app.key"].map(|name| dir.path().join(name));
     let (trust, show) =

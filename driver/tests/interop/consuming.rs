@@ -10,12 +10,12 @@ use async_nats::{Client, RequestErrorKind};
 use futures_util::StreamExt;
 use jetwake::ids::GroupName;
 use jetwake_driver::disk::Disk;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::io::AsyncReadExt;
 
-use super::bed::{PATIENCE, api};
-use super::churn::{jetwake, metrics};
-use super::leaf::{Layout, Rig, eventually, name};
+use super::bed::{api, granted};
+use super::leaf::{Layout, Rig};
+use crate::support::{PATIENCE, ensure, env_number, eventually, json_lines, node_name};
 
 /// Three nodes with the stream `S`, which has so many messages of so many bytes on `s.0` and `s.1`.
 async fn filled(messages: u64, bytes: usize) -> Option<(Rig, Client, Stream)> {
@@ -111,7 +111,7 @@ async fn pull_push_and_ordered_consumers_receive_every_match() {
 /// `JETWAKE_ORDERED_CONSUMERS` sets their number.
 #[tokio::test]
 async fn dropped_ordered_consumers_leave_nothing_behind() {
-    let count = std::env::var("JETWAKE_ORDERED_CONSUMERS").map_or(24, |n| n.parse().unwrap());
+    let count = env_number("JETWAKE_ORDERED_CONSUMERS", 24);
     let Some((mut rig, client, _)) = filled(1, 8).await else { return };
     let read_and_drop = async |number: usize| {
         let inbox = client.new_inbox();
@@ -121,19 +121,17 @@ async fn dropped_ordered_consumers_leave_nothing_behind() {
             "max_deliver": 1, "mem_storage": true, "num_replicas": 1, "flow_control": true,
             "idle_heartbeat": 5_000_000_000_u64, "inactive_threshold": 1_000_000_000,
         });
-        let subject = format!("CONSUMER.CREATE.S.O{number}");
         let request = json!({ "stream_name": "S", "config": config });
-        let info = eventually(&subject, async || api(&client, &subject, &request).await).await;
+        let info = granted(&client, &format!("CONSUMER.CREATE.S.O{number}"), &request).await;
         let message = tokio::time::timeout(PATIENCE, messages.next()).await.unwrap().unwrap();
         assert_eq!(message.subject.as_str(), "s.1");
         // Only the node names the group of a single replica.
         let mut group = None;
         if number.is_multiple_of(21) {
-            let node = (0..3).find(|node| info["cluster"]["leader"] == name(*node)).unwrap();
-            let (consumer, node) = (format!("S.O{number}"), rig.address(node));
-            let own = async || jetwake(&["info", &consumer, "--json"], &node).await;
-            let own = eventually("the consumer's group", own).await;
-            let own: Value = serde_json::from_str(own.lines().next().unwrap()).unwrap();
+            let node = (0..3).find(|node| info["cluster"]["leader"] == node_name(*node)).unwrap();
+            let consumer = format!("S.O{number}");
+            let own = async || rig.jetwake(&["info", &consumer, "--json"], &[node]).await;
+            let own = &json_lines(&eventually("the consumer's group", own).await)[0];
             group = GroupName::new(own["cluster"]["raft_group"].as_str().expect("a group")).ok();
         }
         // The others expire.
@@ -147,20 +145,17 @@ async fn dropped_ordered_consumers_leave_nothing_behind() {
         let numbers = futures_util::stream::iter(count * quarter / 4..count * (quarter + 1) / 4);
         let sampled = numbers.map(&read_and_drop).buffer_unordered((count / 10).clamp(1, 32));
         groups.extend(sampled.collect::<Vec<_>>().await.into_iter().flatten());
-        let status = |node| std::fs::read_to_string(format!("/proc/{}/status", rig.process(node)));
-        let all: String = (0..3).flat_map(status).collect();
-        let sizes = all.lines().filter_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
-        memory.push(sizes.map(|size| size.trim().parse::<u64>().unwrap()).sum::<u64>());
+        memory.push(rig.memory("VmRSS") >> 10);
     }
     eprintln!("KiB of memory in all nodes, after each quarter of the consumers: {memory:?}");
     // A short run ends before the allocator's memory has settled.
     assert!(count < 5000 || memory[3] < memory[1] + 3000);
     for node in 0..3 {
         eventually("no consumer is left", async || {
-            let metrics = metrics(&rig, node);
+            let (_, metrics) = rig.http_get(node, "/metrics");
             let mut lines = metrics.lines().filter(|line| line.contains("kind=\"consumer\""));
             let is_zero = |line: &str| line.ends_with(" 0");
-            (lines.next().is_some_and(is_zero) && lines.all(is_zero)).then_some(()).ok_or(metrics)
+            ensure(lines.next().is_some_and(is_zero) && lines.all(is_zero), metrics)
         })
         .await;
     }

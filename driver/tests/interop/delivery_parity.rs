@@ -6,9 +6,9 @@ use async_nats::jetstream::{self, kv};
 use futures_util::StreamExt;
 use serde_json::{Value, json};
 
-use super::bed::PATIENCE;
-use super::leaf::{Layout, Rig, eventually};
+use super::leaf::Rig;
 use super::raw::{Raw, Received, header};
+use crate::support::{PATIENCE, ensure, eventually};
 
 /// Each case is a consumer's configuration and a script. The stream starts with six messages on
 /// `s.a`, `s.b`, `s.a`, `s.c`, `s.b`, `s.a`; the last has a header.
@@ -182,8 +182,7 @@ fn transcript(address: &str) -> Vec<String> {
 
 /// A server with a jetwake leaf, and one with JetStream.
 async fn both() -> Option<(Rig, Rig)> {
-    let config = "jetstream { store_dir: STORE }".into();
-    Some((Rig::start(1).await?, Rig::start_with(Layout { config, ..Layout::of(0) }).await?))
+    Some((Rig::start(1).await?, Rig::jetstream().await?))
 }
 
 /// Lets keys expire by their own TTL, by a purge's, and by the bucket's. Returns each key's changes.
@@ -214,7 +213,7 @@ async fn expiries(rig: &Rig) -> Vec<String> {
     // The markers expire too, and leave no further ones.
     eventually("an empty bucket", async || {
         let state = bucket.status().await.unwrap().info.state;
-        (state.messages == 0).then_some(()).ok_or(state)
+        ensure(state.messages == 0, state)
     })
     .await;
     changes.push(format!("revision {}", bucket.create("own", "4".into()).await.unwrap()));
@@ -224,22 +223,21 @@ async fn expiries(rig: &Rig) -> Vec<String> {
 
 #[tokio::test]
 async fn keys_expire_and_leave_the_same_markers_as_in_nats_server() {
-    let Some((ours, theirs)) = both().await else { return };
-    let (ours, theirs) = tokio::join!(expiries(&ours), expiries(&theirs));
-    assert_eq!(ours, theirs);
-    assert!(ours.contains(&r#"aged Purge b"""#.into()), "{ours:?}");
+    let Some((leaf, real)) = both().await else { return };
+    let (found, expected) = tokio::join!(expiries(&leaf), expiries(&real));
+    assert_eq!(found, expected);
+    assert!(found.contains(&r#"aged Purge b"""#.into()), "{found:?}");
 }
 
 #[tokio::test]
 async fn clients_receive_the_same_messages_as_from_nats_server() {
-    let Some((ours, theirs)) = both().await else { return };
-    let [ours, theirs] = std::thread::scope(|scope| {
-        let addresses = [&ours, &theirs].map(|rig| rig.server_address(0));
+    let Some((leaf, real)) = both().await else { return };
+    let [found, expected] = std::thread::scope(|scope| {
+        let addresses = [&leaf, &real].map(|rig| rig.server_address(0));
         let threads = addresses.map(|address| scope.spawn(move || transcript(&address)));
         threads.map(|thread| thread.join().expect("every expected message arrives"))
     });
-    let differ = ours.iter().zip(&theirs).filter(|(ours, theirs)| ours != theirs);
-    let differ: Vec<_> =
-        differ.map(|(ours, theirs)| format!("ours {ours}\ntheirs {theirs}")).collect();
+    let differ = found.iter().zip(&expected).filter(|(found, expected)| found != expected);
+    let differ: Vec<_> = differ.map(|(a, b)| format!("jetwake {a}\nnats-server {b}")).collect();
     assert!(differ.is_empty(), "{}", differ.join("\n\n"));
 }

@@ -1,5 +1,5 @@
-//! What streams of the newest release can do, followed by our node: from a snapshot and the stream's
-//! catchup, and live.
+//! A node follows streams that use the features of the newest release: from the log, from a snapshot
+//! with a catchup, and live.
 
 use async_nats::{Client, HeaderMap};
 use futures_util::StreamExt;
@@ -8,8 +8,9 @@ use jetwake::wire::{AppendEntry, EntryKind, SnapshotRequest};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use super::bed::{Bed, PATIENCE, Plan, Release};
-use super::ours::Ours;
+use super::adopted::Adopted;
+use super::bed::{Bed, Plan, Release};
+use crate::support::{PATIENCE, eventually};
 
 /// Publishes with headers, and waits for the acknowledgement.
 async fn publish(client: &Client, subject: &str, headers: &[(&str, &str)], payload: &str) -> Value {
@@ -17,17 +18,13 @@ async fn publish(client: &Client, subject: &str, headers: &[(&str, &str)], paylo
     for (name, value) in headers {
         map.append(*name, *value);
     }
-    let mut tries = 0;
-    let answer = loop {
-        let payload = payload.to_owned().into();
-        match client.request_with_headers(subject.to_owned(), map.clone(), payload).await {
-            Ok(answer) => break answer.payload,
-            // Nobody takes messages while the group elects.
-            Err(error) if tries == 100 => panic!("no answer: {error}"),
-            Err(_) => tries += 1,
-        }
-        tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    // There are no responders during an election.
+    let send = async || {
+        client
+            .request_with_headers(subject.to_owned(), map.clone(), payload.to_owned().into())
+            .await
     };
+    let answer = eventually("a response", send).await.payload;
     if answer.is_empty() {
         // Part of a batch that is not committed yet.
         return Value::Null;
@@ -37,7 +34,7 @@ async fn publish(client: &Client, subject: &str, headers: &[(&str, &str)], paylo
     answer
 }
 
-/// Times to live, batches, rollups, duplicates and a bound of each subject.
+/// Uses TTLs, batches, rollups, duplicates and the limit per subject.
 async fn publish_everything(client: &Client, part: &str) {
     for n in 0..20 {
         let subject = format!("every.{}", n % 3);
@@ -66,18 +63,17 @@ async fn count(client: &Client, times: usize) {
     }
 }
 
-/// A follower that wants a newer snapshot gets one from a real leader, in the form that ours gives it.
-async fn a_newer_snapshot_is_given(bed: &Bed, group: &str) {
+/// A real leader responds to a snapshot request in the same form as a node.
+async fn a_server_sends_a_requested_snapshot(bed: &Bed, group: &str) {
     const INBOX: &str = "$NRG.R.snapshot";
     let system = bed.system(0).await;
     let mut live = system.subscribe(format!("$NRG.AE.{group}")).await.expect("a subscription");
     let mut inbox = system.subscribe(INBOX).await.expect("a subscription");
-    let heard = live.next().await.expect("its leader is heard");
-    let (term, replies) =
-        (AppendEntry::decode(&heard.payload).expect("an append entry").term, heard.reply);
+    let heartbeat = live.next().await.expect("a heartbeat");
+    let term = AppendEntry::decode(&heartbeat.payload).expect("an append entry").term;
     let request = SnapshotRequest { term, index: Index::ZERO, peer: PeerId::from_name("S3") };
-    let asked = (replies.expect("it awaits answers"), request.to_bytes());
-    system.publish_with_reply(asked.0, INBOX, asked.1).await.expect("a message that can be sent");
+    let leader = heartbeat.reply.expect("the leader's inbox");
+    system.publish_with_reply(leader, INBOX, request.to_bytes()).await.expect("a valid message");
     let answer = timeout(PATIENCE, inbox.next()).await.expect("an answer in time");
     let answer = AppendEntry::decode(&answer.expect("an answer").payload).expect("an append entry");
     let kinds: Vec<_> = answer.entries.iter().map(|entry| entry.kind).collect();
@@ -86,8 +82,8 @@ async fn a_newer_snapshot_is_given(bed: &Bed, group: &str) {
 }
 
 #[tokio::test]
-async fn what_streams_of_the_newest_release_can_do() {
-    if !Release::newest_plays() {
+async fn a_node_follows_the_features_of_the_newest_release() {
+    if !Release::has_newest() {
         return;
     }
     let Some(mut bed) = Bed::start(&Plan::of(Release::Newest, 3)).await else { return };
@@ -104,41 +100,43 @@ async fn what_streams_of_the_newest_release_can_do() {
     count(&client, 20).await;
     bed.kill(2);
     let client = bed.client(0).await;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    for (stream, path) in [("EVERY", "by-log"), ("COUNTS", "by-log-2")] {
-        let ours = Ours::adopt(&bed, 2, stream, folder.path().join(path));
+    let adopt = |bed: &Bed, stream| {
+        let mut node = Adopted::new(2, stream, &[]);
+        node.run(bed);
+        node
+    };
+    for stream in ["EVERY", "COUNTS"] {
+        let node = adopt(&bed, stream);
         if stream == "EVERY" {
-            // Time goes on with messages: what has ended goes with the next.
+            // A replica removes expired messages when it applies the next one.
             publish(&client, "every.next", &[], "time goes on").await;
         }
-        ours.same_as(&client).await;
+        node.matches(&client).await;
     }
     for server in [0, 1] {
         for stream in ["EVERY", "COUNTS"] {
-            let asked = json!({"do": "snapshot", "account": "APP", "stream": stream});
-            // One that has a snapshot of all that it has takes no other.
-            let _ = bed.ask(server, asked).await;
+            let _ = bed.snapshot(server, stream).await;
         }
     }
-    a_newer_snapshot_is_given(&bed, &groups[0]).await;
-    let ours = Ours::adopt(&bed, 2, "EVERY", folder.path().join("every"));
-    ours.same_as(&client).await;
-    // It costs the group an election before it counts, in which a batch would be lost.
-    ours.counts(&mut bed, &groups[0]).await;
+    a_server_sends_a_requested_snapshot(&bed, &groups[0]).await;
+    let node = adopt(&bed, "EVERY");
+    node.matches(&client).await;
+    // The node's recovery causes an election, in which a batch would be lost.
+    node.recover(&mut bed, &groups[0]).await;
     bed.leader(&groups[0]).await;
     publish_everything(&client, "after").await;
-    // The message that goes soon goes here as well, with the next that comes.
+    // The message with the short TTL expires on the node too.
     tokio::time::sleep(std::time::Duration::from_millis(2500)).await;
     publish(&client, "every.next", &[], "time goes on").await;
-    ours.same_as(&client).await;
-    let subjects: Vec<_> = ours.messages().await.into_iter().map(|one| one.subject).collect();
+    node.matches(&client).await;
+    let subjects: Vec<_> = node.messages().await.into_iter().map(|one| one.subject).collect();
     assert!(!subjects.iter().any(|subject| subject == "every.soon"), "{subjects:?}");
     assert!(subjects.iter().any(|subject| subject == "every.late"), "{subjects:?}");
-    drop(ours);
-    let ours = Ours::adopt(&bed, 2, "COUNTS", folder.path().join("counts"));
-    ours.same_as(&client).await;
-    ours.counts(&mut bed, &groups[1]).await;
+    drop(node);
+    let node = adopt(&bed, "COUNTS");
+    node.matches(&client).await;
+    node.recover(&mut bed, &groups[1]).await;
     bed.leader(&groups[1]).await;
     count(&client, 10).await;
-    ours.same_as(&client).await;
+    node.matches(&client).await;
 }

@@ -1,42 +1,39 @@
-//! Between our node and its NATS server, so that a test decides what becomes of messages on their way:
-//! held, lost, or cut off with the connection. All else goes through as it comes, on a thread of its own
-//! while a test waits for a process.
+//! A proxy between a node and its NATS server, with which a test holds or drops messages, or cuts
+//! the connection. It has its own thread, so it also runs while a test waits for a process.
 
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::sync::oneshot;
 use tokio::task::AbortHandle;
 
-use super::bed::PATIENCE;
+use crate::support::{block_on, eventually};
 
-/// Which way messages go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Way {
-    ToOurs,
-    FromOurs,
+pub(crate) enum Direction {
+    ToNode,
+    FromNode,
 }
 
-/// What becomes of messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Fate {
-    /// They wait, in order, until the gate opens.
+    /// The messages wait, in order, until the gate opens.
     Held,
-    /// So many are lost.
+    /// So many messages are dropped.
     Lost(u64),
 }
 
-/// Which messages do not go through.
+/// Selects the messages that do not pass.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rule {
-    pub(crate) way: Way,
-    /// What their subjects begin with.
+    pub(crate) direction: Direction,
+    /// The prefix of their subjects.
     pub(crate) subjects: &'static str,
-    /// How many go through before.
+    /// The number of such messages that pass first.
     pub(crate) after: u64,
     pub(crate) fate: Fate,
 }
@@ -44,83 +41,65 @@ pub(crate) struct Rule {
 #[derive(Default)]
 struct State {
     rule: Option<Rule>,
-    /// How many messages that the rule is about went through, and how many did not.
+    /// The number of the rule's messages that passed, and that did not.
     passed: u64,
     stopped: u64,
-    held: Vec<(mpsc::UnboundedSender<Bytes>, Bytes)>,
+    held: Vec<(UnboundedSender<Bytes>, Bytes)>,
     connections: Vec<AbortHandle>,
 }
 
-/// A gate, until it is dropped.
+/// A proxy that runs until it is dropped.
 pub(crate) struct Gate {
-    url: String,
+    pub(crate) url: String,
     state: Arc<Mutex<State>>,
-    /// Whoever listens at the other end learns that the gate is gone.
-    _stands: oneshot::Sender<()>,
+    /// Dropping it ends the thread.
+    _stop: oneshot::Sender<()>,
 }
 
 impl Gate {
-    /// A gate before the server at this URL.
-    pub(crate) fn before(server: &str) -> Self {
+    /// A gate in front of the server at this address.
+    pub(crate) fn before(server: String) -> Self {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         listener.set_nonblocking(true).expect("a socket");
         let url = format!("nats://{}", listener.local_addr().expect("its address"));
-        let server = server.strip_prefix("nats://").expect("a URL").to_owned();
         let state = Arc::new(Mutex::new(State::default()));
-        let (stands, gone) = oneshot::channel();
+        let (_stop, stopped) = oneshot::channel();
         let accepts = accept(listener, server, Arc::clone(&state));
         std::thread::spawn(move || {
-            let mut runtime = tokio::runtime::Builder::new_current_thread();
-            runtime.enable_all().build().expect("a runtime").block_on(async {
+            block_on(async {
                 tokio::select! {
                     () = accepts => {}
-                    _ = gone => {}
+                    _ = stopped => {}
                 }
             });
         });
-        Self { url, state, _stands: stands }
+        Self { url, state, _stop }
     }
 
-    /// Where it takes clients.
-    pub(crate) fn url(&self) -> &str {
-        &self.url
-    }
-
-    /// From now on this rule is followed, and counted.
+    /// Applies a rule from now on.
     pub(crate) fn set(&self, rule: Rule) {
-        let mut state = self.state.lock().expect("nobody panicked");
+        let mut state = self.state.lock().unwrap();
         (state.rule, state.passed, state.stopped) = (Some(rule), 0, 0);
     }
 
-    /// Waits until messages were stopped, after all that were to go through.
+    /// Waits until the rule has stopped a message.
     pub(crate) async fn stops(&self) {
-        for _ in 0..PATIENCE.as_millis() / 5 {
-            let (rule, passed, stopped) = {
-                let state = self.state.lock().expect("nobody panicked");
-                (state.rule.expect("a rule"), state.passed, state.stopped)
-            };
-            if stopped > 0 {
-                assert!(passed >= rule.after, "{passed} went through before");
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-        panic!("nothing was stopped");
+        eventually("a stopped message", async || self.state.lock().unwrap().stopped > 0).await;
     }
 
     /// Lets everything through, first what was held.
     pub(crate) fn open(&self) {
-        let mut state = self.state.lock().expect("nobody panicked");
+        let mut state = self.state.lock().expect("no panic");
         state.rule = None;
         for (to, frame) in state.held.drain(..) {
-            // Whose connection is gone gets nothing.
+            // The connection may be gone.
             let _ = to.send(frame);
         }
     }
 
-    /// Ends all connections, with what is on its way; new ones are taken.
+    /// Closes all connections, with the messages in flight. New ones are accepted.
     pub(crate) fn cut(&self) {
-        let mut state = self.state.lock().expect("nobody panicked");
+        let mut state = self.state.lock().expect("no panic");
         state.held.clear();
         for connection in state.connections.drain(..) {
             connection.abort();
@@ -130,25 +109,25 @@ impl Gate {
 
 async fn accept(listener: std::net::TcpListener, server: String, state: Arc<Mutex<State>>) {
     let listener = TcpListener::from_std(listener).expect("a socket");
-    while let Ok((ours, _)) = listener.accept().await {
-        // A server that is down takes nobody.
-        let Ok(theirs) = TcpStream::connect(&server).await else { continue };
-        let connection = tokio::spawn(connect(ours, theirs, Arc::clone(&state)));
-        state.lock().expect("nobody panicked").connections.push(connection.abort_handle());
+    while let Ok((node, _)) = listener.accept().await {
+        // The server may be down.
+        let Ok(server) = TcpStream::connect(&server).await else { continue };
+        let connection = tokio::spawn(relay(node, server, Arc::clone(&state)));
+        state.lock().unwrap().connections.push(connection.abort_handle());
     }
 }
 
-/// Carries both ways until one of them ends.
-async fn connect(ours: TcpStream, theirs: TcpStream, state: Arc<Mutex<State>>) {
-    let ((ours_from, ours_to), (theirs_from, theirs_to)) = (ours.into_split(), theirs.into_split());
+/// Relays both directions until one of them ends.
+async fn relay(mut node: TcpStream, mut server: TcpStream, state: Arc<Mutex<State>>) {
+    let ((from_node, to_node), (from_server, to_server)) = (node.split(), server.split());
     tokio::select! {
-        () = carry(Way::FromOurs, ours_from, theirs_to, &state) => {}
-        () = carry(Way::ToOurs, theirs_from, ours_to, &state) => {}
+        () = carry(Direction::FromNode, from_node, to_server, &state) => {}
+        () = carry(Direction::ToNode, from_server, to_node, &state) => {}
     }
 }
 
 async fn carry(
-    way: Way,
+    direction: Direction,
     from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
     state: &Mutex<State>,
@@ -157,8 +136,8 @@ async fn carry(
     let reads = async {
         let mut from = BufReader::new(from);
         while let Some((subject, frame)) = frame(&mut from).await {
-            state.lock().expect("nobody panicked").judge(way, &subject, frame, &sender);
-            // Else nothing is written as long as there is more to read, which the other end takes for silence.
+            state.lock().unwrap().judge(direction, &subject, frame, &sender);
+            // Otherwise reads starve the writes, and the other end times out.
             tokio::task::yield_now().await;
         }
     };
@@ -176,9 +155,9 @@ async fn carry(
 }
 
 impl State {
-    fn judge(&mut self, way: Way, subject: &str, frame: Bytes, to: &mpsc::UnboundedSender<Bytes>) {
-        let meant = |rule: &Rule| rule.way == way && subject.starts_with(rule.subjects);
-        if let Some(rule) = self.rule.filter(meant) {
+    fn judge(&mut self, of: Direction, subject: &str, frame: Bytes, to: &UnboundedSender<Bytes>) {
+        let applies = |rule: &Rule| rule.direction == of && subject.starts_with(rule.subjects);
+        if let Some(rule) = self.rule.filter(applies) {
             match rule.fate {
                 _ if self.passed < rule.after => self.passed += 1,
                 Fate::Held => {
@@ -210,14 +189,14 @@ async fn frame(from: &mut BufReader<impl AsyncRead + Unpin>) -> Option<(String, 
         ["PUB" | "HPUB" | "MSG" | "HMSG", subject, .., length] => {
             // A line end follows.
             let length = length.parse::<usize>().expect("a length") + 2;
-            // Unoptimized, `resize` goes byte by byte, and a server drops whoever reads slowly.
+            // Unoptimized, `resize` goes byte by byte, and a server drops a slow reader.
             let mut payload = vec![0; length];
             from.read_exact(&mut payload).await.ok()?;
             bytes.extend_from_slice(&payload);
             subject.to_owned()
         }
         ["INFO", ..] => {
-            bytes = only_here(&line);
+            bytes = without_connect_urls(&line);
             String::new()
         }
         _ => String::new(),
@@ -225,10 +204,9 @@ async fn frame(from: &mut BufReader<impl AsyncRead + Unpin>) -> Option<(String, 
     Some((subject, bytes.into()))
 }
 
-/// What a server tells of itself, without where else clients may go.
-fn only_here(line: &str) -> Vec<u8> {
-    let told = line.trim_start_matches("INFO").trim();
-    let mut told: Value = serde_json::from_str(told).expect("JSON");
-    told.as_object_mut().expect("an object").remove("connect_urls");
-    format!("INFO {told}\r\n").into_bytes()
+/// An `INFO` line without the addresses that would let a client bypass the gate.
+fn without_connect_urls(line: &str) -> Vec<u8> {
+    let mut info: Value = serde_json::from_str(line.trim_start_matches("INFO")).expect("JSON");
+    info.as_object_mut().expect("an object").remove("connect_urls");
+    format!("INFO {info}\r\n").into_bytes()
 }

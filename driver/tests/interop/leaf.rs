@@ -6,21 +6,21 @@
 //! rig.create(&client, json!({"name": "S", "subjects": ["s.>"], "num_replicas": 3})).await;
 //! rig.kill(rig.leader(&client, "S").await);
 //! ```
-#![allow(dead_code, reason = "each test uses a part of the rig")]
 
-use std::fs::File;
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use async_nats::{Client, ConnectOptions};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 
-use super::bed::{self, PATIENCE, api};
-pub(crate) use super::nodes::name;
-use super::ports::Ports;
+use super::bed::{self, granted};
+use super::raw::Raw;
+pub(crate) use crate::support::eventually;
+use crate::support::{
+    Ports, Processes, Run, assert_contains, deref_to_processes, http_get, jetwake, node_name,
+    optimized_jetwake,
+};
 
 /// The configuration line that lets the JetStream API reach a leaf.
 pub(crate) const DEFAULT_DOMAIN: &str = "default_js_domain { \"$G\": \"\" }\n";
@@ -74,17 +74,18 @@ impl Layout {
     }
 }
 
-/// The running processes. Dropping the rig kills them, and prints their logs if the test failed.
+/// The running processes. The methods of [`Processes`] apply to the nodes.
 pub(crate) struct Rig {
     /// The settings of the processes that start from now on.
     pub(crate) layout: Layout,
-    dir: tempfile::TempDir,
     server_program: &'static Path,
-    servers: [Option<Child>; 5],
-    nodes: [Option<Child>; 7],
+    nodes: Processes,
+    pub(crate) servers: Processes,
     server_ports: Ports,
     node_ports: Ports,
 }
+
+deref_to_processes!(Rig, nodes);
 
 impl Rig {
     /// Starts one server and so many nodes, and waits until the meta group has a leader. Returns
@@ -93,13 +94,17 @@ impl Rig {
         Self::start_with(Layout::of(nodes)).await
     }
 
+    /// Starts one server with its own JetStream and no nodes, and waits until the API responds.
+    pub(crate) async fn jetstream() -> Option<Self> {
+        let config = "jetstream { store_dir: STORE }".into();
+        Self::start_with(Layout { config, ..Layout::of(0) }).await
+    }
+
     /// Like [`start`](Self::start), for any layout whose clients need no credentials or domain.
     pub(crate) async fn start_with(layout: Layout) -> Option<Self> {
         let rig = Self::spawn(layout)?;
         for server in 0..rig.layout.servers {
-            let client = rig.client(server).await;
-            let names = async || api(&client, "STREAM.NAMES", &json!({})).await;
-            eventually("the API answers", names).await;
+            granted(&rig.client(server).await, "STREAM.NAMES", &json!({})).await;
         }
         Some(rig)
     }
@@ -117,9 +122,8 @@ impl Rig {
         Some(Self {
             layout,
             server_program: bed::server_program()?,
-            dir: tempfile::tempdir().expect("a temporary directory"),
-            servers: Default::default(),
-            nodes: Default::default(),
+            nodes: Processes::new(node_name),
+            servers: Processes::new(bed::name),
             server_ports: Ports::claim(),
             node_ports: Ports::claim(),
         })
@@ -127,16 +131,16 @@ impl Rig {
 
     /// The address at which a server accepts clients.
     pub(crate) fn server_address(&self, server: usize) -> String {
-        format!("127.0.0.1:{}", self.server_ports.port(3 * server))
+        self.server_ports.address(3 * server)
     }
 
     /// The address at which a server accepts leaves.
     pub(crate) fn leaf_address(&self, server: usize) -> String {
-        format!("127.0.0.1:{}", self.server_ports.port(3 * server + 1))
+        self.server_ports.address(3 * server + 1)
     }
 
     fn route_address(&self, server: usize) -> String {
-        format!("127.0.0.1:{}", self.server_ports.port(3 * server + 2))
+        self.server_ports.address(3 * server + 2)
     }
 
     /// The URL at which a server accepts clients.
@@ -146,52 +150,30 @@ impl Rig {
 
     /// The address at which a node accepts peers and the `jetwake` tools.
     pub(crate) fn address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.node_ports.port(2 * node))
+        self.node_ports.address(2 * node)
     }
 
-    /// The address of a node's `/healthz` and `/metrics`.
-    pub(crate) fn http_address(&self, node: usize) -> String {
-        format!("127.0.0.1:{}", self.node_ports.port(2 * node + 1))
+    /// The status and body of a node's response to an HTTP request.
+    pub(crate) fn http_get(&self, node: usize, path: &str) -> (u16, String) {
+        http_get(&self.node_ports.address(2 * node + 1), path)
     }
 
-    /// A node's data directory.
-    pub(crate) fn dir(&self, node: usize) -> PathBuf {
-        self.dir.path().join(name(node))
-    }
-
-    /// Everything that a node has logged, in all its runs.
-    pub(crate) fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(self.dir(node).with_extension("log")).unwrap_or_default()
-    }
-
-    /// Everything that a server has logged, in all its runs.
-    pub(crate) fn server_log(&self, server: usize) -> String {
-        std::fs::read_to_string(self.server_file(server, "log")).unwrap_or_default()
-    }
-
-    fn server_file(&self, server: usize, extension: &str) -> PathBuf {
-        self.dir.path().join(bed::name(server)).with_extension(extension)
-    }
-
-    /// The process ID of a node that runs.
-    pub(crate) fn process(&self, node: usize) -> u32 {
-        self.nodes[node].as_ref().expect("the node runs").id()
-    }
-
-    /// The process ID of a server that runs.
-    pub(crate) fn server_process(&self, server: usize) -> u32 {
-        self.servers[server].as_ref().expect("the server runs").id()
+    /// Runs a client command at some nodes, and returns its output or its error.
+    pub(crate) async fn jetwake(&self, words: &[&str], nodes: &[usize]) -> Result<String, String> {
+        let nodes: Vec<_> = nodes.iter().map(|node| self.address(*node)).collect();
+        let flags = ["--insecure-plaintext", "--node", &nodes.join(",")];
+        jetwake(words).args(flags).run_async().await.result()
     }
 
     /// Starts a server, and waits until it listens.
     pub(crate) fn run_server(&mut self, server: usize) {
         let Layout { servers, config, leafnodes, .. } = &self.layout;
-        let store = format!("{:?}", self.server_file(server, "store"));
+        let store = format!("{:?}", self.servers.dir(server));
         let mut text = format!(
             "server_name: {}\nlisten: {:?}\nlog_file: {:?}\n{}\nleafnodes {{\nlisten: {:?}\n{leafnodes}\n}}\n",
             bed::name(server),
             self.server_address(server),
-            self.server_file(server, "log"),
+            self.servers.file(server, "log"),
             config.replace("STORE", &store),
             self.leaf_address(server),
         );
@@ -200,37 +182,26 @@ impl Rig {
             let (listen, routes) = (self.route_address(server), routes.collect::<Vec<_>>());
             text += &format!("cluster {{ name: HUB, listen: {listen:?}, routes: {routes:?} }}\n");
         }
-        let file = self.server_file(server, "conf");
+        let file = self.servers.file(server, "conf");
         std::fs::write(&file, text).expect("a writable directory");
-        let (child, line) = first_line(Command::new(self.server_program).arg(file));
-        self.servers[server] = Some(child);
-        assert!(line.contains("release"), "the server does not start");
-    }
-
-    /// Kills a server.
-    pub(crate) fn kill_server(&mut self, server: usize) {
-        kill(&mut self.servers[server]);
+        let line = self.servers.launch(server, Command::new(self.server_program).arg(file)).line();
+        assert_contains(line.expect("the server starts"), "release");
     }
 
     /// Stops a server gracefully.
     pub(crate) fn stop_server(&mut self, server: usize) {
-        let mut child = self.servers[server].take().expect("the server runs");
-        drop(child.stdin.take());
-        assert!(child.wait().expect("the server ends").success());
+        self.servers.stop(server);
     }
 
     /// The command that runs a node. A node beyond the layout's number names the others as peers.
     pub(crate) fn command(&self, node: usize) -> Command {
         let Layout { servers, nodes, leaf, url_prefix, flags, .. } = &self.layout;
-        // Long runs are faster with an optimized program.
-        let program = std::env::var_os("JETWAKE_PROGRAM");
-        let mut command =
-            Command::new(program.unwrap_or_else(|| env!("CARGO_BIN_EXE_jetwake").into()));
-        command.args(["node", "--name", &name(node), "--listen", &self.address(node)]);
-        command.args(["--http", &self.http_address(node)]);
+        let mut command = optimized_jetwake();
+        command.args(["node", "--name", &node_name(node), "--listen", &self.address(node)]);
+        command.args(["--http", &self.node_ports.address(2 * node + 1)]);
         command.args(["--insecure-plaintext", "--until-stdin-closes", "--dir"]).arg(self.dir(node));
         for peer in (0..*nodes).filter(|peer| *peer != node) {
-            command.args(["--peer", &format!("{}={}", name(peer), self.address(peer))]);
+            command.args(["--peer", &format!("{}={}", node_name(peer), self.address(peer))]);
         }
         command.args(TIMERS.into_iter().flat_map(|timer| ["--timer", timer]));
         command.arg(if *leaf { "--jetstream" } else { "--nats-clients" });
@@ -247,28 +218,19 @@ impl Rig {
 
     /// Starts a node, and waits until it listens.
     pub(crate) fn run(&mut self, node: usize) {
-        self.run_command(node, self.command(node));
+        self.run_with_timers(node, &[]);
     }
 
-    /// Like [`run`](Self::run), with a [`command`](Self::command) that the test has changed.
-    pub(crate) fn run_command(&mut self, node: usize, mut command: Command) {
-        let path = self.dir(node).with_extension("log");
-        let log = File::options().create(true).append(true).open(path).expect("a log file");
-        let (child, line) = first_line(command.stderr(log));
-        self.nodes[node] = Some(child);
-        assert!(line.starts_with("listening on "), "{} does not start: {line}", name(node));
+    /// Like [`run`](Self::run), with timers that override the rig's.
+    pub(crate) fn run_with_timers(&mut self, node: usize, timers: &[&str]) {
+        let mut command = self.command(node);
+        command.args(timers.iter().flat_map(|timer| ["--timer", timer]));
+        self.launch(node, &mut command).listening();
     }
 
-    /// Kills a node.
-    pub(crate) fn kill(&mut self, node: usize) {
-        kill(&mut self.nodes[node]);
-    }
-
-    /// Stops a node gracefully.
-    pub(crate) fn stop(&mut self, node: usize) {
-        let mut child = self.nodes[node].take().expect("the node runs");
-        drop(child.stdin.take());
-        assert!(child.wait().expect("the node ends").success());
+    /// A client of the first server on a bare socket.
+    pub(crate) fn raw(&self) -> Raw {
+        Raw::connect(&self.server_address(0))
     }
 
     /// A client of one server. It reconnects, also to the other servers of a cluster.
@@ -281,66 +243,5 @@ impl Rig {
     pub(crate) async fn create(&self, client: &Client, config: Value) -> usize {
         bed::create(client, &config).await;
         self.leader(client, config["name"].as_str().expect("a stream has a name")).await
-    }
-
-    /// Waits until a running node leads a stream, and returns it.
-    pub(crate) async fn leader(&self, client: &Client, stream: &str) -> usize {
-        eventually("the stream has a leader", async || {
-            let info = api(client, &format!("STREAM.INFO.{stream}"), &json!({})).await?;
-            let leads = |node: &usize| info["cluster"]["leader"] == name(*node);
-            let mut running = (0..self.nodes.len()).filter(|node| self.nodes[*node].is_some());
-            running.find(leads).ok_or(info)
-        })
-        .await
-    }
-
-    /// Waits until a node's log contains a text.
-    pub(crate) async fn logs(&self, node: usize, text: &str) {
-        eventually(text, async || self.log(node).contains(text).then_some(()).ok_or("")).await;
-    }
-}
-
-impl Drop for Rig {
-    fn drop(&mut self) {
-        self.nodes.iter_mut().chain(&mut self.servers).for_each(kill);
-        if std::thread::panicking() {
-            let nodes = (0..self.nodes.len()).map(|node| (name(node), self.log(node)));
-            let servers = (0..self.servers.len()).map(|at| (bed::name(at), self.server_log(at)));
-            for (name, log) in servers.chain(nodes).filter(|(_, log)| !log.is_empty()) {
-                eprintln!("-- log of {name}\n{log}");
-            }
-        }
-    }
-}
-
-/// Repeats an attempt until it succeeds. Panics with its last error after [`PATIENCE`].
-pub(crate) async fn eventually<T, E: std::fmt::Debug>(
-    expected: &str,
-    mut attempt: impl AsyncFnMut() -> Result<T, E>,
-) -> T {
-    let start = Instant::now();
-    loop {
-        match attempt().await {
-            Ok(value) => return value,
-            Err(error) => assert!(start.elapsed() < PATIENCE, "expected: {expected}: {error:?}"),
-        }
-        sleep(Duration::from_millis(25)).await;
-    }
-}
-
-/// Starts a process that ends when its standard input closes, and reads its first line of output.
-fn first_line(command: &mut Command) -> (Child, String) {
-    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut child = command.spawn().expect("the program runs");
-    let mut line = String::new();
-    let stdout = child.stdout.as_mut().expect("stdout is piped");
-    BufReader::new(stdout).read_line(&mut line).expect("a line of text");
-    (child, line)
-}
-
-fn kill(child: &mut Option<Child>) {
-    if let Some(mut child) = child.take() {
-        let _ = child.kill();
-        let _ = child.wait();
     }
 }

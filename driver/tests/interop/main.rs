@@ -1,8 +1,28 @@
-//! Real nats-servers, and our nodes and tools among them: the rows of `docs/interop.md`.
+//! jetwake's nodes and tools among real nats-servers: the test matrix of `docs/testing.md`.
 //!
-//! A test that finds no Go says so and passes; where `CI` is `true` it fails.
+//! Without Go, a test says so and passes, or fails if `CI` is `true`.
+
+/// Defines a module that runs an async function as one test for each named argument.
+macro_rules! test_cases {
+    ($test:ident: $($case:ident = $argument:expr),+) => {
+        mod $test {
+            $(#[tokio::test]
+            async fn $case() {
+                super::$test($argument).await;
+            })+
+        }
+    };
+}
+
+/// Runs async functions as tests with each release of nats-server.
+macro_rules! with_both_releases {
+    ($($test:ident),+) => {
+        $(test_cases!($test: newest = super::Release::Newest, older = super::Release::Older);)+
+    };
+}
 
 mod access;
+mod adopted;
 mod backup;
 mod bed;
 mod beds;
@@ -21,16 +41,12 @@ mod follow;
 mod gate;
 mod hostile;
 mod lead;
-mod leaders;
 mod leaf;
 mod member;
 mod migration;
 mod mixed;
 mod nodes;
 mod observe;
-mod ours;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod quorums;
 mod random;
 mod raw;
@@ -38,6 +54,9 @@ mod reads;
 mod served;
 mod serving;
 mod shadow;
+mod stage;
 mod stalled_client;
 mod stand_in;
+#[path = "../support/mod.rs"]
+mod support;
 mod tap;

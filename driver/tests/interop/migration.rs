@@ -8,7 +8,8 @@ use async_nats::{Client, ConnectOptions, HeaderMap};
 use serde_json::{Value, json};
 
 use super::bed::nats_tool;
-use super::leaf::{Layout, Rig, eventually};
+use super::leaf::{Layout, Rig};
+use crate::support::{Run, assert_contains, ensure, eventually, tempdir};
 
 const PAGE: &str = include_str!("../../../docs/migration.md");
 
@@ -38,7 +39,7 @@ async fn await_info(js: &Context, stream: &str, holds: impl Fn(&Value) -> bool) 
     eventually(stream, async || {
         let info = js.request(format!("STREAM.INFO.{stream}"), &json!({})).await;
         let info: Value = info.map_err(|error| json!(error.to_string()))?;
-        if holds(&info) { Ok(()) } else { Err(info) }
+        ensure(holds(&info), info)
     })
     .await;
 }
@@ -76,7 +77,7 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
     }
     let before = get(&hub, "ORDERS", 3).await;
     let tool = nats_tool().expect("Go was found before");
-    let home = tempfile::tempdir().expect("a temporary directory");
+    let home = tempdir();
     let script = format!(
         "nats() {{ {tool:?} --timeout 30s \"$@\"; }}
         nats consumer add ORDERS SHIPPING --pull --defaults
@@ -86,15 +87,13 @@ async fn the_documented_commands_move_a_live_stream_in_and_out() {
         {}",
         blocks("sh\n").collect::<String>()
     );
-    let mut shell = tokio::process::Command::new("bash");
-    shell.args(["-exc", &script]).env("NATS_URL", rig.url(0)).kill_on_drop(true);
+    let mut shell = std::process::Command::new("bash");
+    shell.args(["-exc", &script]).env("NATS_URL", rig.url(0));
     shell.current_dir(home.path()).env("HOME", home.path()).env("XDG_CONFIG_HOME", home.path());
     let done = AtomicBool::new(false);
     let commands = async {
-        let output = tokio::time::timeout(Duration::from_secs(180), shell.output()).await;
-        let output = output.expect("the commands end").expect("bash runs");
-        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        assert!(output.status.success() && text.contains("\nsame\n"), "{text}");
+        let ended = tokio::time::timeout(Duration::from_secs(180), shell.run_async()).await;
+        assert_contains(ended.expect("the commands end").succeeds(), "\nsame\n");
         done.store(true, Ordering::Relaxed);
     };
     let publisher = async {
@@ -136,11 +135,8 @@ async fn mirrors_and_sources_in_both_directions_survive_kills() {
     let client = rig.client(0).await;
     let sides = ["hub", "edge"].map(|name| (name, jetstream::with_domain(client.clone(), name)));
     for ((name, js), replicas) in sides.iter().zip([1, 3]) {
-        create(
-            js,
-            json!({ "name": "O", "subjects": [format!("{name}.>")], "num_replicas": replicas }),
-        )
-        .await;
+        let subjects = [format!("{name}.>")];
+        create(js, json!({ "name": "O", "subjects": subjects, "num_replicas": replicas })).await;
         for number in 1..=3 {
             publish(&client, &format!("{name}.a"), number, "early").await;
         }

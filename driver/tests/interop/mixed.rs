@@ -1,88 +1,80 @@
-//! Servers of two releases in one cluster, ours among them: what one of them says that the other never knew,
-//! or no longer says.
+//! A node among servers of two releases, which differ in what they send and understand.
 
 use std::net::TcpStream;
 
 use async_nats::{Client, HeaderMap};
-use bytes::Bytes;
 use futures_util::StreamExt;
 use jetwake::event::Request;
 use jetwake::wire::{AppendEntry, EntryKind, StreamState};
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
-use super::bed::{Bed, HEARTBEAT, META, PATIENCE, Plan, Release, name};
-use super::follow::{publish_some, two_of_three};
-use super::lead::{follows, lead};
-use super::leaders::led_by;
-use super::observe::unhex;
-use super::ours::{Ours, refused};
+use super::adopted::Adopted;
+use super::bed::{Bed, HEARTBEAT, META, Plan, Release, name, orders};
+use super::lead::publish_to_node;
+use super::stage::{Stage, publish_orders};
+use crate::support::{PATIENCE, eventually, unhex};
 
-/// The newest release at the client's server, the older one at both others: with one of those down both
-/// releases are left.
+/// The first server has the newest release and the others the older one, so both releases remain
+/// when a stage kills a server.
 fn both() -> Plan {
     let releases = vec![Release::Newest, Release::Older, Release::Older];
     Plan { releases, ..Plan::of(Release::Newest, 3) }
 }
 
-/// Whether the leader of a group tells its term apart from that of its records.
-async fn tells_its_term(system: &Client, group: &str) -> bool {
-    let subject = format!("$NRG.AE.{group}");
-    let mut heard = system.subscribe(subject).await.expect("a subscription");
-    let heard = timeout(PATIENCE, heard.next()).await.expect("a heartbeat").expect("a server");
-    AppendEntry::decode(&heard.payload).expect("an append entry").has_leader_term
+/// Whether a group's leader sends its own term beside that of its records.
+async fn sends_leader_term(system: &Client, group: &str) -> bool {
+    let mut entries = system.subscribe(format!("$NRG.AE.{group}")).await.expect("a subscription");
+    let entry = timeout(PATIENCE, entries.next()).await.expect("a heartbeat").expect("a server");
+    AppendEntry::decode(&entry.payload).expect("an append entry").has_leader_term
 }
 
 #[tokio::test]
-async fn each_release_feeds_ours_with_what_the_other_wrote() {
-    if !Release::newest_plays() {
+async fn each_release_sends_a_node_the_records_that_the_other_wrote() {
+    if !Release::has_newest() {
         return;
     }
-    let Some(mut bed) = Bed::start(&both()).await else { return };
-    let (client, system) = (bed.client(0).await, bed.system(0).await);
-    let (group, down) = two_of_three(&mut bed, &client).await;
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let mut ours = Ours::adopt(&bed, down, "ORDERS", folder.path().join("ours"));
-    ours.same_as(&client).await;
-    let older = 3 - down;
-    for (round, [writes, feeds]) in [[0, older], [older, 0]].into_iter().enumerate() {
-        led_by(&mut bed, &group, writes).await;
-        ours.kill();
-        publish_some(&client, 100 + 60 * round, 130 + 60 * round).await;
-        led_by(&mut bed, &group, feeds).await;
-        assert_eq!(tells_its_term(&system, &group).await, feeds == 0);
-        ours.resume(&bed, &[]);
-        ours.same_as(&client).await;
-        publish_some(&client, 130 + 60 * round, 160 + 60 * round).await;
-        ours.same_as(&client).await;
+    let Some(mut stage) = Stage::new(&both(), &[]).await else { return };
+    let (system, older) = (stage.bed.system(0).await, stage.other);
+    stage.adopt().await;
+    for (first, writer, sender) in [(100, 0, older), (160, older, 0)] {
+        stage.bed.elect(&stage.group, writer).await;
+        stage.node.kill();
+        publish_orders(&stage.client, first..first + 30).await;
+        stage.bed.elect(&stage.group, sender).await;
+        assert_eq!(sends_leader_term(&system, &stage.group).await, sender == 0);
+        stage.node.resume(&stage.bed);
+        stage.matches().await;
+        publish_orders(&stage.client, first + 30..first + 60).await;
+        stage.matches().await;
     }
 }
 
-/// Says in a server's name that it is of a release before 2.10, which tells of nothing that it can, and waits
-/// until so many servers have heard that.
-async fn announce_old(system: &Client, server: usize, hear: usize) {
+/// Announces a server as release 2.9, which has no capabilities, and waits until so many servers
+/// have received that.
+async fn announce_old(system: &Client, server: usize, receivers: usize) {
     let name = name(server);
-    let told = json!({
+    let status = json!({
         "server": {"name": name, "id": format!("old {name}"), "cluster": "BED", "ver": "2.9.25",
                    "jetstream": true, "seq": 1},
         "statsz": {},
     });
-    let told = serde_json::to_vec(&told).expect("JSON of our own");
-    let mut answers = system.subscribe("old.heard").await.expect("a subscription");
-    system.publish(format!("$SYS.SERVER.{name}.STATSZ"), told.into()).await.expect("sent");
-    // Answered in the same order.
-    let ping = system.publish_with_reply("$SYS.REQ.SERVER.PING.IDZ", "old.heard", "".into());
+    let mut answers = system.subscribe("old.pong").await.expect("a subscription");
+    let subject = format!("$SYS.SERVER.{name}.STATSZ");
+    system.publish(subject, status.to_string().into()).await.expect("sent");
+    // A server processes the two messages in order.
+    let ping = system.publish_with_reply("$SYS.REQ.SERVER.PING.IDZ", "old.pong", "".into());
     ping.await.expect("sent");
-    for _ in 0..hear {
+    for _ in 0..receivers {
         timeout(PATIENCE, answers.next()).await.expect("an answer");
     }
 }
 
-/// Whether the next snapshot that a follower is sent while something is done is in the binary form.
-async fn sends_binary<T>(system: &Client, during: impl Future<Output = T>) -> (bool, T) {
+/// Runs an action, and returns whether the next stream snapshot sent to a follower is binary.
+async fn sends_binary(system: &Client, action: impl Future<Output = ()>) -> bool {
     let mut sent = system.subscribe("$NRG.CR.>").await.expect("a subscription");
-    system.flush().await.expect("a server that answers");
-    let done = during.await;
+    system.flush().await.expect("the server responds");
+    action.await;
     let snapshot = async {
         while let Some(message) = sent.next().await {
             let part = AppendEntry::decode(&message.payload).expect("an append entry");
@@ -90,7 +82,7 @@ async fn sends_binary<T>(system: &Client, during: impl Future<Output = T>) -> (b
             let Some(snapshot) = entries.find(|entry| entry.kind == EntryKind::Snapshot) else {
                 continue;
             };
-            // Others are of the meta group.
+            // Other snapshots belong to the meta group.
             match StreamState::is_encoded(&snapshot.data) {
                 false if !snapshot.data.starts_with(b"{") => {}
                 binary => return binary,
@@ -98,80 +90,61 @@ async fn sends_binary<T>(system: &Client, during: impl Future<Output = T>) -> (b
         }
         panic!("the server is gone");
     };
-    (timeout(PATIENCE, snapshot).await.expect("a snapshot"), done)
+    timeout(PATIENCE, snapshot).await.expect("a snapshot")
 }
 
 #[tokio::test]
-async fn who_reads_no_binary_snapshots_is_sent_the_older_form() {
-    let Some(mut bed) = Bed::start(&both()).await else { return };
-    let (client, system) = (bed.client(0).await, bed.system(0).await);
-    let (group, down) = two_of_three(&mut bed, &client).await;
-    let older = 3 - down;
-    // The newest release writes the binary form, whoever reads it.
-    led_by(&mut bed, &group, older).await;
-    announce_old(&system, down, 2).await;
-    let asked = json!({"do": "snapshot", "account": "APP", "stream": "ORDERS"});
-    bed.ask(older, asked).await.expect("a snapshot");
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let dir = folder.path().join("ours");
-    let adopted = async { Ours::with(&bed, down, "ORDERS", dir, &["--may-lead"]) };
-    let (binary, ours) = sends_binary(&system, adopted).await;
-    assert!(!binary, "a real leader minds who cannot read it");
-    ours.same_as(&client).await;
+async fn a_peer_without_binary_snapshots_is_sent_the_legacy_format() {
+    let Some(mut stage) = Stage::new(&both(), &["--may-lead"]).await else { return };
+    let (system, older) = (stage.bed.system(0).await, stage.other);
+    // The newest release always writes the binary format.
+    stage.bed.elect(&stage.group, older).await;
+    announce_old(&system, stage.down, 2).await;
+    stage.bed.snapshot(older, "ORDERS").await.expect("a snapshot");
+    assert!(!sends_binary(&system, async { stage.node.run(&stage.bed) }).await, "from a server");
+    stage.matches().await;
 
-    lead(&mut bed, &group, &ours, down).await;
-    bed.kill(older);
-    for n in 0..20 {
-        let (subject, payload) =
-            (Bytes::from_static(b"orders.0"), Bytes::from(format!("ours {n}")));
-        let publish = Request::Publish { subject, header: Bytes::new(), payload };
-        ours.ask(&publish).await.expect("an ack");
-    }
+    stage.transfer_to_node().await;
+    stage.bed.kill(older);
+    publish_to_node(&stage.node, 0..20).await;
     announce_old(&system, older, 1).await;
-    let heard = format!("{} supports only the legacy stream snapshot format", name(older));
-    while !ours.log().contains(&heard) {
-        sleep(HEARTBEAT).await;
-    }
-    ours.ask(&Request::Snapshot).await.expect("a snapshot");
-    let (binary, ()) = sends_binary(&system, bed.run(older)).await;
-    assert!(!binary, "so does ours");
-    follows(&mut bed, older, &ours).await;
+    let legacy = format!("{} supports only the legacy stream snapshot format", name(older));
+    eventually(&legacy, async || stage.node.log().contains(&legacy)).await;
+    stage.node.request(Request::Snapshot).await.expect("a snapshot");
+    assert!(!sends_binary(&system, stage.bed.run(older)).await, "from the node");
+    stage.follows(older).await;
 }
 
 /// The assignment of a stream in the log of the meta group: its op, and JSON.
 async fn assignment(bed: &mut Bed, stream: &str) -> String {
-    let told = bed.ask(0, json!({"do": "log", "group": META})).await.expect("a log");
-    let records = told["log"].as_array().expect("a list").iter();
-    let records = records.map(|record| {
-        let record = unhex(record["hex"].as_str().expect("hex"));
-        AppendEntry::decode(&record).expect("a record")
-    });
+    let log = bed.ask(0, json!({"do": "log", "group": META})).await.expect("a log");
+    let records = log["log"].as_array().expect("a list").iter();
+    let records = records.map(|it| AppendEntry::decode(&unhex(&it["hex"])).expect("a record"));
     let entries = records.flat_map(|record| record.entries.iter().collect::<Vec<_>>());
     let texts = entries.filter_map(|entry| String::from_utf8(entry.data.to_vec()).ok());
     let name = format!("\"name\":\"{stream}\"");
     let mut found = texts.filter(|text| text.starts_with('\0') && text.contains(&name));
-    found.next().unwrap_or_else(|| panic!("{stream} is not assigned: {told}"))
+    found.next().unwrap_or_else(|| panic!("{stream} is not assigned: {log}"))
 }
 
 #[tokio::test]
-async fn what_only_newer_servers_know_is_kept_or_refused() {
-    if !Release::newest_plays() {
+async fn a_node_applies_newer_entries_and_refuses_unknown_options() {
+    if !Release::has_newest() {
         return;
     }
     let Some(mut bed) = Bed::start(&both()).await else { return };
     let client = bed.client(0).await;
-    // An older one forgets what it does not know of a configuration.
-    led_by(&mut bed, META, 0).await;
-    let config = json!({
-        "name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3, "allow_atomic": true
-    });
+    // An older server drops the options that it does not know.
+    bed.elect(META, 0).await;
+    let mut config = orders();
+    config["allow_atomic"] = true.into();
     let group = bed.create(&client, config).await;
-    // As a server of tomorrow would assign one.
+    // An assignment as a future release would write it.
     let tomorrow = assignment(&mut bed, "ORDERS").await;
     let tomorrow = tomorrow.replace("ORDERS", "TOMORROW").replace("orders.", "tomorrow.");
     let tomorrow = tomorrow.replace(&group, "S-R3F-tomorrow");
     let tomorrow = tomorrow.replacen("\"subjects\":", "\"not_known\":true,\"subjects\":", 1);
-    // One that cannot be run would be removed in its first seconds.
+    // The servers would remove an unsupported stream in its first seconds.
     let created = tomorrow.find("\"created\":\"").expect("when it was created") + 11;
     let tomorrow = [&tomorrow[..created], "2020", &tomorrow[created + 4..]].concat();
     let leader = bed.leader(META).await;
@@ -179,35 +152,33 @@ async fn what_only_newer_servers_know_is_kept_or_refused() {
     bed.ask(leader, proposed).await.expect("the leader proposes");
     bed.settled(META).await;
 
-    led_by(&mut bed, &group, 0).await;
+    bed.elect(&group, 0).await;
     bed.kill(2);
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let error = refused(&bed, 2, "TOMORROW", &folder.path().join("tomorrow"));
-    let expected = "is not supported: unsupported - config error: unknown field \"not_known\"\n";
-    assert!(error.ends_with(expected), "{error}");
-    let ours = Ours::adopt(&bed, 2, "ORDERS", folder.path().join("ours"));
-    ours.counts(&mut bed, &group).await;
-    led_by(&mut bed, &group, 0).await;
-    // An older server ends where a log has an op that it does not know. Ours has the batch.
-    let (mut committed, begun) = (batch(&client, 0).await, Instant::now());
-    while committed["count"] != 5 {
-        // Who has just begun to lead may know of the end alone.
-        assert!(begun.elapsed() < PATIENCE, "{committed}");
-        sleep(HEARTBEAT).await;
-        committed = batch(&client, begun.elapsed().as_nanos()).await;
-    }
-    assert_eq!(committed["seq"], 5, "{committed}");
-    let address = bed.url(1).replace("nats://", "");
-    while TcpStream::connect(&address).is_ok() {
-        sleep(HEARTBEAT).await;
-    }
-    while ours.messages().await.len() < 5 {
-        sleep(HEARTBEAT).await;
-    }
+    let reason = "is not supported: unsupported - config error: unknown field \"not_known\"\n";
+    assert!(Adopted::new(2, "TOMORROW", &[]).is_refused(&bed, reason).ends_with(reason));
+    let mut node = Adopted::new(2, "ORDERS", &[]);
+    node.run(&bed);
+    node.recover(&mut bed, &group).await;
+    bed.elect(&group, 0).await;
+    // A new leader may receive only the end of a batch.
+    let mut id = 0;
+    let ack = eventually("a committed batch", async || {
+        id += 1;
+        let ack = batch(&client, id).await;
+        if ack["count"] != 5 {
+            sleep(HEARTBEAT).await;
+            return Err(ack);
+        }
+        Ok(ack)
+    });
+    assert_eq!(ack.await["seq"], 5);
+    // The older server exits at an op that it does not know. The node stores the batch.
+    eventually("the server's exit", async || TcpStream::connect(bed.address(1)).is_err()).await;
+    eventually("the batch on the node", async || node.messages().await.len() >= 5).await;
 }
 
-/// Publishes five messages that are stored together, and gives what the last is answered.
-async fn batch(client: &Client, id: u128) -> Value {
+/// Publishes an atomic batch of five messages, and returns the response to the last.
+async fn batch(client: &Client, id: u32) -> Value {
     let mut ack = Value::Null;
     for n in 1..=5 {
         let mut headers = HeaderMap::new();
@@ -217,7 +188,7 @@ async fn batch(client: &Client, id: u128) -> Value {
             headers.insert("Nats-Batch-Commit", "1");
         }
         let sent = client.request_with_headers("orders.new", headers, format!("part {n}").into());
-        // Nobody may lead yet.
+        // There may be no leader yet.
         let Ok(answer) = sent.await else { return Value::Null };
         ack = serde_json::from_slice(&answer.payload).unwrap_or_default();
     }

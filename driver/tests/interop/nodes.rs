@@ -1,152 +1,99 @@
-//! A cluster of our nodes that meet at a NATS server, and whose streams its clients publish to.
+//! Three nodes with configured streams, which reach their peers and clients through a [`Bed`].
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::time::Duration;
+use std::process::Command;
 
 use async_nats::Client;
 use serde_json::json;
-use tokio::time::sleep;
 
-use super::bed::{PATIENCE, api};
+use super::bed::{Bed, api};
+use crate::support::{Processes, Run, deref_to_processes, eventually, jetwake, node_name};
 
-/// What the nodes are told of themselves.
-pub(crate) struct Settings<'a> {
-    /// How peers are reached, and where clients are: TOML, at its beginning.
-    pub(crate) ways: &'a str,
-    /// The streams, in TOML.
-    pub(crate) streams: &'a str,
-}
+const SETTINGS: &str = r#"listen = "127.0.0.1:0"
+insecure_plaintext = true
+peers = { n1 = "", n2 = "", n3 = "" }
+transport = "nats"
+stream = [
+    { name = "ORDERS", subjects = ["orders.>"] },
+    { name = "BILLS", subjects = ["bills", "dues.*"] },
+]
+[timers]
+election_min = "400ms"
+election_max = "900ms"
+heartbeat = "100ms"
+lost_quorum = "1s"
+catchup_retry = "400ms"
+"#;
 
-/// Nodes `n1`, `n2` and `n3`, each a process.
+/// The login of the account that has the streams.
+pub(crate) const APP: &str = "user = 'app'\npassword = 'app'";
+
 pub(crate) struct Nodes {
-    folder: tempfile::TempDir,
-    children: Vec<Option<Child>>,
+    nodes: Processes,
 }
 
-/// The name of a node.
-pub(crate) fn name(node: usize) -> String {
-    format!("n{}", node + 1)
-}
-
-impl Drop for Nodes {
-    fn drop(&mut self) {
-        for node in 0..self.children.len() {
-            self.kill(node);
-        }
-        if std::thread::panicking() {
-            for node in 0..self.children.len() {
-                eprintln!("-- log of {}\n{}", name(node), self.log(node));
-            }
-        }
-    }
-}
+deref_to_processes!(Nodes, nodes);
 
 impl Nodes {
-    /// Starts three nodes.
-    pub(crate) fn start(settings: &Settings<'_>) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let mut nodes = Self { folder, children: vec![None, None, None] };
+    /// Starts the nodes, and waits until both streams have a leader. Also returns a client.
+    pub(crate) async fn start(bed: &Bed) -> (Self, Client) {
+        let (nodes, client) = (Self::stopped(bed, APP, "").run_all(), bed.client_of_all().await);
+        for stream in ["ORDERS", "BILLS"] {
+            nodes.leader(&client, stream).await;
+        }
+        (nodes, client)
+    }
+
+    /// Writes the settings. `login` is TOML for both connections, and `more` for the clients' one.
+    pub(crate) fn stopped(bed: &Bed, login: &str, more: &str) -> Self {
+        let nodes = Processes::new(node_name);
+        let access = format!("servers = {:?}\n{login}", bed.urls());
         for node in 0..3 {
-            std::fs::write(nodes.file(node, "toml"), settings.of(node)).expect("a file");
-            nodes.run(node);
+            let name = node_name(node);
+            let text = format!(
+                "name = '{name}'\ndir = '{name}'\n{SETTINGS}\
+                 [nats]\n{access}\nprefix = 'peers'\n[nats_clients]\n{access}\n{more}"
+            );
+            std::fs::write(nodes.file(node, "toml"), text).expect("a writable directory");
         }
-        nodes
+        Self { nodes }
     }
 
-    fn file(&self, node: usize, ending: &str) -> PathBuf {
-        self.folder.path().join(name(node)).with_extension(ending)
+    fn command(&self, node: usize) -> Command {
+        let mut command = jetwake(&["node", "--config"]);
+        command.arg(self.file(node, "toml"));
+        command
     }
 
-    /// Everything that a node has said so far.
-    pub(crate) fn log(&self, node: usize) -> String {
-        std::fs::read_to_string(self.file(node, "log")).unwrap_or_default()
-    }
-
-    /// Starts a node that was killed.
     pub(crate) fn run(&mut self, node: usize) {
-        let mut log = std::fs::File::options();
-        let log = log.create(true).append(true).open(self.file(node, "log")).expect("a log");
-        let mut program = command(&self.file(node, "toml"));
-        program.arg("--until-stdin-closes");
-        program.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
-        let mut child = program.spawn().expect("the program runs");
-        let mut line = String::new();
-        let stdout = child.stdout.take().expect("it is piped");
-        let read = BufReader::new(stdout).read_line(&mut line);
-        self.children[node] = Some(child);
-        read.expect("it is text");
-        assert!(line.starts_with("listening on "), "{line:?}: {}", self.log(node));
+        let mut command = self.command(node);
+        self.launch(node, command.arg("--until-stdin-closes")).listening();
     }
 
-    /// The processes of the nodes; they all run.
-    pub(crate) fn processes(&self) -> Vec<u32> {
-        self.children.iter().map(|child| child.as_ref().expect("it runs").id()).collect()
+    pub(crate) fn run_all(mut self) -> Self {
+        (0..3).for_each(|node| self.run(node));
+        self
     }
 
-    /// Asks a node to stop, and gives all that it said.
-    pub(crate) fn stop(&mut self, node: usize) -> String {
-        let mut child = self.children[node].take().expect("it runs");
-        drop(child.stdin.take());
-        assert!(child.wait().expect("it ends").success());
-        self.log(node)
+    /// Checks that a node does not start, for this reason. Returns its error output.
+    #[track_caller]
+    pub(crate) fn refuse_to_start(&self, reason: &str) -> String {
+        self.command(0).run().fails(1, reason)
     }
+}
 
-    /// Kills a node.
-    pub(crate) fn kill(&mut self, node: usize) {
-        if let Some(mut child) = self.children[node].take() {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
-    }
-
-    /// The node that leads a stream, as it tells NATS clients.
+impl Processes {
+    /// Waits until the API names a running node as the leader of a stream, and returns it.
     pub(crate) async fn leader(&self, client: &Client, stream: &str) -> usize {
-        for _ in 0..PATIENCE.as_millis() / 50 {
-            let info = api(client, &format!("STREAM.INFO.{stream}"), &json!({})).await;
-            if let Ok(info) = &info
-                && let Some(leader) = info["cluster"]["leader"].as_str()
-                && let Some(place) = (0..3).find(|node| name(*node) == leader)
-                && self.children[place].is_some()
-            {
-                return place;
-            }
-            sleep(Duration::from_millis(50)).await;
-        }
-        panic!("nobody leads {stream}");
+        self.leader_in(client, &format!("STREAM.INFO.{stream}")).await
     }
-}
 
-impl Settings<'_> {
-    /// The settings of a node.
-    fn of(&self, node: usize) -> String {
-        let Self { ways, streams } = self;
-        let name = name(node);
-        format!(
-            "name = {name:?}\nlisten = \"127.0.0.1:0\"\ninsecure_plaintext = true\ndir = {name:?}\n\
-             peers = {{ n1 = \"\", n2 = \"\", n3 = \"\" }}\n{TIMERS}\n{ways}\n{streams}\n"
-        )
+    /// The same, for the subject of any info request.
+    pub(crate) async fn leader_in(&self, client: &Client, subject: &str) -> usize {
+        eventually(&format!("a leader in {subject}"), async || {
+            let info = api(client, subject, &json!({})).await?;
+            let leads = |node: &usize| info["cluster"]["leader"] == node_name(*node);
+            self.running().into_iter().find(leads).ok_or(info)
+        })
+        .await
     }
-}
-
-/// The nodes' intervals.
-const TIMERS: &str = "timers = { election_min = \"400ms\", election_max = \"900ms\", \
-                      heartbeat = \"100ms\", lost_quorum = \"1s\", catchup_retry = \"400ms\" }";
-
-/// What a node says that cannot start.
-pub(crate) fn refused(settings: &Settings<'_>) -> String {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let file = folder.path().join("n1.toml");
-    std::fs::write(&file, settings.of(0)).expect("a file");
-    let ended = command(&file).output().expect("the program runs");
-    assert!(!ended.status.success(), "nothing stood against it");
-    String::from_utf8_lossy(&ended.stderr).into_owned()
-}
-
-/// The program as a node with these settings.
-fn command(file: &Path) -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-    program.args(["node", "--config"]).arg(file);
-    program
 }

@@ -1,161 +1,130 @@
-//! Row 1: an observer of a live group agrees at each step on leader, term, commit, members and log.
+//! An observer of a live group agrees after each step on leader, term, commit, members and log.
 
 use bytes::Bytes;
 use jetwake::ids::Index;
 use jetwake::wire::AppendEntry;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::bed::{Bed, PATIENCE, Plan, Release, api, publish};
-use super::member::{Member, Voice, listen};
+use super::bed::{Bed, Plan, Release, api, connect, orders, publish, store};
+use super::member::{Listener, Member, Voice};
+use crate::support::{ensure, eventually, unhex};
 
-#[tokio::test]
-async fn an_observer_agrees_with_the_newest_servers() {
-    observe(Release::Newest).await;
+with_both_releases!(an_observer_agrees_with_the_servers);
+
+struct Observed {
+    bed: Bed,
+    group: String,
+    observer: Member,
+    /// The fields of the group's status that are compared.
+    keys: &'static [&'static str],
 }
 
-#[tokio::test]
-async fn an_observer_agrees_with_the_older_servers() {
-    observe(Release::Older).await;
-}
-
-async fn observe(release: Release) {
+async fn an_observer_agrees_with_the_servers(release: Release) {
     let Some(mut bed) = Bed::start(&Plan::of(release, 3)).await else { return };
     let client = bed.client_of_all().await;
-    let system = bed.system_of_all().await;
-    let heard = listen(&system).await;
-    let mut config = json!({"name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3});
-    let group = bed.create(&client, config.clone()).await;
-    let ours = Member::start(system, heard, "watcher", &[&group], 3, Voice::Mute);
-    agree(&mut bed, &group, &ours, "a new group").await;
+    let listener = Listener::new(connect(&bed.urls(), "sys").await).await;
+    let group = bed.create(&client, orders()).await;
+    let observer = listener.join("watcher", &[&group], Voice::Mute);
+    let keys = &["peers", "term", "leader", "last", "commit"];
+    let mut stage = Observed { bed, group: group.clone(), observer, keys };
+    stage.agrees("a new group").await;
 
     for n in 0..20 {
         publish(&client, "orders.new", format!("order {n}")).await.expect("an ack");
     }
-    let compared = agree(&mut bed, &group, &ours, "messages").await;
+    let compared = stage.agrees("messages").await;
     assert!(compared >= 20, "{compared} records");
 
     api(&client, "STREAM.MSG.DELETE.ORDERS", &json!({"seq": 3})).await.expect("a deletion");
     api(&client, "STREAM.PURGE.ORDERS", &json!({"keep": 10})).await.expect("a purge");
-    agree(&mut bed, &group, &ours, "a deletion and a purge").await;
+    stage.agrees("a deletion and a purge").await;
 
     for _ in 0..3 {
-        let leader = bed.leader(&group).await;
-        let told = bed.group(leader, &group).await.expect("the leader has the group");
-        let to = told["peers"].as_array().expect("a list").iter().find(|peer| **peer != told["me"]);
-        bed.ask(leader, json!({"do": "stepdown", "group": group, "peer": to})).await.expect("done");
-        agree_on_a_newer_term(&mut bed, &group, &ours, &told, "a transfer").await;
-        publish_soon(&client, "orders.new").await;
+        let (leader, term) = stage.leader_and_term().await;
+        stage.bed.step_down(leader, &group, Some((leader + 1) % 3)).await.expect("a transfer");
+        stage.agrees_after_term(term, "a transfer").await;
+        store(&client, "orders.new", "next").await;
     }
 
-    let leader = bed.leader(&group).await;
-    let before = bed.group(leader, &group).await.expect("the leader has the group");
-    bed.kill(leader);
-    agree_on_a_newer_term(&mut bed, &group, &ours, &before, "a kill of the leader").await;
-    publish_soon(&client, "orders.new").await;
-    let now = bed.leader(&group).await;
-    let snapshot = json!({"do": "snapshot", "account": "APP", "stream": "ORDERS"});
-    bed.ask(now, snapshot).await.expect("a snapshot");
-    bed.run(leader).await;
-    publish_soon(&client, "orders.new").await;
-    agree(&mut bed, &group, &ours, "a snapshot, and the catchup of who was down").await;
+    let (killed, term) = stage.leader_and_term().await;
+    stage.bed.kill(killed);
+    stage.agrees_after_term(term, "a kill of the leader").await;
+    store(&client, "orders.new", "next").await;
+    let leader = stage.bed.leader(&group).await;
+    stage.bed.snapshot(leader, "ORDERS").await.expect("a snapshot");
+    stage.bed.run(killed).await;
+    store(&client, "orders.new", "next").await;
+    stage.agrees("a snapshot and a catchup").await;
 
     // In 2.10 the members of a stream change by its assignment, not by an entry of its own group.
-    let told_elsewhere = (release.played() == Release::Older).then_some("peers");
+    if release.effective() == Release::Older {
+        stage.keys = &keys[1..];
+    }
     for replicas in [2, 3] {
+        let mut config = orders();
         config["num_replicas"] = json!(replicas);
         api(&client, "STREAM.UPDATE.ORDERS", &config).await.expect("an update");
-        bed.until_members(&group, replicas).await;
-        publish_soon(&client, "orders.new").await;
-        agree_apart_from(told_elsewhere, &mut bed, &group, &ours, "a change of the members").await;
+        let members = |status: Value| status["peers"].as_array().map(Vec::len);
+        let resized = async || members(stage.bed.settled(&group).await) == Some(replicas);
+        eventually("the new members", resized).await;
+        store(&client, "orders.new", "next").await;
+        stage.agrees("a membership change").await;
     }
-    let part = ours.look();
-    assert_eq!(part.refused, 0, "{:?}", part.last_refused);
+    assert_eq!(stage.observer.state().refusals, [""; 0]);
 }
 
-/// Publishes until it is acknowledged: a leader that was just elected may not be known yet.
-async fn publish_soon(client: &async_nats::Client, subject: &str) {
-    let begun = Instant::now();
-    while let Err(why) = publish(client, subject, "soon").await {
-        assert!(begun.elapsed() < PATIENCE, "{why}");
+impl Observed {
+    async fn leader_and_term(&mut self) -> (usize, Option<u64>) {
+        let leader = self.bed.leader(&self.group).await;
+        (leader, self.bed.group(leader, &self.group).await.expect("a status")["term"].as_u64())
     }
-}
 
-async fn agree_on_a_newer_term(
-    bed: &mut Bed,
-    group: &str,
-    ours: &Member,
-    before: &Value,
-    step: &str,
-) {
-    let begun = Instant::now();
-    while bed.settled(group).await["term"].as_u64() <= before["term"].as_u64() {
-        assert!(begun.elapsed() < PATIENCE, "after {step}: still {before}");
+    async fn agrees_after_term(&mut self, term: Option<u64>, step: &str) {
+        let is_newer = async || self.bed.settled(&self.group).await["term"].as_u64() > term;
+        eventually(&format!("a new term after {step}"), is_newer).await;
+        self.agrees(step).await;
     }
-    agree(bed, group, ours, step).await;
-}
 
-/// Waits until the observer and the servers say the same of the group, and compares the logs.
-/// Says how many records there were: a leader compacts its log when it likes.
-async fn agree(bed: &mut Bed, group: &str, ours: &Member, step: &str) -> usize {
-    agree_apart_from(None, bed, group, ours, step).await
-}
-
-async fn agree_apart_from(
-    apart: Option<&str>,
-    bed: &mut Bed,
-    group: &str,
-    ours: &Member,
-    step: &str,
-) -> usize {
-    let keys = ["term", "leader", "last", "commit", "peers"];
-    let begun = Instant::now();
-    loop {
-        let told = bed.settled(group).await;
-        let mine = describe(ours);
-        if keys.iter().all(|key| Some(*key) == apart || mine[*key] == told[*key]) {
-            break;
+    /// Waits until the observer has the servers' status, and compares the logs. Returns the number
+    /// of records, which depends on when the leader compacts its log.
+    async fn agrees(&mut self, step: &str) -> usize {
+        eventually(&format!("the same status after {step}"), async || {
+            let (expected, found) = (self.bed.settled(&self.group).await, self.status());
+            let same = self.keys.iter().all(|key| found[key] == expected[key]);
+            ensure(same, (expected, found, self.observer.state().refusals.clone()))
+        })
+        .await;
+        let leader = self.bed.leader(&self.group).await;
+        let log = self.bed.ask(leader, json!({"do": "log", "group": self.group})).await;
+        let log = log.expect("the log")["log"].take();
+        let records = log.as_array().expect("a list");
+        for record in records {
+            let index = Index::new(record["index"].as_u64().expect("an index"));
+            let found = self.observer.state().log().record(index).map(decode);
+            assert_eq!(found, Some(decode(&unhex(&record["hex"]))), "after {step}: record {index}");
         }
-        let refused = &ours.look().last_refused.clone();
-        let late = begun.elapsed() > PATIENCE;
-        assert!(!late, "after {step}: servers {told}, observer {mine}, refused {refused:?}");
-        tokio::time::sleep(super::bed::HEARTBEAT / 4).await;
+        records.len()
     }
-    let leader = bed.leader(group).await;
-    let logged = bed.ask(leader, json!({"do": "log", "group": group})).await.expect("the log");
-    let logged = logged["log"].as_array().expect("a list");
-    for record in logged {
-        let index = Index::new(record["index"].as_u64().expect("a number"));
-        let theirs = decode(&unhex(record["hex"].as_str().expect("hex")));
-        let part = ours.look();
-        let mine = part.files[0].log.get(&index).map(decode);
-        assert_eq!(mine, Some(theirs), "after {step}: record {index}");
+
+    /// The observer's status, in the servers' form.
+    fn status(&self) -> Value {
+        let status = self.observer.state().status(0);
+        let mut peers: Vec<_> = status.members.iter().map(ToString::to_string).collect();
+        peers.sort_unstable();
+        json!({
+            "term": status.term.get(),
+            "leader": status.leader.map_or_else(String::new, |leader| leader.to_string()),
+            "last": status.last.index.get(),
+            "commit": status.commit.get(),
+            "peers": peers,
+        })
     }
-    logged.len()
 }
 
-fn describe(ours: &Member) -> Value {
-    let status = ours.look().status(0);
-    let mut peers: Vec<_> = status.members.iter().map(ToString::to_string).collect();
-    peers.sort_unstable();
-    json!({
-        "term": status.term.get(),
-        "leader": status.leader.map_or_else(String::new, |leader| leader.to_string()),
-        "last": status.last.index.get(),
-        "commit": status.commit.get(),
-        "peers": peers,
-    })
-}
-
-/// A record without what differs by where it is kept.
+/// A record without the leader's term, which differs between replicas.
 fn decode(record: &Bytes) -> AppendEntry {
     let mut entry = AppendEntry::decode(record).expect("a record");
     entry.has_leader_term = false;
     entry.leader_term = Default::default();
     entry
-}
-
-pub(crate) fn unhex(hex: &str) -> Bytes {
-    let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).expect("hex");
-    (0..hex.len()).step_by(2).map(byte).collect()
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use serde_json::Value;
 
-use super::bed::PATIENCE;
+use crate::support::PATIENCE;
 
 /// A received message.
 #[derive(Debug, Default, PartialEq, Eq)]

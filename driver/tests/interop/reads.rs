@@ -1,14 +1,11 @@
 //! Sends the same gets, key-value writes and acks to nats-server's JetStream and to jetwake, and
 //! compares the responses byte for byte, apart from timestamps.
 
-use std::time::Duration;
-
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::bed::PATIENCE;
-use super::leaf::{Layout, Rig};
+use super::leaf::Rig;
 use super::raw::{Raw, Received, header};
+use crate::support::wait_for;
 
 /// A client that records every response.
 struct Session {
@@ -43,6 +40,16 @@ impl Session {
         serde_json::from_slice(&response.payload).expect("a JSON response")
     }
 
+    /// Creates a stream.
+    fn stream(&mut self, config: &Value) {
+        self.create(&format!("STREAM.CREATE.{}", config["name"].as_str().expect("a name")), config);
+    }
+
+    /// Publishes a message on each subject.
+    fn publish(&mut self, subjects: &[&str]) {
+        subjects.iter().for_each(|subject| self.record(subject, b"", "x"));
+    }
+
     /// Creates a stream or consumer, and records the error if there is one.
     fn create(&mut self, subject: &str, request: &Value) {
         let error = self.api(subject, request)["error"].take();
@@ -67,17 +74,13 @@ impl Session {
 
     /// Waits until a stream has so many messages, and records its sequences.
     fn settle(&mut self, stream: &str, messages: u64) {
-        let start = Instant::now();
-        loop {
+        let state = wait_for(&format!("{messages} messages in {stream}"), || {
             let request = json!({"deleted_details": true});
             let state = self.api(&format!("STREAM.INFO.{stream}"), &request)["state"].take();
-            if state["messages"] == messages {
-                let fields = ["first_seq", "last_seq", "bytes", "deleted"].map(|key| &state[key]);
-                return self.transcript.push(format!("{stream}: {fields:?}"));
-            }
-            assert!(start.elapsed() < PATIENCE, "{stream} should have {messages}: {state}");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+            if state["messages"] == messages { Ok(state) } else { Err(state) }
+        });
+        let fields = ["first_seq", "last_seq", "bytes", "deleted"].map(|key| &state[key]);
+        self.transcript.push(format!("{stream}: {fields:?}"));
     }
 
     fn consumer(&mut self, stream: &str, name: &str, mut config: Value) {
@@ -97,10 +100,7 @@ impl Session {
 }
 
 fn gets(session: &mut Session) {
-    session.create(
-        "STREAM.CREATE.S",
-        &json!({"name": "S", "subjects": ["s.>"], "allow_direct": true}),
-    );
+    session.stream(&json!({"name": "S", "subjects": ["s.>"], "allow_direct": true}));
     for (number, subject) in (1..).zip(["s.a", "s.b", "s.a", "s.c.d", "s.b", "s.a", "s.e"]) {
         let header = if number % 3 == 2 { header("Key:  value ") } else { Vec::new() };
         session.record(subject, &header, &"x".repeat(number % 7));
@@ -178,13 +178,10 @@ fn buckets(session: &mut Session) {
         ("K4", json!({"allow_msg_ttl": true, "subject_delete_marker_ttl": 5_000_000_000_u64})),
     ] {
         let mut config = json!({"name": name, "subjects": [format!("$KV.{name}.>")]});
-        for fields in [&bucket, &more] {
-            config
-                .as_object_mut()
-                .expect("an object")
-                .extend(fields.as_object().cloned().expect("an object"));
+        for (key, value) in [&bucket, &more].into_iter().flat_map(|it| it.as_object().unwrap()) {
+            config[key] = value.clone();
         }
-        session.create(&format!("STREAM.CREATE.{name}"), &config);
+        session.stream(&config);
         for (key, fields, value) in [
             ("a", "", "1"),
             ("b", "", "1"),
@@ -209,7 +206,7 @@ fn buckets(session: &mut Session) {
         "name": "O", "subjects": ["$O.O.C.>", "$O.O.M.>"], "discard": "new", "max_bytes": -1,
         "allow_rollup_hdrs": true, "allow_direct": true,
     });
-    session.create("STREAM.CREATE.O", &store);
+    session.stream(&store);
     session.record("$O.O.M.a", &header("Nats-Rollup: sub"), "1");
     store["sealed"] = true.into();
     session.create("STREAM.UPDATE.O", &store);
@@ -220,38 +217,26 @@ fn buckets(session: &mut Session) {
 
 fn retention(session: &mut Session) {
     let explicit = |filter: &str| json!({"ack_policy": "explicit", "filter_subject": filter});
-    session.create(
-        "STREAM.CREATE.W",
-        &json!({"name": "W", "subjects": ["w.*"], "retention": "workqueue"}),
-    );
+    session.stream(&json!({"name": "W", "subjects": ["w.*"], "retention": "workqueue"}));
     session.consumer("W", "A", explicit("w.a"));
     session.consumer("W", "B", explicit("w.*"));
     session.consumer("W", "B", explicit(""));
     session.consumer("W", "B", json!({"ack_policy": "all", "filter_subject": "w.b"}));
-    session.consumer(
-        "W",
-        "B",
-        json!({"ack_policy": "explicit", "filter_subject": "w.b", "deliver_policy": "new"}),
-    );
-    ["w.a", "w.b", "w.a", "w.a", "w.a"]
-        .iter()
-        .for_each(|subject| session.record(subject, b"", "x"));
+    let only_new =
+        json!({"ack_policy": "explicit", "filter_subject": "w.b", "deliver_policy": "new"});
+    session.consumer("W", "B", only_new);
+    session.publish(&["w.a", "w.b", "w.a", "w.a", "w.a"]);
     session.consume("W", "A", &["+ACK", "+TERM", "+WPI", "+ACK"]);
     session.settle("W", 2);
     session.api("CONSUMER.DELETE.W.A", &json!({}));
     session.settle("W", 2);
 
-    session.create(
-        "STREAM.CREATE.I",
-        &json!({"name": "I", "subjects": ["i.*"], "retention": "interest"}),
-    );
-    session.record("i.a", b"", "x");
+    session.stream(&json!({"name": "I", "subjects": ["i.*"], "retention": "interest"}));
+    session.publish(&["i.a"]);
     session.settle("I", 0);
     session.consumer("I", "A", explicit("i.a"));
     session.consumer("I", "B", json!({"ack_policy": "all", "filter_subjects": ["i.a", "i.b"]}));
-    ["i.a", "i.b", "i.c", "i.a", "i.b"]
-        .iter()
-        .for_each(|subject| session.record(subject, b"", "x"));
+    session.publish(&["i.a", "i.b", "i.c", "i.a", "i.b"]);
     session.settle("I", 4);
     session.consume("I", "A", &["+ACK"]);
     session.consume("I", "B", &["+WPI", "+ACK"]);
@@ -261,7 +246,7 @@ fn retention(session: &mut Session) {
 }
 
 fn transcript(rig: &Rig) -> Vec<String> {
-    let mut client = Raw::connect(&rig.server_address(0));
+    let mut client = rig.raw();
     client.send("SUB _REPLY 1\r\n");
     let mut session = Session { client, transcript: Vec::new() };
     gets(&mut session);
@@ -272,10 +257,9 @@ fn transcript(rig: &Rig) -> Vec<String> {
 
 #[tokio::test]
 async fn gets_buckets_and_retention_match_jetstream() {
-    let config = "jetstream { store_dir: STORE }".into();
-    let Some(theirs) = Rig::start_with(Layout { config, ..Layout::of(0) }).await else { return };
-    let Some(ours) = Rig::start(1).await else { return };
-    let (expected, found) = (transcript(&theirs), transcript(&ours));
+    let Some(real) = Rig::jetstream().await else { return };
+    let Some(leaf) = Rig::start(1).await else { return };
+    let (expected, found) = (transcript(&real), transcript(&leaf));
     let only = |one: &[String], other: &[String]| -> Vec<String> {
         one.iter().filter(|line| !other.contains(line)).cloned().collect()
     };

@@ -3,48 +3,26 @@
 
 use std::collections::BTreeMap;
 
-use async_nats::Client;
 use jetwake::ids::{ByteCount, Sequence};
-use jetwake_driver::client::{self, Access};
-use jetwake_driver::transport::tls::Security;
+use jetwake::random::Random;
 use serde_json::{Value, json};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-use super::bed::{api, publish};
-use super::leaf::{Layout, Rig, eventually};
+use super::bed::{granted, publish, store};
+use super::leaf::{Layout, Rig};
 use super::raw::{Raw, header};
+use crate::support::{connect_to_node, env_number, eventually, memory, noise};
 
-/// Runs a test in both modes.
-macro_rules! in_both_modes {
-    ($($test:ident),*) => {
-        mod leaf {
-            $(#[tokio::test]
-            async fn $test() {
-                super::$test(true).await;
-            })*
-        }
-        mod clients {
-            $(#[tokio::test]
-            async fn $test() {
-                super::$test(false).await;
-            })*
-        }
-    };
-}
-
-in_both_modes!(
-    bytes_and_order_are_kept,
-    bursts_are_stored_and_floods_are_answered,
-    a_leader_without_its_server_hands_over,
-    nodes_wait_for_their_server_and_follow_its_cluster
-);
+test_cases!(bytes_and_order_are_kept: leaf = true, clients = false);
+test_cases!(bursts_are_stored_and_floods_are_answered: leaf = true, clients = false);
+test_cases!(a_leader_without_its_server_hands_over: leaf = true, clients = false);
+test_cases!(nodes_wait_for_their_server_and_follow_its_cluster: leaf = true, clients = false);
 
 /// A rig whose nodes have the stream S, and in which nothing runs yet.
 fn stopped(leaf: bool, servers: usize) -> Option<Rig> {
     let mut rig = Rig::stopped(Layout { leaf, servers, ..Layout::of(3) })?;
-    let file = rig.dir(0).with_file_name("stream.json");
+    let file = rig.path("stream.json");
     let stream =
         json!({"name": "S", "subjects": ["s.>", "t.*"], "allow_atomic": true, "num_replicas": 3});
     std::fs::write(&file, stream.to_string()).expect("a writable directory");
@@ -56,21 +34,14 @@ fn stopped(leaf: bool, servers: usize) -> Option<Rig> {
 async fn steady(leaf: bool) -> Option<(Rig, Raw)> {
     let mut rig = stopped(leaf, 1)?;
     rig.run_server(0);
-    for node in 0..3 {
-        // Only the first node ever starts an election.
-        let patient = ["election_min=10m", "election_max=11m"].into_iter().filter(|_| node > 0);
-        let mut command = rig.command(node);
-        command.args(patient.chain(["lost_quorum=20m"]).flat_map(|timer| ["--timer", timer]));
-        rig.run_command(node, command);
+    // Only the first node ever starts an election.
+    rig.run_with_timers(0, &["lost_quorum=20m"]);
+    for node in 1..3 {
+        rig.run_with_timers(node, &["lost_quorum=20m", "election_min=10m", "election_max=11m"]);
     }
-    store(&rig.client(0).await).await;
-    let client = Raw::connect(&rig.server_address(0));
+    store(&rig.client(0).await, "s.a", "x").await;
+    let client = rig.raw();
     Some((rig, client))
-}
-
-/// Publishes until a message is acknowledged.
-async fn store(client: &Client) -> Value {
-    eventually("an ack", async || publish(client, "s.a", "x").await).await
 }
 
 fn sequences(answers: &[Value]) -> Vec<u64> {
@@ -99,11 +70,8 @@ async fn bytes_and_order_are_kept(leaf: bool) {
     let answers = client.answers();
     assert!(is_consecutive(&answers), "{answers:?}");
     let leader = rig.address(rig.leader(&rig.client(0).await, "S").await);
-    let access =
-        Access { name: "test".into(), cluster: "jetwake".into(), security: Security::Plaintext };
-    let reader = client::Client::connect(&leader.parse().expect("an address"), &access).await;
     let (mut reader, first) =
-        (reader.expect("a connection"), Sequence::new(sequences(&answers)[0]));
+        (connect_to_node(&leader).await, Sequence::new(sequences(&answers)[0]));
     let (stored, _) =
         reader.read("S", first, 100, ByteCount::new(1 << 20)).await.expect("messages");
     let stored: Vec<_> = stored.iter().map(|it| (&it.subject[..], it.header.to_vec())).collect();
@@ -132,9 +100,8 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
     assert_eq!(answers[0]["seq"], first + BURST + 1);
 
     // The default pauses a leaf. A full test of memory is 1500, with an optimized program.
-    let count = std::env::var("JETWAKE_FLOOD").map_or(24, |it| it.parse().expect("a number"));
-    let mut random = jetwake::random::Random::new(1);
-    let payload: Vec<u8> = (0..900_000).map(|_| random.bits() as u8).collect();
+    let count = env_number("JETWAKE_FLOOD", 24);
+    let payload = noise(&mut Random::new(1), 900_000);
     (0..count).for_each(|_| client.request(b"s.a", b"", &payload));
     let mut outcomes = BTreeMap::<_, usize>::new();
     for answer in client.answers() {
@@ -144,12 +111,9 @@ async fn bursts_are_stored_and_floods_are_answered(leaf: bool) {
     }
     println!("answers by error code: {outcomes:?}");
     for node in (0..3).filter(|_| cfg!(target_os = "linux")) {
-        let status = std::fs::read_to_string(format!("/proc/{}/status", rig.process(node)));
-        let status = status.expect("the node runs");
-        let mut fields = status.split_whitespace().skip_while(|field| *field != "VmHWM:");
-        let peak: u64 = fields.nth(1).and_then(|it| it.parse().ok()).expect("a peak in KiB");
-        println!("peak of node {node}: {} MiB", peak >> 10);
-        assert!(peak < 400 << 10);
+        let peak = memory(rig.process(node).child.id(), "VmHWM") >> 20;
+        println!("peak of node {node}: {peak} MiB");
+        assert!(peak < 400);
     }
 }
 
@@ -158,22 +122,16 @@ async fn a_flood_causes_no_election_with_the_default_timers() {
     let Some(mut rig) = stopped(true, 1) else { return };
     let timers = ["election_min=4s", "election_max=9s", "heartbeat=1s", "lost_quorum=10s"];
     rig.run_server(0);
-    for node in 0..3 {
-        let mut command = rig.command(node);
-        command.args(timers.into_iter().flat_map(|timer| ["--timer", timer]));
-        rig.run_command(node, command);
-    }
+    (0..3).for_each(|node| rig.run_with_timers(node, &timers));
     let observer = rig.client(0).await;
-    store(&observer).await;
+    store(&observer, "s.a", "x").await;
     let leader = async || {
-        let info = async || api(&observer, "STREAM.INFO.S", &json!({})).await;
-        let info = eventually("the stream's info", info).await;
+        let info = granted(&observer, "STREAM.INFO.S", &json!({})).await;
         info["cluster"]["leader"].as_str().expect("a leader").to_owned()
     };
     let before = leader().await;
-    let mut client = Raw::connect(&rig.server_address(0));
-    let mut random = jetwake::random::Random::new(1);
-    let payload: Vec<u8> = (0..900_000).map(|_| random.bits() as u8).collect();
+    let mut client = rig.raw();
+    let payload = noise(&mut Random::new(1), 900_000);
     (0..12_000).for_each(|_| client.request(b"s.a", b"", &[0; 32]));
     (0..24).for_each(|_| client.request(b"s.a", b"", &payload));
     assert!(client.answers().iter().all(|it| it["seq"].is_u64() || it["error"]["code"] == 429));
@@ -203,24 +161,20 @@ async fn a_leader_without_its_server_hands_over(leaf: bool) {
         command.args(direct.get_args().map(|it| it.to_string_lossy().replace(&server, &relayed)));
         // The relay must run while the node starts.
         let run = move || {
-            rig.run_command(node, command);
+            rig.launch(node, &mut command).listening();
             rig
         };
         rig = tokio::task::spawn_blocking(run).await.expect("the node starts");
     }
     let client = rig.client(0).await;
-    store(&client).await;
+    store(&client, "s.a", "x").await;
     let leader = rig.leader(&client, "S").await;
     relays[leader].abort();
     rig.logs(leader, "disconnected from the NATS server").await;
-    store(&client).await;
+    store(&client, "s.a", "x").await;
     assert_ne!(rig.leader(&client, "S").await, leader);
-    let mut http = TcpStream::connect(rig.http_address(leader)).await.expect("the node listens");
-    let request = b"GET /healthz HTTP/1.1\r\nHost: n\r\nConnection: close\r\n\r\n";
-    http.write_all(request).await.expect("the node reads");
-    let mut health = String::new();
-    http.read_to_string(&mut health).await.expect("a response");
-    assert!(health.starts_with("HTTP/1.1 503") && health.contains("NATS server"), "{health}");
+    let (status, health) = rig.http_get(leader, "/healthz");
+    assert!(status == 503 && health.contains("NATS server"), "{status}: {health}");
 }
 
 async fn nodes_wait_for_their_server_and_follow_its_cluster(leaf: bool) {
@@ -230,14 +184,13 @@ async fn nodes_wait_for_their_server_and_follow_its_cluster(leaf: bool) {
     (0..3).for_each(|server| rig.run_server(server));
     let mut last = 0;
     for down in 0..3 {
-        rig.kill_server(down);
+        rig.servers.kill(down);
         for server in (0..3).filter(|server| *server != down) {
             let client = rig.client(server).await;
-            let sequence = sequences(&[store(&client).await])[0];
+            let sequence = store(&client, "s.a", "x").await;
             assert!(sequence > last);
             last = sequence;
-            let info = async || api(&client, "STREAM.INFO.S", &json!({})).await;
-            assert_eq!(eventually("the stream's info", info).await["config"]["name"], "S");
+            assert_eq!(granted(&client, "STREAM.INFO.S", &json!({})).await["config"]["name"], "S");
         }
         rig.run_server(down);
     }
@@ -249,12 +202,12 @@ async fn leaves_in_a_domain_run_beside_a_real_jetstream_and_print_no_password() 
     let leafnodes = "authorization { user: leaf, password: s3cret }".into();
     let url_prefix = "nats://leaf:s3cret@".into();
     let layout = Layout { config, leafnodes, url_prefix, ..Layout::of(1) };
-    let flags = ["--domain", "ours", "--log", "trace"];
+    let flags = ["--domain", "edge", "--log", "trace"];
     let Some(rig) = Rig::spawn(layout.flags(&flags)) else { return };
     let client = rig.client(0).await;
-    let ours = async_nats::jetstream::with_domain(client.clone(), "ours");
-    let theirs = async_nats::jetstream::new(client.clone());
-    for (jetstream, subject, domain) in [(&ours, "a", "ours"), (&theirs, "b", "")] {
+    let edge = async_nats::jetstream::with_domain(client.clone(), "edge");
+    let real = async_nats::jetstream::new(client.clone());
+    for (jetstream, subject, domain) in [(&edge, "a", "edge"), (&real, "b", "")] {
         let config = async_nats::jetstream::stream::Config {
             name: "S".into(),
             subjects: vec![subject.into()],

@@ -2,13 +2,13 @@
 
 use serde_json::{Value, json};
 
-use super::leaf::{Rig, eventually};
-use super::raw::Raw;
+use super::leaf::Rig;
+use crate::support::{ensure, eventually};
 
 #[tokio::test]
 async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_consumer() {
     let Some(rig) = Rig::start(1).await else { return };
-    let [mut client, mut stalled] = [(); 2].map(|()| Raw::connect(&rig.server_address(0)));
+    let [mut client, mut stalled] = [(); 2].map(|()| rig.raw());
     let mut api = |subject: &str, request: Value| {
         let (subject, request) = (format!("$JS.API.{subject}"), request.to_string());
         assert_eq!(client.ask(subject.as_bytes(), b"", request.as_bytes())["error"], Value::Null);
@@ -36,23 +36,20 @@ async fn a_client_that_never_reads_holds_bounded_memory_and_blocks_no_other_cons
         client.ask(b"s.healthy", b"", rounds.to_string().as_bytes());
         client.publish(b"$JS.API.CONSUMER.MSG.NEXT.S.healthy inbox", b"", b"");
         assert_eq!(client.receive().payload, rounds.to_string().as_bytes());
-        rig.server_log(0).contains("Slow Consumer").then_some(()).ok_or(rounds)
+        ensure(rig.servers.log(0).contains("Slow Consumer"), rounds)
     })
     .await;
     // The server would keep the subscription until its blocked write times out.
     drop(stalled);
     eventually("the end of its pull", async || {
         let info = client.ask(b"$JS.API.CONSUMER.INFO.S.stalled", b"", b"");
-        (info["num_waiting"] == 0 && info["num_ack_pending"].as_u64() > Some(0))
-            .then_some(())
-            .ok_or(info)
+        ensure(info["num_waiting"] == 0 && info["num_ack_pending"].as_u64() > Some(0), info)
     })
     .await;
-    assert!(!rig.server_log(0).contains("Leafnode connection closed"));
-    if let Ok(status) = std::fs::read_to_string(format!("/proc/{}/status", rig.process(0))) {
-        let mut fields = status.split_whitespace().skip_while(|field| *field != "VmHWM:");
-        let peak: u64 = fields.nth(1).and_then(|it| it.parse().ok()).expect("a peak in KiB");
-        println!("{rounds} rounds, and a peak of {} MiB", peak >> 10);
-        assert!(peak < 128 << 10);
+    assert!(!rig.servers.log(0).contains("Leafnode connection closed"));
+    if cfg!(target_os = "linux") {
+        let peak = rig.memory("VmHWM") >> 20;
+        println!("{rounds} rounds, and a peak of {peak} MiB");
+        assert!(peak < 128);
     }
 }

@@ -1,201 +1,138 @@
-//! Rows 2 and 5: ours takes the place of a server that is down. A real server becomes leader with
-//! our vote, or does not for want of it; a real leader commits with our acknowledgements.
+//! A member takes the place of a server that is down. A real server needs its vote to become
+//! leader, and a real leader needs its acknowledgements to commit.
 
 use std::time::Duration;
 
 use async_nats::Client;
-use jetwake::event::Standing;
+use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
-use tokio::time::Instant;
 
-use super::bed::{Bed, HEARTBEAT, META, PATIENCE, Plan, Release, api, create, name, publish};
-use super::member::{Member, Voice, listen};
+use super::bed::{Bed, META, Plan, Release, api, create, name, orders, publish, store};
+use super::member::{Listener, Member, Voice};
+use crate::support::{ensure, eventually};
 
-#[tokio::test]
-async fn the_newest_servers_are_elected_by_our_vote() {
-    vote(Release::Newest).await;
-}
-
-#[tokio::test]
-async fn the_older_servers_are_elected_by_our_vote() {
-    vote(Release::Older).await;
-}
-
-#[tokio::test]
-async fn the_newest_servers_commit_with_our_acknowledgements() {
-    quorum(Release::Newest).await;
-}
-
-#[tokio::test]
-async fn the_older_servers_commit_with_our_acknowledgements() {
-    quorum(Release::Older).await;
-}
+with_both_releases!(a_server_is_elected_by_a_members_vote, a_server_commits_with_a_members_acks);
 
 /// The server that has no groups.
 const ROUTER: usize = 3;
 
-/// A stream of three replicas of which one is down, and ours in its place.
-struct Stage {
+/// A stream with three replicas, of which the member replaces one.
+struct StandIn {
     bed: Bed,
     client: Client,
     group: String,
-    ours: Member,
-    /// The server that leads, the other, and the one that is down.
-    cast: [usize; 3],
-    /// What was acknowledged, by sequence.
+    member: Member,
+    /// The leader, the other running server, and the one that is down.
+    servers: [usize; 3],
+    /// The sequence and payload of each acknowledged message.
     acknowledged: Vec<(u64, String)>,
 }
 
-impl Stage {
-    async fn set(release: Release) -> Option<Self> {
+impl StandIn {
+    async fn start(release: Release) -> Option<Self> {
         let mut bed = Bed::start(&Plan::with_router(release, 3)).await?;
         let client = bed.client(ROUTER).await;
-        let config = json!({"name": "ORDERS", "subjects": ["orders.>"], "num_replicas": 3});
-        let group = bed.create(&client, config).await;
-        let other = json!({"name": "OTHER", "subjects": ["other"], "num_replicas": 1});
-        create(&client, &other).await;
+        let group = bed.create(&client, orders()).await;
+        create(&client, &json!({"name": "OTHER", "subjects": ["other"], "num_replicas": 1})).await;
         let leader = bed.leader(&group).await;
-        let cast = [leader, (leader + 1) % 3, (leader + 2) % 3];
+        let servers = [leader, (leader + 1) % 3, (leader + 2) % 3];
         for group in [&group, META] {
             bed.settled(group).await;
         }
-        bed.kill(cast[2]);
-        let system = bed.system(ROUTER).await;
-        let heard = listen(&system).await;
-        let groups = [group.as_str(), META];
-        let ours = Member::start(system, heard, &name(cast[2]), &groups, 3, Voice::Speaks);
-        let mut stage = Self { bed, client, group, ours, cast, acknowledged: Vec::new() };
-        stage.publish("with all that are left").await;
+        bed.kill(servers[2]);
+        let listener = Listener::new(bed.system(ROUTER).await).await;
+        let member = listener.join(&name(servers[2]), &[&group, META], Voice::Speaks);
+        let mut this = Self { bed, client, group, member, servers, acknowledged: Vec::new() };
+        this.publish("with two servers").await;
         for group in [0, 1] {
-            let whole = |part: &super::member::Part| {
-                (part.status(group).standing == Standing::Whole).then_some(())
-            };
-            stage.ours.until("trusted again", whole).await;
+            this.member.recovers(group).await;
         }
-        stage.caught_up().await;
-        // Who led when all began may have lost that while the machine was busy.
-        let leader = stage.bed.leader(&stage.group).await;
-        if leader != stage.cast[0] {
-            stage.cast.swap(0, 1);
+        this.caught_up().await;
+        // On a busy machine, the leader may have changed.
+        if this.bed.leader(&this.group).await != leader {
+            this.servers.swap(0, 1);
         }
-        Some(stage)
+        Some(this)
     }
 
-    /// Publishes until it is acknowledged.
-    async fn publish(&mut self, what: &str) {
-        let begun = Instant::now();
-        loop {
-            match publish(&self.client, "orders.new", what.to_owned()).await {
-                Ok(ack) => {
-                    let sequence = ack["seq"].as_u64().expect("an ack has a sequence");
-                    return self.acknowledged.push((sequence, what.to_owned()));
-                }
-                Err(why) => assert!(begun.elapsed() < PATIENCE, "{what}: {why}"),
-            }
-        }
+    async fn publish(&mut self, payload: &str) {
+        let sequence = store(&self.client, "orders.new", payload.to_owned()).await;
+        self.acknowledged.push((sequence, payload.to_owned()));
     }
 
-    /// Waits until ours has all that the servers have.
+    async fn status(&mut self, server: usize) -> Value {
+        self.bed.group(server, &self.group).await.expect("the server has the group")
+    }
+
+    /// Waits until the member has the servers' whole log.
     async fn caught_up(&mut self) {
-        let told = self.bed.settled(&self.group).await;
-        let last = told["last"].as_u64().expect("a number");
-        let has = |part: &super::member::Part| (part.status(0).durable.get() >= last).then_some(());
-        self.ours.until("caught up", has).await;
+        let last = self.bed.settled(&self.group).await["last"].as_u64().expect("an index");
+        self.member.until("the whole log", |state| state.status(0).durable.get() >= last).await;
     }
 
-    /// Lets all servers run again without ours, and looks for all that was acknowledged.
+    /// Restarts the servers without the member, and checks that they have every acknowledged message.
     async fn nothing_is_lost(mut self) {
-        self.ours.set_voice(Voice::Mute);
-        for server in self.cast {
+        self.member.state().voice = Voice::Mute;
+        for server in self.servers {
             if !self.bed.runs(server) {
                 self.bed.run(server).await;
             }
         }
         self.bed.leader(META).await;
-        self.publish("after all").await;
+        self.publish("with all servers").await;
         self.bed.settled(&self.group).await;
-        for (sequence, what) in &self.acknowledged {
+        for (sequence, payload) in &self.acknowledged {
             let found = api(&self.client, "STREAM.MSG.GET.ORDERS", &json!({"seq": sequence})).await;
-            let found = found.unwrap_or_else(|why| panic!("message {sequence}: {why}"));
-            assert_eq!(found["message"]["data"], base64(what), "message {sequence}");
+            let found = found.unwrap_or_else(|error| panic!("message {sequence}: {error}"));
+            assert_eq!(found["message"]["data"], BASE64_STANDARD.encode(payload), "{sequence}");
         }
     }
 }
 
-async fn vote(release: Release) {
-    let Some(mut stage) = Stage::set(release).await else { return };
-    let [first, second, _] = stage.cast;
-    let granted = stage.ours.look().votes[0].0;
+async fn a_server_is_elected_by_a_members_vote(release: Release) {
+    let Some(mut stage) = StandIn::start(release).await else { return };
+    let [first, second, _] = stage.servers;
+    let granted = stage.member.state().granted;
     stage.bed.kill(first);
-    let leader = stage.bed.leader(&stage.group).await;
-    assert_eq!(leader, second);
-    let votes = stage.ours.look().votes[0].0;
-    assert!(votes > granted, "no leader without our vote");
-    // A busy machine may see it elected more than once.
-    let begun = Instant::now();
-    loop {
-        let told = stage.bed.group(second, &stage.group).await.expect("the group");
-        let vote = stage.ours.look().files[0].vote.expect("a vote on disk");
-        let elected = vote.vote.map(|peer| json!(peer.to_string())) == Some(told["me"].clone())
-            && Some(vote.term.get()) == told["term"].as_u64();
-        if elected {
-            break;
-        }
-        assert!(begun.elapsed() < PATIENCE, "it leads without our vote: {vote:?}, {told}");
-        tokio::time::sleep(HEARTBEAT).await;
-    }
-    stage.publish("by our vote").await;
+    assert_eq!(stage.bed.leader(&stage.group).await, second);
+    assert!(stage.member.state().granted > granted, "a leader without the member's vote");
+    // On a busy machine, it may be elected more than once.
+    eventually("the member's vote for the leader's term", async || {
+        let leader = stage.status(second).await;
+        let vote = stage.member.state().log().vote.expect("a vote on disk");
+        let for_it = vote.vote.is_some_and(|peer| leader["me"] == peer.to_string());
+        ensure(for_it && leader["term"] == vote.term.get(), (vote, leader))
+    })
+    .await;
+    stage.publish("after the election").await;
     stage.caught_up().await;
 
-    // What the first lacks was acknowledged by ours: it must not lead.
-    let refused = stage.ours.look().votes[0].1;
+    // The member acknowledged a message that the first server is missing, so that must not lead.
+    let denied = stage.member.state().denied;
     stage.bed.kill(second);
     stage.bed.run(first).await;
-    let twice = |part: &super::member::Part| (part.votes[0].1 >= refused + 2).then_some(());
-    stage.ours.until("asked twice for a vote that it refuses", twice).await;
-    let told = stage.bed.group(first, &stage.group).await.expect("the group");
-    assert_ne!(told["state"], "LEADER", "it lacks what was acknowledged");
+    stage.member.until("two denied votes", |state| state.denied >= denied + 2).await;
+    assert_ne!(stage.status(first).await["state"], "LEADER");
     stage.bed.run(second).await;
     assert_eq!(stage.bed.leader(&stage.group).await, second);
     stage.nothing_is_lost().await;
 }
 
-async fn quorum(release: Release) {
-    let Some(mut stage) = Stage::set(release).await else { return };
-    let [leader, second, _] = stage.cast;
+async fn a_server_commits_with_a_members_acks(release: Release) {
+    let Some(mut stage) = StandIn::start(release).await else { return };
+    let [leader, second, _] = stage.servers;
     stage.bed.kill(second);
     for n in 0..20 {
-        stage.publish(&format!("by our acknowledgement {n}")).await;
+        stage.publish(&format!("with one server {n}")).await;
     }
-    let before = commit(&mut stage, leader).await;
-    stage.ours.set_voice(Voice::Mute);
-    let short = Duration::from_millis(500);
-    let alone = publish(&stage.client, "orders.new", "without");
-    let stalled = tokio::time::timeout(short, alone).await;
-    assert!(!matches!(stalled, Ok(Ok(_))), "nobody else could have it: {stalled:?}");
-    assert_eq!(commit(&mut stage, leader).await, before, "one of three is no quorum");
-    stage.ours.set_voice(Voice::Speaks);
-    stage.publish("on we go").await;
-    assert!(commit(&mut stage, leader).await > before);
+    let before = stage.status(leader).await["commit"].as_u64().expect("an index");
+    stage.member.state().voice = Voice::Mute;
+    let alone = publish(&stage.client, "orders.new", "without a quorum");
+    let stalled = tokio::time::timeout(Duration::from_millis(500), alone).await;
+    assert!(!matches!(stalled, Ok(Ok(_))), "only the leader has it: {stalled:?}");
+    assert_eq!(stage.status(leader).await["commit"], before, "one of three is no quorum");
+    stage.member.state().voice = Voice::Speaks;
+    stage.publish("with a quorum again").await;
+    assert!(stage.status(leader).await["commit"].as_u64() > Some(before));
     stage.nothing_is_lost().await;
-}
-
-async fn commit(stage: &mut Stage, server: usize) -> u64 {
-    let told: Value = stage.bed.group(server, &stage.group).await.expect("the group");
-    told["commit"].as_u64().expect("a number")
-}
-
-/// As JetStream's API gives bytes.
-fn base64(text: &str) -> String {
-    const DIGITS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for piece in text.as_bytes().chunks(3) {
-        let bits = piece.iter().fold(0_u32, |bits, byte| bits << 8 | u32::from(*byte))
-            << (8 * (3 - piece.len()));
-        for place in 0..4 {
-            let digit = DIGITS[(bits >> (18 - 6 * place) & 63) as usize];
-            out.push(if place <= piece.len() { char::from(digit) } else { '=' });
-        }
-    }
-    out
 }

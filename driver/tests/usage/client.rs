@@ -1,5 +1,5 @@
-//! The publisher against nodes that play a part: it finds the leader, follows it, and has every
-//! message stored once whatever happens to leaders meanwhile.
+//! The publisher against scripted nodes. It finds and follows the leader, and each message is stored
+//! once whatever happens to the leaders.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -14,12 +14,15 @@ use jetwake::wire::ApiError;
 use jetwake_driver::client::publisher::{
     Published, Publisher, PublisherSettings, message_id_header,
 };
-use jetwake_driver::client::{Access, Client, ClientError, NodeAddress};
-use jetwake_driver::transport::tls::Security;
-use jetwake_driver::transport::{Bounds, Inbound, Transport, TransportSettings, Way};
+use jetwake_driver::client::{Client, ClientError, NodeAddress};
+use jetwake_driver::transport::{Inbound, Transport};
 use tokio::task::JoinHandle;
 
-/// What the nodes share: who leads, and what is stored.
+use crate::support::{
+    PATIENCE, Run, assert_contains, eventually, jetwake, test_access, transport_settings,
+};
+
+/// The state that the nodes share.
 #[derive(Default)]
 struct Cluster {
     leader: Option<&'static str>,
@@ -33,10 +36,11 @@ struct Cluster {
     refusing: BTreeMap<&'static str, ApiError>,
 }
 
-/// Longer than any test waits.
-const PATIENT: Duration = Duration::from_secs(60);
-
 type Shared = Arc<Mutex<Cluster>>;
+
+fn led_by(leader: &'static str) -> Shared {
+    Arc::new(Mutex::new(Cluster { leader: Some(leader), ..Cluster::default() }))
+}
 
 impl Cluster {
     fn read(&self, first: Sequence) -> Answer {
@@ -74,7 +78,7 @@ fn refusal(error: &ApiError) -> Answer {
     json(format!("{{\"error\":{error},\"stream\":\"S\",\"seq\":0}}"))
 }
 
-/// A node that plays its part until it is dropped.
+/// A scripted node, which runs until it is dropped.
 struct Node {
     address: NodeAddress,
     task: JoinHandle<()>,
@@ -86,24 +90,15 @@ impl Drop for Node {
     }
 }
 
-/// Starts a node. The part gets each publish that reaches it while it leads, counted over all
-/// nodes from 1; what it does not answer stays without an answer.
+/// Starts a node. While it leads, its script gets the header and payload of each publish, and
+/// decides on the response.
 async fn node(
     name: &'static str,
     cluster: &Shared,
-    mut part: impl FnMut(&mut Cluster, &Bytes, &Bytes) -> Option<Answer> + Send + 'static,
+    mut script: impl FnMut(&mut Cluster, &Bytes, &Bytes) -> Option<Answer> + Send + 'static,
 ) -> Node {
-    let settings = TransportSettings {
-        name: name.into(),
-        cluster: "test".into(),
-        listen: "127.0.0.1:0".into(),
-        peers: BTreeMap::new(),
-        way: Way::Direct,
-        security: Security::Plaintext,
-        bounds: Bounds::default(),
-        seed: 1,
-    };
-    let (transport, mut inbound) = Transport::start(settings).await.expect("a free port");
+    let started = Transport::start(transport_settings(name, &[])).await;
+    let (transport, mut inbound) = started.expect("a free port");
     let address = transport.address().to_string().parse().expect("an address");
     let cluster = Arc::clone(cluster);
     let task = tokio::spawn(async move {
@@ -112,7 +107,7 @@ async fn node(
         while let Some(inbound) = inbound.recv().await {
             let Inbound::Requests { client, requests } = inbound else { continue };
             for asked in requests {
-                let mut cluster = cluster.lock().expect("no part panics");
+                let mut cluster = cluster.lock().unwrap();
                 let leads = cluster.leader == Some(name);
                 let answer = match &asked.request {
                     _ if cluster.refusing.contains_key(name) => {
@@ -128,7 +123,7 @@ async fn node(
                     }
                     Request::Publish { header, payload, .. } => {
                         cluster.publishes += 1;
-                        part(&mut cluster, header, payload)
+                        script(&mut cluster, header, payload)
                     }
                     _ => None,
                 };
@@ -145,10 +140,6 @@ fn store_all(cluster: &mut Cluster, header: &Bytes, payload: &Bytes) -> Option<A
     Some(cluster.store(header, payload))
 }
 
-fn access() -> Access {
-    Access { name: "test".into(), cluster: "test".into(), security: Security::Plaintext }
-}
-
 fn publisher(nodes: &[&Node]) -> Publisher {
     let nodes = nodes.iter().map(|node| node.address.clone()).collect();
     let settings = PublisherSettings {
@@ -156,7 +147,7 @@ fn publisher(nodes: &[&Node]) -> Publisher {
         patience: Duration::from_secs(20),
         silence: Duration::from_millis(200),
     };
-    Publisher::new(nodes, access(), "S", settings)
+    Publisher::new(nodes, test_access(), "S", settings)
 }
 
 /// Publishes so many messages, and checks that each has one outcome.
@@ -182,9 +173,9 @@ async fn publish(publisher: &mut Publisher, many: u64) -> Vec<Published> {
     outcomes
 }
 
-/// Checks that what was acknowledged is stored there, and nothing twice.
+/// Checks that each acknowledged message is stored once, at its sequence.
 fn check(cluster: &Shared, outcomes: &[Published]) {
-    let cluster = cluster.lock().expect("no part panics");
+    let cluster = cluster.lock().unwrap();
     assert_eq!(cluster.payloads.len(), outcomes.len());
     for published in outcomes {
         let stored = published.outcome.as_ref().expect("stored");
@@ -195,8 +186,7 @@ fn check(cluster: &Shared, outcomes: &[Published]) {
 
 #[tokio::test]
 async fn messages_go_to_the_leader_in_order() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n2");
+    let cluster = led_by("n2");
     let n1 = node("n1", &cluster, store_all).await;
     let n2 = node("n2", &cluster, store_all).await;
     let mut publisher = publisher(&[&n1, &n2]);
@@ -208,8 +198,7 @@ async fn messages_go_to_the_leader_in_order() {
 
 #[tokio::test]
 async fn a_leader_that_steps_down_is_left_for_the_next() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n2");
+    let cluster = led_by("n2");
     let n1 = node("n1", &cluster, store_all).await;
     let n2 = node("n2", &cluster, |cluster, header, payload| {
         if cluster.publishes == 500 {
@@ -224,9 +213,8 @@ async fn a_leader_that_steps_down_is_left_for_the_next() {
 }
 
 #[tokio::test]
-async fn what_a_dead_leader_stored_without_saying_is_not_stored_again() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n2");
+async fn a_message_that_a_dead_leader_did_not_acknowledge_is_not_stored_again() {
+    let cluster = led_by("n2");
     let n1 = node("n1", &cluster, store_all).await;
     let (dies, dead) = tokio::sync::oneshot::channel();
     let mut dies = Some(dies);
@@ -235,7 +223,7 @@ async fn what_a_dead_leader_stored_without_saying_is_not_stored_again() {
         if cluster.publishes < 500 {
             return Some(answer);
         }
-        // Stored, but not said: the connection goes first.
+        // The connection closes before the acknowledgement.
         if let Some(dies) = dies.take() {
             let _ = dies.send(());
         }
@@ -258,9 +246,8 @@ async fn what_a_dead_leader_stored_without_saying_is_not_stored_again() {
 }
 
 #[tokio::test]
-async fn a_leader_that_says_nothing_is_left() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n2");
+async fn a_silent_leader_is_left() {
+    let cluster = led_by("n2");
     let n1 = node("n1", &cluster, store_all).await;
     let n2 = node("n2", &cluster, |cluster, header, payload| {
         (cluster.publishes < 300).then(|| cluster.store(header, payload))
@@ -268,29 +255,22 @@ async fn a_leader_that_says_nothing_is_left() {
     .await;
     let mut publisher = publisher(&[&n1, &n2]);
     // The window is full at 400, so that the leader would be asked no further.
-    let heir = Arc::clone(&cluster);
-    let heir = tokio::spawn(async move {
-        while heir.lock().unwrap().publishes < 350 {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        heir.lock().unwrap().leader = Some("n1");
-    });
-    let outcomes = publish(&mut publisher, 1000).await;
-    heir.await.expect("no panic");
+    let failover = async {
+        eventually("350 publishes", async || cluster.lock().unwrap().publishes >= 350).await;
+        cluster.lock().unwrap().leader = Some("n1");
+    };
+    let (outcomes, ()) = tokio::join!(publish(&mut publisher, 1000), failover);
     check(&cluster, &outcomes);
     assert_eq!(publisher.leader(), Some("n1"));
 }
 
 #[tokio::test]
 async fn a_busy_leader_is_asked_again() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n1");
+    let cluster = led_by("n1");
     let n1 = node("n1", &cluster, |cluster, header, payload| {
         let busy = cluster.publishes.is_multiple_of(10);
-        Some(match busy {
-            true => refusal(&ApiError::INSUFFICIENT_RESOURCES),
-            false => cluster.store(header, payload),
-        })
+        let error = busy.then(|| refusal(&ApiError::INSUFFICIENT_RESOURCES));
+        error.or_else(|| Some(cluster.store(header, payload)))
     })
     .await;
     let mut publisher = publisher(&[&n1]);
@@ -299,13 +279,12 @@ async fn a_busy_leader_is_asked_again() {
     assert!(cluster.lock().unwrap().publishes > 550);
 }
 
-/// The same leader is found again, and has taken what it was sent before without having stored it.
+/// The publisher finds the same leader again, which has proposed the messages but not stored them.
 #[tokio::test]
-async fn what_a_slow_leader_has_in_hand_is_stored_once() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n1");
+async fn a_slow_leaders_pending_messages_are_stored_once() {
+    let cluster = led_by("n1");
     let n1 = node("n1", &cluster, |cluster, header, payload| {
-        // The window is full at 100: all of it is in hand, and comes again.
+        // The window is full at 100, and the publisher repeats all of it.
         match cluster.publishes {
             ..=100 => None,
             101..=400 => Some(refusal(&ApiError::STREAM_DUPLICATE_MESSAGE_CONFLICT)),
@@ -318,11 +297,9 @@ async fn what_a_slow_leader_has_in_hand_is_stored_once() {
     assert_eq!(publisher.leaders(), 2);
 }
 
-/// What the leader could not take yet goes before what is offered later.
 #[tokio::test]
 async fn later_messages_wait_for_those_that_are_sent_again() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n1");
+    let cluster = led_by("n1");
     let n1 = node("n1", &cluster, |cluster, header, payload| {
         Some(match cluster.publishes {
             2 => refusal(&ApiError::INSUFFICIENT_RESOURCES),
@@ -350,7 +327,7 @@ async fn later_messages_wait_for_those_that_are_sent_again() {
 }
 
 #[tokio::test]
-async fn what_a_publisher_keeps_is_bounded_by_bytes() {
+async fn a_publishers_buffer_is_limited_in_bytes() {
     let mut publisher = publisher(&[]);
     let message = |mebibytes: usize| Request::Publish {
         subject: Bytes::from_static(b"s"),
@@ -366,14 +343,11 @@ async fn what_a_publisher_keeps_is_bounded_by_bytes() {
 
 #[tokio::test]
 async fn a_refusal_is_an_outcome() {
-    let cluster = Shared::default();
-    cluster.lock().unwrap().leader = Some("n1");
+    let cluster = led_by("n1");
     let n1 = node("n1", &cluster, |cluster, header, payload| {
         let even = cluster.publishes.is_multiple_of(2);
-        Some(match even {
-            true => refusal(&ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM),
-            false => cluster.store(header, payload),
-        })
+        let error = even.then(|| refusal(&ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM));
+        error.or_else(|| Some(cluster.store(header, payload)))
     })
     .await;
     let outcomes = publish(&mut publisher(&[&n1]), 10).await;
@@ -387,35 +361,33 @@ async fn a_refusal_is_an_outcome() {
 }
 
 #[tokio::test]
-async fn nobody_leading_is_an_error_after_the_patience() {
+async fn a_missing_leader_is_an_error_after_the_patience() {
     let cluster = Shared::default();
     let n1 = node("n1", &cluster, store_all).await;
     let patience = Duration::from_millis(100);
     let nodes = [n1.address.clone(), "127.0.0.1:1".parse().expect("an address")];
-    let found = Client::connect_to_leader(&nodes, &access(), "S", patience).await;
+    let found = Client::connect_to_leader(&nodes, &test_access(), "S", patience).await;
     let Err(error @ ClientError::NoLeader { .. }) = found else { panic!("{found:?}") };
-    let text = error.to_string();
-    assert!(text.contains("stream \"S\" within 100ms; last: node "), "{text}");
+    assert_contains(error, "stream \"S\" within 100ms; last: node ");
     let named = NodeAddress { name: Some("n9".into()), ..n1.address.clone() };
-    let error = Client::connect_to_leader(&[named], &access(), "S", PATIENT).await;
-    let error = error.expect_err("another name").to_string();
-    assert!(error.contains("found server \"n1\", expected \"n9\""), "{error}");
+    let error = Client::connect_to_leader(&[named], &test_access(), "S", PATIENCE).await;
+    assert_contains(error.expect_err("another name"), "found server \"n1\", expected \"n9\"");
 }
 
 #[tokio::test]
 async fn the_search_for_a_leader_ends_only_when_every_node_refuses() {
     let cluster = Shared::default();
     let (n1, n2) = (node("n1", &cluster, store_all).await, node("n2", &cluster, store_all).await);
-    let (nodes, access) = ([n1.address.clone(), n2.address.clone()], access());
+    let (nodes, access) = ([n1.address.clone(), n2.address.clone()], test_access());
     let find = |patience| Client::connect_to_leader(&nodes, &access, "S", patience);
     cluster.lock().unwrap().refusing.insert("n1", ApiError::STREAM_NOT_FOUND);
     let electing = find(Duration::from_millis(300)).await;
     assert!(matches!(electing, Err(ClientError::NoLeader { .. })), "{electing:?}");
     cluster.lock().unwrap().leader = Some("n2");
-    assert_eq!(find(PATIENT).await.expect("n2 keeps the stream").server(), "n2");
+    assert_eq!(find(PATIENCE).await.expect("n2 keeps the stream").server(), "n2");
     for refusal in [ApiError::STREAM_NOT_FOUND, ApiError::new(403, 0, "not permitted")] {
         cluster.lock().unwrap().refusing.insert("n2", refusal.clone());
-        let found = find(PATIENT).await;
+        let found = find(PATIENCE).await;
         assert!(matches!(&found, Err(ClientError::Refused(why)) if *why == refusal), "{found:?}");
     }
 }
@@ -427,22 +399,18 @@ async fn get_moves_past_a_node_that_refuses_and_fails_with_its_reason() {
     cluster.lock().unwrap().payloads.push("m".into());
     cluster.lock().unwrap().refusing.insert("n1", ApiError::new(410, 0, "removed\n\x1b[2J"));
     let get = async |more: &[&str]| {
-        let mut get = tokio::process::Command::new(env!("CARGO_BIN_EXE_jetwake"));
-        get.args(["get", "S", "--cluster", "test", "--insecure-plaintext", "--node"]);
-        let output = get.arg(format!("{},{}", n1.address, n2.address)).args(more).output().await;
-        output.expect("the program runs")
+        let mut get = jetwake(&["get", "S", "--cluster", "test", "--insecure-plaintext", "--node"]);
+        get.arg(format!("{},{}", n1.address, n2.address)).args(more).run_async().await
     };
     let reason = "node n1: removed\\n\\x1b[2J (0)\n";
     let output = get(&["--format", "json"]).await;
-    assert_eq!(String::from_utf8_lossy(&output.stderr), format!("warning: {reason}"));
-    let message: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
+    assert_eq!(output.stderr, format!("warning: {reason}"));
+    let message: serde_json::Value = serde_json::from_str(&output.stdout).expect("JSON");
     let fields = ["payload", "subject_base64", "header_base64"].map(|name| &message[name]);
     assert_eq!(fields, ["m", "cy7+", "/w=="]);
 
     cluster.lock().unwrap().refusing.insert("n2", ApiError::STREAM_NOT_FOUND);
     for flags in [&[][..], &["--follow"]] {
-        let output = get(flags).await;
-        assert_eq!(output.status.code(), Some(1));
-        assert_eq!(String::from_utf8_lossy(&output.stderr), format!("error: {reason}"));
+        assert_eq!(get(flags).await.fails(1, reason), format!("error: {reason}"));
     }
 }

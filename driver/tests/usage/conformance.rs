@@ -1,7 +1,6 @@
 //! The real disk passes the conformance suite for storage.
 
-use std::sync::mpsc::{Receiver, channel};
-use std::time::Duration;
+use std::sync::mpsc::Receiver;
 
 use jetwake::command::Command;
 use jetwake::event::{Event, Opened};
@@ -9,6 +8,8 @@ use jetwake::ids::GroupName;
 use jetwake_driver::disk::Disk;
 use jetwake_sim::conformance::{DiskUnderTest, check};
 use tempfile::TempDir;
+
+use crate::support::{PATIENCE, env_number, open_disk, tempdir};
 
 /// A data directory, and the disk that has it open.
 struct Directory {
@@ -18,9 +19,7 @@ struct Directory {
 
 impl DiskUnderTest for Directory {
     fn start(&mut self, groups: &[GroupName]) -> Vec<Opened> {
-        let (sender, events) = channel();
-        let report = move |event| drop(sender.send(event));
-        let (disk, opened) = Disk::open(self.dir.path(), groups, report).unwrap();
+        let (disk, events, opened) = open_disk(self.dir.path(), groups);
         self.running = Some((disk, events));
         opened
     }
@@ -30,7 +29,7 @@ impl DiskUnderTest for Directory {
     }
 
     fn next_event(&mut self) -> Option<Event> {
-        self.running.as_ref()?.1.recv_timeout(Duration::from_secs(60)).ok()
+        self.running.as_ref()?.1.recv_timeout(PATIENCE).ok()
     }
 
     fn stop(&mut self) {
@@ -46,6 +45,6 @@ impl DiskUnderTest for Directory {
 /// `JETWAKE_CONFORMANCE_SEEDS` sets the number of seeds.
 #[test]
 fn the_real_disk_conforms() {
-    let seeds = std::env::var("JETWAKE_CONFORMANCE_SEEDS").map_or(3, |it| it.parse().unwrap());
-    check(0..seeds, || Directory { running: None, dir: tempfile::tempdir().unwrap() }).unwrap();
+    let seeds = env_number("JETWAKE_CONFORMANCE_SEEDS", 3) as u64;
+    check(0..seeds, || Directory { running: None, dir: tempdir() }).unwrap();
 }

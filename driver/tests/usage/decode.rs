@@ -1,82 +1,50 @@
 //! `jetwake decode`, on everything that a real server wrote.
 
-use std::io::Write;
-use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
-
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::wire::{
     AppendEntryBuilder, DomainState, EntryKind, PeerState, SnapshotId, SnapshotTransfer,
-    StreamConfig, StreamInfo, TransferSays, s2,
+    StreamConfig, StreamInfo, TransferMessage, s2,
 };
 use serde_json::{Value, json};
 
-fn golden(file: &str) -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/golden").join(file)
+use crate::support::{
+    Ended, Run, assert_contains, golden, hex, jetwake, json_lines, tempdir, unhex, utf8,
+};
+
+fn decode(arguments: &[&str]) -> Ended {
+    jetwake(&["decode"]).args(arguments).run()
 }
 
-/// Runs `jetwake decode` with these arguments, and these bytes on its stdin.
-fn decode(arguments: &[&str], input: &str) -> Output {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_jetwake"))
-        .arg("decode")
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("the program runs");
-    let mut stdin = child.stdin.take().expect("piped");
-    let input = input.to_owned();
-    let writer = std::thread::spawn(move || {
-        // A program that is not interested closes its stdin.
-        let _ = stdin.write_all(input.as_bytes());
-    });
-    let output = child.wait_with_output().expect("the program ends");
-    writer.join().expect("no panic");
-    output
-}
-
-fn stdout(output: &Output) -> &str {
-    std::str::from_utf8(&output.stdout).expect("UTF-8")
-}
-
-fn stderr(output: &Output) -> &str {
-    std::str::from_utf8(&output.stderr).expect("UTF-8")
-}
-
-fn unhex(text: &Value) -> Vec<u8> {
-    let text = text.as_str().expect("hex");
-    let pairs = (0..text.len()).step_by(2).map(|at| &text[at..at + 2]);
-    pairs.map(|pair| u8::from_str_radix(pair, 16).expect("digits")).collect()
+/// Runs `jetwake decode` on lines of input.
+fn decode_lines(input: &str) -> Ended {
+    jetwake(&["decode"]).run_with_input(input.as_bytes())
 }
 
 /// One answer for each of these questions.
 fn answers(questions: &[Value]) -> Vec<Value> {
-    let input: String = questions.iter().map(|question| format!("{question}\n")).collect();
-    let output = decode(&[], &input);
-    let answers: Vec<Value> =
-        stdout(&output).lines().map(|line| serde_json::from_str(line).expect(line)).collect();
+    let output = decode_lines(&questions.iter().map(|it| format!("{it}\n")).collect::<String>());
+    let answers = json_lines(&output.stdout);
     assert_eq!(answers.len(), questions.len());
     let failed = answers.iter().any(|answer| answer["ok"] == false);
-    assert_eq!(output.status.code(), Some(i32::from(failed)), "{}", stderr(&output));
+    assert_eq!(output.code, Some(i32::from(failed)), "{}", output.stderr);
     answers
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+/// The answer for one message.
+fn explain(kind: &str, hex: &str) -> Value {
+    answers(&[json!({ "kind": kind, "hex": hex })]).remove(0)
 }
 
 fn vectors(file: &str) -> Vec<Value> {
-    let text = std::fs::read_to_string(golden(&format!("{file}.jsonl"))).expect(file);
-    text.lines().map(|line| serde_json::from_str(line).expect(line)).collect()
+    json_lines(&std::fs::read_to_string(golden(&format!("{file}.jsonl"))).expect(file))
 }
 
-/// Fields of a vector that say how it was made, not what its bytes say.
+/// Whether a field describes how a vector was made, and not its bytes.
 fn is_about_the_making(vector: &Value, field: &str) -> bool {
     match vector["kind"].as_str() {
         // It names those of the other file.
         Some("raft_file") => vector["name"] == "peers.idx",
-        // Upstream's own walk passes over the last node of this one.
+        // nats-server's own iteration skips the last node of this one.
         Some("sequence_set") if field == "runs" => vector["name"] == "ends",
         // Not every message of a sequence set's vectors has the same fields.
         _ => field == "name",
@@ -130,23 +98,20 @@ fn every_vector_decodes_to_its_fields_and_back() {
     }
 }
 
-/// No vector has one, as only servers of this kind send it.
+/// No vector has one, since only jetwake sends it.
 #[test]
-fn the_state_that_ends_a_catchup_tells_its_record() {
+fn the_state_that_ends_a_catchup_shows_its_record() {
     let served = "010000000000000009000000000000002a";
     let hex = format!("ff0700000000000000{served}01026403050101210401");
     for kind in ["catchup_state", "catchup_message"] {
-        let answer = answers(&[json!({ "kind": kind, "hex": hex })]).remove(0);
-        let told = ["applied", "served", "msgs", "first_seq", "last_seq", "failed"];
-        assert_eq!(
-            told.map(|field| &answer["fields"][field]),
-            ["7", "1", "2", "3", "5", "1"],
-            "{answer}"
-        );
+        let answer = explain(kind, &hex);
+        let fields = ["applied", "served", "msgs", "first_seq", "last_seq", "failed"];
+        let found = fields.map(|field| &answer["fields"][field]);
+        assert_eq!(found, ["7", "1", "2", "3", "5", "1"], "{answer}");
         assert_eq!(answer["fields"]["deleted"], json!([4]), "{answer}");
         assert_eq!(answer["reencoded"], hex, "{answer}");
     }
-    let cut = answers(&[json!({ "kind": "catchup_state", "hex": &hex[..12] })]).remove(0);
+    let cut = explain("catchup_state", &hex[..12]);
     let why = "catchup_state: applied at byte 1: expected 8 bytes, found 5";
     assert_eq!((&cut["ok"], &cut["error"]), (&json!(false), &json!(why)), "{cut}");
 }
@@ -154,21 +119,21 @@ fn the_state_that_ends_a_catchup_tells_its_record() {
 #[test]
 fn the_snapshot_of_a_work_queue_consumer_lists_the_acknowledged_messages() {
     let hex = format!("fb020304{}", hex(&jetwake::wire::ConsumerState::default().to_bytes(0)));
-    let answer = answers(&[json!({ "kind": "consumer_state", "hex": hex })]).remove(0);
+    let answer = explain("consumer_state", &hex);
     assert_eq!(answer["fields"]["acknowledged"], json!(["3", "7"]), "{answer}");
     assert_eq!(answer["reencoded"], hex, "{answer}");
-    let cut = answers(&[json!({ "kind": "consumer_state", "hex": &hex[..6] })]).remove(0);
+    let cut = explain("consumer_state", &hex[..6]);
     assert!(cut["error"].as_str().is_some_and(|why| why.contains("acknowledged")), "{cut}");
 }
 
-/// No vector has one, as only servers of this kind write it.
+/// No vector has one, since only jetwake writes it.
 #[test]
-fn an_entry_that_changes_a_stream_tells_how_it_is() {
+fn an_entry_that_configures_a_stream_shows_the_configuration() {
     let mut config = StreamConfig::new("S", ["a.>".to_owned()]);
     config.max_msgs = 7;
     let hex = hex(&jetwake::wire::ConfigureStream { config, updates: 3 }.to_bytes());
     for kind in ["configure_stream", "entry"] {
-        let answer = answers(&[json!({ "kind": kind, "hex": hex })]).remove(0);
+        let answer = explain(kind, &hex);
         let json = answer["fields"]["json"].as_str().expect("a document");
         let read: Value = serde_json::from_str(json).expect("JSON");
         let config = &read["config"];
@@ -178,7 +143,7 @@ fn an_entry_that_changes_a_stream_tells_how_it_is() {
     }
 }
 
-/// Whether a message's bytes may be others when it is written again: compressors differ, upstream
+/// Whether a message's bytes may differ when it is encoded again: compressors differ, nats-server
 /// writes a consumer's messages in any order, and a mirror's duplicate window is a mistake.
 fn is_written_anew(vector: &Value) -> bool {
     let hex = vector["hex"].as_str().unwrap_or_default();
@@ -189,7 +154,7 @@ fn is_written_anew(vector: &Value) -> bool {
             let compressed = ["packed", "noise", "compressed"].iter().any(|it| name.contains(it));
             hex.starts_with("0e") || compressed
         }
-        // Its nodes do not begin where ours do.
+        // Its nodes start at other sequences than jetwake's.
         "sequence_set" => vector["name"] == "from_a_minimum",
         "assign_consumer" => hex.starts_with("09"),
         "assign_stream" => vector["made_by"] != Value::Null,
@@ -197,12 +162,12 @@ fn is_written_anew(vector: &Value) -> bool {
     }
 }
 
-/// That what was written again says the same.
+/// Checks that the new encoding decodes to the same fields.
 fn reads_the_same(vector: &Value, answer: &Value) {
     let again = json!({ "kind": vector["kind"], "hex": answer["reencoded"] });
     let mut again = answers(&[again]).remove(0);
     let mut first = answer.clone();
-    // What is hardly smaller when it is compressed is not.
+    // A message that hardly shrinks is not compressed.
     let may_differ = match vector["kind"].as_str() {
         Some("assign_stream") => "json",
         Some("stream_msg") => "op",
@@ -217,7 +182,7 @@ fn reads_the_same(vector: &Value, answer: &Value) {
 
 /// They come to inboxes like those of a stream's catchup.
 #[test]
-fn answers_about_streams_and_consumers_are_told_apart() {
+fn answers_about_streams_and_consumers_are_distinguished() {
     let kinds = [
         "api_response",
         "stream_info",
@@ -251,8 +216,7 @@ fn every_bad_vector_is_refused_with_a_reason() {
         let vectors = vectors(file);
         for (vector, answer) in vectors.iter().zip(answers(&vectors)) {
             assert_eq!(answer["ok"], false, "{file} {}", vector["name"]);
-            let error = answer["error"].as_str().expect("a reason");
-            assert!(error.contains(" at byte "), "{error}");
+            assert_contains(answer["error"].as_str().expect("a reason"), " at byte ");
             assert_eq!(answer["fields"], Value::Null);
         }
     }
@@ -281,13 +245,12 @@ fn subjects_are_taken_apart() {
 }
 
 #[test]
-fn what_is_not_a_question_is_answered_too() {
+fn an_invalid_line_gets_an_answer_too() {
     let input = "nonsense\n\n{\"kind\":\"vote_request\",\"hex\":\"0\"}\n\
                  {\"kind\":\"vote_request\",\"hex\":\"0g\"}\n{\"kind\":\"none\",\"hex\":\"\"}\n\
                  {\"kind\":\"raft_snapshot\",\"hex\":\"\"}";
-    let output = decode(&[], input);
-    assert_eq!(output.status.code(), Some(1));
-    assert_eq!(stderr(&output), "error: 5 lines do not decode; the first is line 1\n");
+    let output = decode_lines(input);
+    assert_eq!(output.fails(1, "5"), "error: 5 lines do not decode; the first is line 1\n");
     let errors = [
         "not a line with kind and hex",
         "a digit is missing",
@@ -295,21 +258,18 @@ fn what_is_not_a_question_is_answered_too() {
         "none: no such kind",
         "the group name is required",
     ];
-    let lines: Vec<&str> = stdout(&output).lines().collect();
-    assert_eq!(lines.len(), errors.len());
-    for (line, error) in lines.iter().zip(errors) {
-        let answer: Value = serde_json::from_str(line).expect(line);
+    let answers = json_lines(&output.stdout);
+    assert_eq!(answers.len(), errors.len());
+    for (answer, error) in answers.iter().zip(errors) {
         assert_eq!(answer["ok"], false);
-        assert!(answer["error"].as_str().expect("an error").contains(error), "{line}");
+        assert_contains(answer["error"].as_str().expect("an error"), error);
     }
 }
 
 #[test]
 fn kinds_are_listed_and_each_is_known() {
-    let output = decode(&["--kinds"], "");
-    assert!(output.status.success());
     let mut questions = Vec::new();
-    for line in stdout(&output).lines() {
+    for line in decode(&["--kinds"]).succeeds().lines() {
         let (kind, about) = line.split_once(' ').expect("a name and what it is");
         assert!(!about.trim().is_empty(), "{line}");
         questions.push(json!({ "kind": kind, "hex": "ffff" }));
@@ -328,24 +288,21 @@ fn kinds_are_listed_and_each_is_known() {
 fn one_message_is_explained_by_its_subject() {
     let vector = &vectors("vote_request")[0];
     let hex = vector["hex"].as_str().expect("hex");
-    let output = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", hex], "");
-    let text = stdout(&output);
-    assert!(output.status.success(), "{}", stderr(&output));
+    let text = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", hex]).succeeds();
     assert!(text.starts_with("vote_request\n"), "{text}");
     assert!(text.contains("  candidate   S1abcdef\n"), "{text}");
     assert!(!text.contains('\u{1b}'), "no colours into a pipe: {text}");
     // As `xxd` prints it.
     let spaced: Vec<&str> =
         hex.as_bytes().chunks(4).map(|part| str::from_utf8(part).expect("hex")).collect();
-    let output = decode(&["--kind", "vote_request", "--hex", &spaced.join(" "), "--json"], "");
-    let answer: Value = serde_json::from_str(stdout(&output)).expect("JSON");
+    let output = decode(&["--kind", "vote_request", "--hex", &spaced.join(" "), "--json"]);
+    let answer: Value = serde_json::from_str(&output.stdout).expect("JSON");
     assert_eq!(answer["fields"], vector["fields"]);
     assert_eq!(answer["reencoded"], vector["hex"]);
 }
 
-/// Their bytes would tell people nothing.
 #[test]
-fn people_are_told_what_entries_say() {
+fn entries_are_summarized_in_text_and_whole_in_json() {
     let id = |name| PeerId::from_name(name);
     let peers = ["n1", "n2", "n3"].map(id).to_vec();
     let state = PeerState { cluster_size: 3, peers, domain: DomainState::Extended }.to_bytes();
@@ -362,9 +319,9 @@ fn people_are_told_what_entries_say() {
     }
     let (term, index) = (Term::new(2), Index::new(6));
     let hex = hex(&builder.finish(Some(id("n1")), term, index, term, index, term));
-    let output = decode(&["--subject", "$NRG.AE.S-R3F-x", "--hex", &hex], "");
-    let told: Vec<&str> =
-        stdout(&output).lines().filter_map(|line| line.strip_prefix("  entries  ")).collect();
+    let output = decode(&["--subject", "$NRG.AE.S-R3F-x", "--hex", &hex]);
+    let printed: Vec<&str> =
+        output.stdout.lines().filter_map(|line| line.strip_prefix("  entries  ")).collect();
     let expected = [
         "message foo, 3 bytes",
         "acknowledgement of message 3",
@@ -372,13 +329,13 @@ fn people_are_told_what_entries_say() {
         "snapshot of 7 bytes",
         "leadership transfer to abcdefgh",
     ];
-    assert_eq!(told, expected, "{}", stdout(&output));
-    let output = decode(&["--subject", "$NRG.AE.S-R3F-x", "--hex", &hex, "--json"], "");
-    let answer: Value = serde_json::from_str(stdout(&output)).expect("JSON");
+    assert_eq!(printed, expected, "{}", output.stdout);
+    let output = decode(&["--subject", "$NRG.AE.S-R3F-x", "--hex", &hex, "--json"]);
+    let answer: Value = serde_json::from_str(&output.stdout).expect("JSON");
     assert_eq!(answer["fields"]["entries"][3]["data"], "736576656e2062", "{answer}");
 }
 
-/// Servers of this kind send them, where others have an append entry or an answer.
+/// jetwake sends these on subjects where nats-server sends an append entry or a response.
 #[test]
 fn a_snapshot_in_parts_is_no_append_entry() {
     let snapshot =
@@ -387,81 +344,68 @@ fn a_snapshot_in_parts_is_no_append_entry() {
         let sender = PeerId::from_name(name);
         hex(&SnapshotTransfer { sender, term: Term::new(4), snapshot, says }.to_bytes())
     };
-    let offer = message("n1", TransferSays::Offer { part: 4096 });
-    let ask = message("n2", TransferSays::Ask { offset: 4096, bytes: 5 });
-    let part = TransferSays::Part { offset: 4096, bytes: b"bytes"[..].into() };
+    let offer = message("n1", TransferMessage::Offer { part: 4096 });
+    let ask = message("n2", TransferMessage::Ask { offset: 4096, bytes: 5 });
+    let part = TransferMessage::Part { offset: 4096, bytes: b"bytes"[..].into() };
     let part = message("n1", part);
-    let told = [
-        (
-            "$NRG.CR.abcdefgh.P",
-            "$NRG.CP.abcdefgh",
-            &offer,
-            "offers snapshot at index 70, 9000 bytes",
-        ),
+    let offered = "offers snapshot at index 70, 9000 bytes";
+    let printed = [
+        ("$NRG.CR.abcdefgh.P", "$NRG.CP.abcdefgh", &offer, offered),
         ("$NRG.CP.abcdefgh", "", &ask, "requests 5 snapshot bytes at offset 4096"),
         ("$NRG.CR.abcdefgh.P", "", &part, "sends 5 of 9000 snapshot bytes at offset 4096"),
-        ("$NRG.R.abcdefgh", "", &offer, "offers snapshot at index 70, 9000 bytes"),
+        ("$NRG.R.abcdefgh", "", &offer, offered),
     ];
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempdir();
     let path = dir.path().join("exchange.jsonl");
-    let lines = told.map(|(subject, reply, hex, _)| {
+    let lines = printed.map(|(subject, reply, hex, _)| {
         format!("{}\n", json!({ "us": 1, "subject": subject, "reply": reply, "hex": hex }))
     });
     std::fs::write(&path, lines.concat()).expect("written");
-    let output = decode(&["--trace", path.to_str().expect("UTF-8"), "--json"], "");
-    let lines: Vec<&str> = stdout(&output).lines().collect();
-    assert_eq!(lines.len(), told.len(), "{}", stderr(&output));
-    for (line, (subject, _, hex, what)) in lines.into_iter().zip(told) {
-        let line: Value = serde_json::from_str(line).expect(line);
+    let lines = json_lines(&decode(&["--trace", utf8(&path), "--json"]).succeeds());
+    assert_eq!(lines.len(), printed.len());
+    for (line, (subject, _, hex, what)) in lines.into_iter().zip(printed) {
         assert_eq!((&line["kind"], &line["what"]), (&json!("snapshot_transfer"), &json!(what)));
         assert_eq!((&line["ok"], &line["reencoded"]), (&json!(true), &json!(hex)), "{subject}");
     }
-    let output = decode(&["--subject", "$NRG.CR.abcdefgh.P", "--hex", &part], "");
-    assert!(stdout(&output).starts_with("snapshot_transfer\n"), "{output:?}");
+    let output = decode(&["--subject", "$NRG.CR.abcdefgh.P", "--hex", &part]);
+    assert!(output.stdout.starts_with("snapshot_transfer\n"), "{output:?}");
 }
 
-/// Newer servers write more than ours know.
+/// Newer servers write fields that jetwake does not know.
 #[test]
-fn what_the_meta_group_assigned_is_shown_as_it_came() {
+fn a_meta_snapshot_is_shown_unchanged() {
     let document = r#"[{"client":{"acc":"A"},"created":"2026-01-02T03:04:05Z","stream":{"name":"S",
         "retention":"limits","storage":"file","num_replicas":1},"group":{"name":"S-R1F-x",
         "peers":["abcdefgh"],"newer":1},"sync":"$JSC.SYNC.abcdefgh","newest":[2]}]"#;
     let packed = s2::encode_block(document.as_bytes()).expect("it fits");
-    let answer = answers(&[json!({ "kind": "meta_snapshot", "hex": hex(&packed) })]).remove(0);
+    let answer = explain("meta_snapshot", &hex(&packed));
     assert_eq!(answer["fields"]["json"], document, "{answer}");
     assert_eq!(answer["fields"]["streams"][0]["group"], "S-R1F-x", "{answer}");
 }
 
-/// A node refuses what is larger than it needs; here somebody wants to know what it is.
 #[test]
-fn what_a_node_would_refuse_is_explained() {
+fn a_message_above_a_nodes_limits_is_explained() {
     let peers = (0..500).map(|n: u32| PeerId::from_name(&n.to_string())).collect();
     let members = PeerState { cluster_size: 500, peers, domain: DomainState::Extended }.to_bytes();
     let info = [&StreamInfo::default().to_bytes()[..], &[b' '; 9 << 20]].concat();
     for (kind, bytes) in [("peer_state", &members[..]), ("stream_info", &info)] {
-        let answer = answers(&[json!({ "kind": kind, "hex": hex(bytes) })]).remove(0);
+        let answer = explain(kind, &hex(bytes));
         assert_eq!(answer["ok"], true, "{kind}: {}", answer["error"]);
     }
     // Blocks that claim to unpack to 512 MiB and to a byte more, and hold nothing.
     for (claim, error) in [("8080808002", "corrupt"), ("8180808002", "536870912 allowed")] {
-        let answer = answers(&[json!({ "kind": "meta_snapshot", "hex": claim })]).remove(0);
-        let found = answer["error"].as_str().expect("an error");
-        assert!(found.contains(error), "{found}");
+        let answer = explain("meta_snapshot", claim);
+        assert_contains(answer["error"].as_str().expect("an error"), error);
     }
-    let help = decode(&["--help"], "");
-    assert!(stdout(&help).contains("512 MiB"), "{}", stdout(&help));
+    assert_contains(decode(&["--help"]).stdout, "512 MiB");
 }
 
 #[test]
-fn a_message_that_is_none_fails() {
-    let output = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", "00"], "");
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("vote_request: term at byte 0"), "{}", stderr(&output));
-    let output = decode(&["--subject", "$NRG.V.S-R3F-x", "--hex", "00", "--json"], "");
-    assert_eq!(output.status.code(), Some(1));
-    let output = decode(&["--subject", "orders.new", "--hex", "00"], "");
-    assert_eq!(output.status.code(), Some(1));
-    assert!(stderr(&output).contains("orders.new: not a subject"), "{}", stderr(&output));
+fn a_malformed_message_fails() {
+    let vote = ["--subject", "$NRG.V.S-R3F-x", "--hex", "00"];
+    decode(&vote).fails(1, "vote_request: term at byte 0");
+    assert_eq!(decode(&[&vote[..], &["--json"]].concat()).code, Some(1));
+    decode(&["--subject", "orders.new", "--hex", "00"]).fails(1, "orders.new: not a subject");
 }
 
 #[test]
@@ -473,38 +417,30 @@ fn a_wrong_command_line_exits_2() {
         &["--kind", "vote_request"],
         &["--trace", "x", "--hex", "00"],
     ] {
-        assert_eq!(decode(arguments, "").status.code(), Some(2), "{arguments:?}");
+        assert_eq!(decode(arguments).code, Some(2), "{arguments:?}");
     }
 }
 
-fn trace(more: &[&str]) -> Output {
-    let path = golden("trace.jsonl");
-    let mut arguments = vec!["--trace", path.to_str().expect("UTF-8")];
-    arguments.extend(more);
-    let output = decode(&arguments, "");
-    assert!(output.status.success(), "{}", stderr(&output));
-    output
+fn trace(flags: &[&str]) -> Ended {
+    decode(&[&["--trace", utf8(&golden("trace.jsonl"))], flags].concat())
 }
 
 #[test]
 fn the_whole_trace_decodes_and_is_written_as_it_came() {
     let recorded = vectors("trace");
-    let output = trace(&["--json"]);
-    let told: Vec<Value> =
-        stdout(&output).lines().map(|line| serde_json::from_str(line).expect(line)).collect();
-    assert_eq!(told.len(), recorded.len());
-    assert_eq!(told.len(), 1_198);
-    for (told, recorded) in told.iter().zip(&recorded) {
+    let printed = json_lines(&trace(&["--json"]).succeeds());
+    assert_eq!(printed.len(), recorded.len());
+    assert_eq!(printed.len(), 1_198);
+    for (printed, recorded) in printed.iter().zip(&recorded) {
         let subject = recorded["subject"].as_str().expect("a subject");
-        assert_eq!(told["ok"], true, "{subject}: {told}");
-        assert_eq!(told["reencoded"], recorded["hex"], "{subject}");
+        assert_eq!(printed["ok"], true, "{subject}: {printed}");
+        assert_eq!(printed["reencoded"], recorded["hex"], "{subject}");
     }
 }
 
 #[test]
-fn the_trace_is_told_as_a_story() {
-    let output = trace(&[]);
-    let text = stdout(&output);
+fn the_trace_is_shown_as_a_timeline() {
+    let text = trace(&[]).succeeds();
     assert!(!text.contains('\u{1b}'), "no colours into a pipe");
     // The columns are where they were in the first line.
     let lines: Vec<&str> = text.lines().collect();
@@ -523,61 +459,49 @@ fn the_trace_is_told_as_a_story() {
     ] {
         assert!(text.contains(line), "{line}");
     }
-    let asks = lines.iter().find(|line| line.contains("requests messages 51")).expect("told");
+    let asks = lines.iter().find(|line| line.contains("requests messages 51")).expect("a line");
     assert_eq!(asks.find("requests"), Some(column), "{asks}");
     assert!(asks.contains("S-R3F-BxW1M5cy      Z2sYEJH3 -> z3WIzPtj"), "{asks}");
 }
 
 #[test]
-fn a_story_is_filtered_by_group_and_kind() {
-    let output =
-        trace(&["--group", "S-R3F-BxW1M5cy", "--kind", "vote_request", "--kind", "vote_response"]);
-    let text = stdout(&output);
+fn a_timeline_is_filtered_by_group_and_kind() {
+    let votes = ["--group", "S-R3F-BxW1M5cy", "--kind", "vote_request", "--kind", "vote_response"];
+    let text = trace(&votes).succeeds();
     assert!(text.contains("requests votes"), "{text}");
     assert!(text.contains("grants vote"), "{text}");
     assert!(!text.contains("_meta_") && !text.contains("heartbeat"), "{text}");
-    let path = golden("trace.jsonl");
-    let path = path.to_str().expect("UTF-8");
-    let output = decode(&["--trace", path, "--group", "none", "--json"], "");
-    assert_eq!((stdout(&output), output.status.code()), ("", Some(1)));
-    assert_eq!(stderr(&output), "error: group none: not found in the recording\n");
+    let output = trace(&["--group", "none", "--json"]);
+    assert_eq!((&*output.stdout, output.code), ("", Some(1)));
+    assert_eq!(output.stderr, "error: group none: not found in the recording\n");
 }
 
 #[test]
 fn a_file_that_is_no_trace_is_named_with_its_line() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let path = dir.path().join("broken.jsonl");
-    std::fs::write(&path, "{\"us\":1,\"subject\":\"a\",\"hex\":\"00\"}\nbroken\n")
-        .expect("written");
-    let output = decode(&["--trace", path.to_str().expect("UTF-8")], "");
-    assert_eq!(output.status.code(), Some(1));
-    assert!(
-        stderr(&output).contains("broken.jsonl:2: not a recorded message"),
-        "{}",
-        stderr(&output)
-    );
-    std::fs::write(&path, "broken\n").expect("written");
-    let output = decode(&["--trace", path.to_str().expect("UTF-8")], "");
-    assert!(output.stdout.is_empty(), "the error stands alone: {output:?}");
-    let output = decode(&["--trace", "/nowhere/at/all"], "");
-    assert!(stderr(&output).contains("/nowhere/at/all"), "{}", stderr(&output));
+    let file = tempfile::NamedTempFile::with_suffix("broken.jsonl").expect("a file");
+    let decoded = |text: &str| {
+        std::fs::write(&file, text).expect("written");
+        decode(&["--trace", utf8(file.path())])
+    };
+    let second = decoded("{\"us\":1,\"subject\":\"a\",\"hex\":\"00\"}\nbroken\n");
+    second.fails(1, "broken.jsonl:2: not a recorded message");
+    assert_eq!(decoded("broken\n").stdout, "", "the error stands alone");
+    decode(&["--trace", "/nowhere/at/all"]).fails(1, "/nowhere/at/all");
 }
 
 /// Runs `decode --trace` and `replay` on a recording.
-fn decode_and_replay(recording: &[u8], flags: &[&str]) -> [Output; 2] {
+fn decode_and_replay(recording: &[u8], flags: &[&str]) -> [Ended; 2] {
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, recording).expect("written");
-    [&["decode", "--trace"][..], &["replay"]].map(|command| {
-        let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-        program.args(command).arg(file.path()).args(flags).output().expect("the program runs")
-    })
+    [&["decode", "--trace"][..], &["replay"]]
+        .map(|it| jetwake(it).arg(file.path()).args(flags).run())
 }
 
 #[test]
 fn a_recording_reads_the_same_however_it_was_saved() {
     let plain = std::fs::read_to_string(golden("trace.jsonl")).expect("the recording");
     let expected = decode_and_replay(plain.as_bytes(), &[]);
-    assert!(expected.iter().all(|output| output.status.success()));
+    assert!(expected.iter().all(|output| output.code == Some(0)));
     let windows = format!("\u{feff}  {}", plain.replace('\n', "\r\n\u{feff}\t"));
     let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for recording in [windows.as_bytes(), &utf16] {
@@ -591,12 +515,11 @@ fn a_huge_line_gets_a_short_error() {
     let quoted = json!({ "us": &huge[..500_000], "kind": &huge[..500_000], "hex": "" }).to_string();
     for (line, error) in [(&huge, "the line is too long"), (&quoted, "aaa...aaa")] {
         for output in decode_and_replay(line.as_bytes(), &[]) {
-            assert_eq!(output.status.code(), Some(1));
-            assert!(output.stderr.len() < 1000 && stderr(&output).contains(error));
+            assert!(output.fails(1, error).len() < 1000);
         }
-        let output = decode(&[], &format!("{line}\nnext\n"));
-        assert!(output.stdout.len() < 2000 && stdout(&output).contains(error));
-        assert_eq!(stdout(&output).lines().count(), 2);
+        let output = decode_lines(&format!("{line}\nnext\n"));
+        assert!(output.stdout.len() < 2000 && output.stdout.contains(error));
+        assert_eq!(output.stdout.lines().count(), 2);
     }
 }
 
@@ -609,12 +532,11 @@ fn control_characters_in_a_recording_are_escaped() {
     });
     let [text, json] =
         [&[][..], &["--json"]].map(|flags| decode_and_replay(lines.join("\n").as_bytes(), flags));
-    let explained = decode(&["--kind", "vote_request", "--hex", &vote], "");
+    let explained = decode(&["--kind", "vote_request", "--hex", &vote]);
     for output in text.iter().chain(&json).chain([&explained]) {
-        assert!(output.status.success(), "{output:?}");
-        assert!(!stdout(output).replace('\n', "").contains(char::is_control), "{output:?}");
+        assert!(!output.succeeds().replace('\n', "").contains(char::is_control), "{output:?}");
     }
-    assert!(stdout(&text[0]).contains(r"32 bytes on $NRG.V.\x1b[1m\r\x7f\u{9b}"), "{text:?}");
-    let first = stdout(&json[0]).lines().next().expect("a line");
+    assert!(text[0].stdout.contains(r"32 bytes on $NRG.V.\x1b[1m\r\x7f\u{9b}"), "{text:?}");
+    let first = json[0].stdout.lines().next().expect("a line");
     assert_eq!(serde_json::from_str::<Value>(first).expect("JSON")["reply"], odd);
 }

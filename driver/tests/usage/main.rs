@@ -1,12 +1,12 @@
-//! The program and the library as their users meet them, with one node or none.
+//! The program and the library as their users see them, with one node or none.
 
 mod client;
 mod conformance;
 mod decode;
 mod demo;
-#[path = "../ports/mod.rs"]
-mod ports;
 mod program;
 mod replay;
 mod sim;
+#[path = "../support/mod.rs"]
+mod support;
 mod transport;

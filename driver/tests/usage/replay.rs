@@ -1,51 +1,36 @@
-//! `jetwake replay` of what a tap recorded: of a real cluster, and of clusters that break the rules.
+//! `jetwake replay` on a tap's recordings: of a real cluster, and of clusters that violate Raft.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::path::Path;
 
 use bytes::Bytes;
 use jetwake::ids::{Index, PeerId, Term};
 use jetwake::wire::{AppendEntryBuilder, AppendResponse, EntryKind, VoteRequest, VoteResponse};
 use serde_json::{Value, json};
 
-/// The group whose messages are made up here.
+use crate::support::{
+    Ended, Run, assert_contains, assert_succeeds_unread, golden, hex, jetwake, json_lines, tempdir,
+    utf8,
+};
+
+/// The group of the synthetic recordings.
 const GROUP: &str = "S-R3F-abcdefgh";
 
-fn replay(path: &Path, more: &[&str]) -> Output {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-    program.arg("replay").arg(path).args(more).output().expect("the program runs")
+fn replay(path: &Path, flags: &[&str]) -> Ended {
+    jetwake(&["replay"]).arg(path).args(flags).run()
 }
 
-fn stdout(output: &Output) -> &str {
-    std::str::from_utf8(&output.stdout).expect("UTF-8")
-}
-
-fn stderr(output: &Output) -> &str {
-    std::str::from_utf8(&output.stderr).expect("UTF-8")
-}
-
-/// What is told for programs, by the names of the lines.
-fn told<'a>(lines: &'a [Value], name: &str) -> Vec<&'a Value> {
-    lines.iter().filter_map(|line| line.get(name)).collect()
-}
-
-fn lines(output: &Output) -> Vec<Value> {
-    stdout(output).lines().map(|line| serde_json::from_str(line).expect(line)).collect()
-}
-
-fn golden() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../tests/golden/trace.jsonl")
+/// The values of the JSON lines that have this key.
+fn reported(output: &Ended, key: &str) -> Vec<Value> {
+    json_lines(&output.stdout).iter().filter_map(|line| line.get(key).cloned()).collect()
 }
 
 #[test]
-fn a_real_cluster_keeps_the_rules() {
-    let output = replay(&golden(), &["--json"]);
-    assert!(output.status.success(), "{}", stderr(&output));
-    let lines = lines(&output);
-    assert!(told(&lines, "broken").is_empty() && told(&lines, "gap").is_empty());
-    let state = told(&lines, "state")[0];
+fn a_real_cluster_violates_no_rule() {
+    let output = replay(&golden("trace.jsonl"), &["--json"]);
+    output.succeeds();
+    assert!(reported(&output, "broken").is_empty() && reported(&output, "gap").is_empty());
     assert_eq!(
-        state["groups"],
+        reported(&output, "state")[0]["groups"],
         json!({
             "S-R3F-BxW1M5cy": {"leader": null, "term": 2, "elections": 1, "first": 1, "last": 111,
                 "commit": 111, "lacks": 0, "broken": 0},
@@ -55,16 +40,16 @@ fn a_real_cluster_keeps_the_rules() {
     );
 }
 
-/// Where candidates await votes.
+/// The inboxes of the candidates.
 const VOTES_1: &str = "$NRG.R.vvvvvvv1";
 const VOTES_2: &str = "$NRG.R.vvvvvvv2";
 const VOTES_3: &str = "$NRG.R.vvvvvvv3";
-/// Where leaders await answers.
+/// The inbox of the leaders.
 const ANSWERS: &str = "$NRG.R.aaaaaaaa";
-/// Where somebody waits for what it lacks.
+/// The inbox of a follower that catches up.
 const CATCHUP: &str = "$NRG.CR.cccccccc";
 
-/// A recording that is made up.
+/// A synthetic recording.
 #[derive(Default)]
 struct Made {
     text: String,
@@ -74,24 +59,23 @@ struct Made {
 impl Made {
     fn say(mut self, subject: &str, reply: &str, bytes: &[u8]) -> Self {
         self.us += 1000;
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-        let line = json!({"us": self.us, "subject": subject, "reply": reply, "hex": hex});
+        let line = json!({"us": self.us, "subject": subject, "reply": reply, "hex": hex(bytes)});
         self.text += &format!("{line}\n");
         self
     }
 
-    /// A leader appends an entry in its term behind a term and index, or nothing if that is empty.
-    fn append(self, leader: (&str, u64), behind: (u64, u64), commit: u64, entry: &str) -> Self {
-        let bytes = append_entry((leader.0, leader.1, 0), behind, commit, entry);
+    /// A leader appends an entry in its term, after a term and index. An empty one is a heartbeat.
+    fn append(self, leader: (&str, u64), after: (u64, u64), commit: u64, entry: &str) -> Self {
+        let bytes = append_entry((leader.0, leader.1, 0), after, commit, entry);
         self.say(&format!("$NRG.AE.{GROUP}"), ANSWERS, &bytes)
     }
 
-    /// Somebody asks for what it lacks, and gets this, from a leader of the last of the terms.
-    fn feed(self, leader: (&str, u64, u64), behind: (u64, u64), entry: &str) -> Self {
+    /// A follower requests a catchup and receives this record. The last term is the leader's own.
+    fn feed(self, leader: (&str, u64, u64), after: (u64, u64), entry: &str) -> Self {
         let (term, index, peer) = (Term::ZERO, Index::ZERO, PeerId::from_name("n3"));
-        let lacks = AppendResponse { term, index, peer, success: false };
-        let bytes = append_entry(leader, behind, 0, entry);
-        self.say(ANSWERS, CATCHUP, &lacks.to_bytes()).say(CATCHUP, "", &bytes)
+        let request = AppendResponse { term, index, peer, success: false };
+        let bytes = append_entry(leader, after, 0, entry);
+        self.say(ANSWERS, CATCHUP, &request.to_bytes()).say(CATCHUP, "", &bytes)
     }
 
     fn ask_votes(self, candidate: &str, term: u64, inbox: &str) -> Self {
@@ -111,21 +95,20 @@ impl Made {
     }
 
     /// Replays it.
-    fn play(&self, more: &[&str]) -> Output {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("made.jsonl");
+    fn play(&self, more: &[&str]) -> Ended {
+        let dir = tempdir();
+        let path = dir.path().join("made.jsonl");
         std::fs::write(&path, &self.text).expect("written");
         replay(&path, more)
     }
 
-    /// The rules that are broken in it, and the group in the end.
+    /// The rules that it violates, and the group's final state.
     fn judged(&self) -> (Vec<String>, Value) {
         let output = self.play(&["--json"]);
-        let lines = lines(&output);
-        let rules = told(&lines, "broken").into_iter();
+        let rules = reported(&output, "broken").into_iter();
         let rules: Vec<_> = rules.map(|one| one["rule"].as_str().expect("text").into()).collect();
-        assert_eq!(output.status.code(), Some(i32::from(!rules.is_empty())), "{}", stderr(&output));
-        let state = told(&lines, "state")[0]["groups"][GROUP].clone();
+        assert_eq!(output.code, Some(i32::from(!rules.is_empty())), "{}", output.stderr);
+        let state = reported(&output, "state")[0]["groups"][GROUP].take();
         assert_eq!(state["broken"], rules.len(), "{state}");
         (rules, state)
     }
@@ -156,7 +139,7 @@ fn begun() -> Made {
 }
 
 #[test]
-fn who_leads_and_how_far_the_log_is_comes_from_a_member_of_ours() {
+fn the_leader_and_the_log_come_from_an_observing_member() {
     let (broken, state) = begun().judged();
     assert!(broken.is_empty());
     let leader = PeerId::from_name("n1").to_string();
@@ -165,7 +148,7 @@ fn who_leads_and_how_far_the_log_is_comes_from_a_member_of_ours() {
         json!({"leader": leader, "term": 1, "elections": 1, "first": 1, "last": 2, "commit": 1,
             "lacks": 0, "broken": 0})
     );
-    // A leader that is silent for longer than an election takes leads no more.
+    // A leader that is silent for longer than the election timeout no longer counts as one.
     let mut made = begun();
     made.us += 60_000_000;
     let (_, state) = made.ask_votes("n2", 2, VOTES_2).judged();
@@ -178,16 +161,11 @@ fn a_reader_that_has_read_enough_is_no_failure() {
     let made = (1..500).fold(Made::default(), |made, term| made.ask_votes("n1", term, VOTES_1));
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(file.path(), &made.text).expect("written");
-    let (reader, writer) = std::io::pipe().expect("a pipe");
-    drop(reader);
-    let mut program = Command::new(env!("CARGO_BIN_EXE_jetwake"));
-    let ended = program.arg("replay").arg(file.path()).stdout(writer).output();
-    let ended = ended.expect("the program runs");
-    assert!(ended.status.success() && ended.stderr.is_empty(), "{ended:?}");
+    assert_succeeds_unread(&["replay", utf8(file.path())]);
 }
 
 #[test]
-fn what_no_group_may_do_is_told() {
+fn each_violation_is_reported() {
     let cases = [
         ("one_leader", begun().append(("n2", 1), (1, 2), 1, "c")),
         ("one_leader", begun().feed(("n2", 1, 1), (0, 0), "a")),
@@ -208,22 +186,18 @@ fn what_no_group_may_do_is_told() {
         assert_eq!(made.judged().0, [rule], "{}", made.text);
     }
     let output = begun().append(("n2", 1), (1, 2), 1, "c").play(&[]);
-    assert!(stdout(&output).contains("rule violation at line 5: "), "{}", stdout(&output));
-    assert_eq!(stderr(&output), "error: found 1 invariant violation\n");
+    assert_contains(&output.stdout, "rule violation at line 5: ");
+    assert_eq!(output.stderr, "error: found 1 invariant violation\n");
 }
 
 #[test]
-fn what_may_happen_breaks_no_rule() {
+fn legal_histories_violate_no_rule() {
+    // The second record was not on a quorum.
+    let replaced = || begun().append(("n2", 2), (1, 1), 1, "B").append(("n2", 2), (2, 2), 2, "");
     let cases = [
-        // The second record was on no quorum's disks.
-        begun().append(("n2", 2), (1, 1), 1, "B").append(("n2", 2), (2, 2), 2, ""),
-        // Who was deposed has not heard of it.
-        begun().append(("n2", 2), (1, 1), 1, "B").append(("n2", 2), (2, 2), 2, "").append(
-            ("n1", 1),
-            (1, 2),
-            1,
-            "c",
-        ),
+        replaced(),
+        // The deposed leader does not know that yet.
+        replaced().append(("n1", 1), (1, 2), 1, "c"),
         begun().append(("n2", 2), (1, 1), 0, "B"),
         begun().feed(("n1", 1, 1), (0, 0), "a").feed(("n1", 1, 0), (1, 1), "b"),
         // It began with a record that was not committed.
@@ -238,42 +212,36 @@ fn what_may_happen_breaks_no_rule() {
 }
 
 #[test]
-fn what_is_not_in_a_recording_is_told() {
+fn gaps_in_a_recording_are_reported() {
     let made = begun().append(("n1", 1), (1, 5), 4, "f").append(("n1", 1), (1, 6), 6, "");
     let (broken, state) = made.judged();
     assert!(broken.is_empty());
     assert_eq!(
-        ["first", "last", "commit", "lacks"].map(|name| &state[name]),
+        ["first", "last", "commit", "lacks"].map(|key| &state[key]),
         [1, 6, 6, 3],
         "{state}"
     );
-    let output = made.play(&[]);
-    assert!(
-        stdout(&output).contains("records 3 to 5 are missing from the recording"),
-        "{}",
-        stdout(&output)
-    );
+    assert_contains(made.play(&[]).stdout, "records 3 to 5 are missing from the recording");
     // In the gap another leader may have come, and other records.
     let unheard = begun().append(("n2", 2), (2, 5), 5, "").feed(("n2", 2, 2), (1, 1), "B");
     assert_eq!(unheard.judged().0, [""; 0]);
 }
 
 #[test]
-fn groups_are_told_apart() {
-    let output = replay(&golden(), &["--group", "_meta_"]);
-    let text = stdout(&output);
+fn a_group_is_selected_by_its_name() {
+    let text = replay(&golden("trace.jsonl"), &["--group", "_meta_"]).stdout;
     assert!(text.contains("\n_meta_ ") && !text.contains("\nS-R3F-BxW1M5cy "), "{text}");
 }
 
-/// Red when a name that is not spelt right looks like a group in which nothing happened.
+/// Fails if a misspelled name looks like an idle group.
 #[test]
 fn a_group_that_is_not_in_the_recording_is_named() {
-    let output = replay(&golden(), &["--group", "_mta_"]);
-    assert_eq!((output.status.code(), stdout(&output)), (Some(1), ""));
-    assert_eq!(stderr(&output), "error: group _mta_: not found in the recording\n");
-    let both = replay(&golden(), &["--group", "_mta_", "--group", "_meta_"]);
-    assert_eq!(both.status.code(), Some(1));
-    assert!(stdout(&both).contains("\n_meta_ "), "{}", stdout(&both));
+    let output = replay(&golden("trace.jsonl"), &["--group", "_mta_"]);
+    assert_eq!((output.code, &*output.stdout), (Some(1), ""));
+    assert_eq!(output.stderr, "error: group _mta_: not found in the recording\n");
+    let both = replay(&golden("trace.jsonl"), &["--group", "_mta_", "--group", "_meta_"]);
+    assert_eq!(both.code, Some(1));
+    assert_contains(&both.stdout, "\n_meta_ ");
 }
 
 #[test]
@@ -289,15 +257,12 @@ fn bad_input_is_named_with_its_line() {
         ),
     ];
     for (text, expected) in cases {
-        let output = Made { text, us: 0 }.play(&[]);
-        assert_eq!(output.status.code(), Some(1));
-        assert!(stderr(&output).contains(expected), "{}", stderr(&output));
+        Made { text, us: 0 }.play(&[]).fails(1, expected);
     }
-    // Whoever killed the tap wants to know all the same.
+    // The recording of a killed tap is still replayed.
     let mut cut = begun();
     cut.text.truncate(cut.text.len() - 9);
     let output = cut.play(&[]);
-    assert!(output.status.success());
-    assert!(stderr(&output).contains("made.jsonl:4: ends in the middle"), "{}", stderr(&output));
-    assert!(stdout(&output).contains(GROUP));
+    assert_contains(output.succeeds(), GROUP);
+    assert_contains(output.stderr, "made.jsonl:4: ends in the middle");
 }

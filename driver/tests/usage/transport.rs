@@ -1,7 +1,5 @@
-//! The transport on real loopback sockets: who may come in, what ends a connection, what a
-//! connection that was lost comes back to.
+//! The transport on real loopback sockets: admission, what closes a connection, and reconnects.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,34 +15,23 @@ use jetwake_driver::transport::certificates::{Authority, CertificateError};
 use jetwake_driver::transport::frame::{self, Kind};
 use jetwake_driver::transport::tls::{Security, TlsFiles};
 use jetwake_driver::transport::{
-    Bounds, Inbound, Rights, Transport, TransportError, TransportSettings, Way,
+    Bounds, Inbound, Rights, Transport, TransportError, TransportSettings,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::Receiver;
 use tokio::time::timeout;
 
-use crate::ports::Ports;
+use crate::support::{
+    Ports, assert_contains, ensure, tempdir, test_access, transport_settings, within,
+};
 
 /// More than anything here takes; a test that waits so long has failed.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 fn settings(name: &str, peers: &[(&str, &str)]) -> TransportSettings {
-    let peers = peers.iter().map(|(name, address)| ((*name).into(), (*address).into()));
-    TransportSettings {
-        name: name.into(),
-        cluster: "test".into(),
-        listen: "127.0.0.1:0".into(),
-        peers: peers.collect::<BTreeMap<_, _>>(),
-        way: Way::Direct,
-        security: Security::Plaintext,
-        bounds: Bounds { reconnect_max: Duration::from_millis(100), ..Bounds::default() },
-        seed: 7,
-    }
-}
-
-fn access() -> Access {
-    Access { name: "tester".into(), cluster: "test".into(), security: Security::Plaintext }
+    let bounds = Bounds { reconnect_max: Duration::from_millis(100), ..Bounds::default() };
+    TransportSettings { bounds, ..transport_settings(name, peers) }
 }
 
 fn address_of(transport: &Transport) -> NodeAddress {
@@ -55,22 +42,24 @@ async fn next(inbound: &mut Receiver<Inbound>) -> Inbound {
     timeout(PATIENCE, inbound.recv()).await.expect("something in time").expect("a live transport")
 }
 
-/// Waits until a count has reached this.
-async fn reaches(what: &str, expected: u64, count: impl Fn() -> u64) {
-    let reached = async {
-        while count() < expected {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+/// The next batch of messages from a peer.
+async fn next_messages(inbound: &mut Receiver<Inbound>) -> Vec<Bytes> {
+    loop {
+        if let Inbound::Messages { messages, .. } = next(inbound).await {
+            return messages.into_iter().map(|message| message.payload).collect();
         }
-    };
-    let reached = timeout(PATIENCE, reached).await;
-    assert!(reached.is_ok(), "{what}: found {}, expected {expected}", count());
+    }
 }
 
-/// Two transports that know each other, not yet started, at ports that are theirs.
+/// Waits until a count has reached a value.
+async fn reaches(what: &str, expected: u64, count: impl Fn() -> u64) {
+    within(PATIENCE, async || ensure(count() >= expected, count())).await.expect(what);
+}
+
+/// The settings of two transports that know each other, and their ports.
 fn two() -> (TransportSettings, TransportSettings, Ports) {
     let ports = Ports::claim();
-    let address = |transport| format!("127.0.0.1:{}", ports.port(transport));
-    let (first, second) = (address(0), address(1));
+    let (first, second) = (ports.address(0), ports.address(1));
     let mut n1 = settings("n1", &[("n2", &second)]);
     let mut n2 = settings("n2", &[("n1", &first)]);
     (n1.listen, n2.listen) = (first, second);
@@ -92,7 +81,7 @@ fn hello(role: Role, name: &str) -> BytesMut {
 async fn until_closed(stream: &mut TcpStream) -> BytesMut {
     let mut received = BytesMut::new();
     let reading = async {
-        // A reset is an end as well: unread bytes of ours may cause it.
+        // Bytes that the other side has not read may cause a reset.
         while stream.read_buf(&mut received).await.is_ok_and(|length| length > 0) {}
     };
     timeout(PATIENCE, reading).await.expect("the connection was not closed");
@@ -103,7 +92,7 @@ async fn until_closed(stream: &mut TcpStream) -> BytesMut {
 async fn a_bad_frame_closes_its_connection_and_no_other() {
     let (transport, mut inbound) = start(&settings("n1", &[("n2", "127.0.0.1:1")])).await;
     let mut witness =
-        Client::connect(&address_of(&transport), &access()).await.expect("a sound client");
+        Client::connect(&address_of(&transport), &test_access()).await.expect("a sound client");
 
     let mut sound = BytesMut::new();
     frame::encode::<u8>(&mut sound, Kind::Ping, &[]).expect("a ping serializes");
@@ -151,13 +140,12 @@ async fn a_bad_frame_closes_its_connection_and_no_other() {
 }
 
 #[tokio::test]
-async fn strangers_are_told_why_they_are_refused() {
+async fn strangers_learn_why_they_are_refused() {
     let (transport, _inbound) = start(&settings("n1", &[("n2", "127.0.0.1:1")])).await;
-    let mut other_cluster = access();
+    let mut other_cluster = test_access();
     other_cluster.cluster = "elsewhere".into();
     let error = Client::connect(&address_of(&transport), &other_cluster).await;
-    let error = error.expect_err("another cluster").to_string();
-    assert!(error.contains("\"elsewhere\", expected \"test\""), "{error}");
+    assert_contains(error.expect_err("another cluster"), "\"elsewhere\", expected \"test\"");
 
     let mut stream = TcpStream::connect(transport.address()).await.expect("it listens");
     stream.write_all(&hello(Role::Peer, "n9")).await.expect("a hello leaves");
@@ -167,7 +155,8 @@ async fn strangers_are_told_why_they_are_refused() {
     assert_eq!(why, "server \"n9\" is not among the peers of this node");
 
     let named = NodeAddress { name: Some("n3".into()), ..address_of(&transport) };
-    let error = Client::connect(&named, &access()).await.expect_err("another server").to_string();
+    let error =
+        Client::connect(&named, &test_access()).await.expect_err("another server").to_string();
     assert!(error.contains("found server \"n1\", expected \"n3\""), "{error}");
 }
 
@@ -209,15 +198,10 @@ async fn a_peer_that_comes_back_is_connected_again() {
         let (second, mut received) = start(&n2).await;
         assert!(matches!(next(&mut inbound).await, Inbound::Connected(_)), "life {life}");
         first.send(&to, &subject, None, &Bytes::copy_from_slice(&[life]));
-        let payload = loop {
-            if let Inbound::Messages { messages, .. } = next(&mut received).await {
-                break messages[0].payload.clone();
-            }
-        };
-        assert_eq!(payload, &[life][..]);
+        assert_eq!(next_messages(&mut received).await[0], &[life][..]);
         drop(second);
         assert!(matches!(next(&mut inbound).await, Inbound::Disconnected(_)), "life {life}");
-        // Nobody is there: the message is lost and counted, not kept for later.
+        // A message for an absent peer is dropped and counted.
         first.send(&to, &subject, None, &Bytes::from_static(b"lost"));
         assert_eq!(first.counters().messages_unconnected.get(), u64::from(life) + 1);
     }
@@ -278,7 +262,8 @@ async fn a_client_is_read_no_further_than_its_answers_would_have_room() {
 /// A client asks this a thousand times, of a node whose bounds have room for a hundred.
 async fn a_hundred_are_read_until_some_are_answered(settings: &TransportSettings, asked: &Request) {
     let (transport, mut inbound) = start(settings).await;
-    let mut client = Client::connect(&address_of(&transport), &access()).await.expect("it listens");
+    let mut client =
+        Client::connect(&address_of(&transport), &test_access()).await.expect("it listens");
     let mut taken = Vec::new();
     for id in 0..1000 {
         client.submit(id, "S", asked).expect("the queue has room");
@@ -315,7 +300,7 @@ async fn a_hundred_are_read_until_some_are_answered(settings: &TransportSettings
 }
 
 #[tokio::test]
-async fn connections_that_do_not_say_who_they_are_lock_nobody_out() {
+async fn connections_without_a_hello_lock_no_client_out() {
     let mut settings = settings("n1", &[]);
     settings.bounds.handshake = PATIENCE * 2;
     let (transport, _inbound) = start(&settings).await;
@@ -325,13 +310,10 @@ async fn connections_that_do_not_say_who_they_are_lock_nobody_out() {
         stream.write_all(&frame::MAGIC[..1]).await.expect("a byte leaves");
         silent.push(stream);
     }
-    let (address, access) = (address_of(&transport), access());
-    let until_there_is_room = async {
-        while Client::connect(&address, &access).await.is_err() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    timeout(PATIENCE, until_there_is_room).await.expect("a place for who says its name");
+    let (address, access) = (address_of(&transport), test_access());
+    within(PATIENCE, async || Client::connect(&address, &access).await)
+        .await
+        .expect("a connection");
     until_closed(&mut silent[0]).await;
 }
 
@@ -346,11 +328,11 @@ async fn a_port_in_use_is_named() {
     assert!(error.to_string().starts_with(&format!("cannot listen on {address}: ")), "{error}");
 }
 
-/// An authority in a folder of its own, and a certificate for each name.
+/// An authority in a dir of its own, and a certificate for each name.
 fn certificates<'a>(
     names: impl IntoIterator<Item = &'a str>,
 ) -> (tempfile::TempDir, Vec<TlsFiles>) {
-    let dir = tempfile::tempdir().expect("a temporary folder");
+    let dir = tempdir();
     let authority = Authority::open(dir.path(), Clock::start().now(), 1).expect("an authority");
     let certify = |name| authority.certify_server(name, &["127.0.0.1".into()]).expect(name);
     let files = names.into_iter().map(certify).collect();
@@ -371,17 +353,12 @@ async fn peers_and_clients_of_one_authority_meet_under_tls() {
     assert!(matches!(next(&mut from_first).await, Inbound::Connected(_)));
     let payload = Bytes::from(vec![9; 1_000_000]);
     first.send(&Destination::Subscribers, &Subject::from_static("s"), None, &payload);
-    let got = loop {
-        if let Inbound::Messages { messages, .. } = next(&mut inbound).await {
-            break messages;
-        }
-    };
-    assert_eq!(got[0].payload, payload);
+    assert_eq!(next_messages(&mut inbound).await[0], payload);
 
     // An authority that is opened again is the same one.
     let authority = Authority::open(dir.path(), Clock::start().now(), 1).expect("an authority");
     let files = authority.certify_client("alice").expect("a certificate");
-    let access = Access { security: security(&files), ..access() };
+    let access = Access { security: security(&files), ..test_access() };
     Client::connect(&address_of(&first), &access).await.expect("the host is in the certificate");
     let named = NodeAddress { name: Some("n1".into()), ..address_of(&first) };
     Client::connect(&named, &access).await.expect("the name is in the certificate");
@@ -392,10 +369,10 @@ async fn peers_and_clients_of_one_authority_meet_under_tls() {
 
 #[tokio::test]
 async fn certificates_of_another_authority_are_refused() {
-    let (_ours, mine) = certificates(["n1", "n2"]);
-    let (_theirs, foreign) = certificates(["n2", "alice"]);
+    let (_own, mine) = certificates(["n1", "n2"]);
+    let (_other, foreign) = certificates(["n2", "alice"]);
     let (mut n1, mut n2, _ports) = two();
-    // It believes our authority, so that it is our side that must refuse.
+    // It trusts the CA of n1, so n1 is the side that must refuse.
     let forged = TlsFiles { ca: mine[0].ca.clone(), ..foreign[0].clone() };
     (n1.security, n2.security) = (security(&mine[0]), security(&forged));
     let (first, mut inbound) = start(&n1).await;
@@ -406,19 +383,18 @@ async fn certificates_of_another_authority_are_refused() {
     assert!(from_second.try_recv().is_err(), "a foreign server got in");
 
     let alice = TlsFiles { ca: mine[0].ca.clone(), ..foreign[1].clone() };
-    let secured = Access { security: security(&alice), ..access() };
+    let secured = Access { security: security(&alice), ..test_access() };
     let error = Client::connect(&address_of(&first), &secured).await;
     let error = match error {
         Err(error) => error.to_string(),
-        // The client's side of TLS ends first; what the node thinks of it shows at the next step.
+        // The client's handshake ends first, so the node's refusal fails the first request.
         Ok(mut client) => client.info("S").await.expect_err("foreign").to_string(),
     };
     assert!(error.contains("this side's certificate is from another certificate auth"), "{error}");
-    let secured = Access { security: security(&foreign[1]), ..access() };
+    let secured = Access { security: security(&foreign[1]), ..test_access() };
     let error = Client::connect(&address_of(&first), &secured).await.expect_err("foreign");
-    let error = error.to_string();
-    assert!(error.contains("other side's certificate is from another certificate auth"), "{error}");
-    Client::connect(&address_of(&first), &access()).await.expect_err("plain TCP");
+    assert_contains(error, "other side's certificate is from another certificate auth");
+    Client::connect(&address_of(&first), &test_access()).await.expect_err("plain TCP");
 }
 
 fn authority(dir: &tempfile::TempDir) -> Authority {
@@ -448,7 +424,7 @@ async fn no_other_certificate_passes_as_a_servers() {
         assert_eq!(first.counters().connections_accepted.get(), 0, "case {case} dialed in");
         assert!(inbound.try_recv().is_err(), "case {case} was dialed as n2");
         let named = NodeAddress { name: Some("n2".into()), ..address_of(&second) };
-        let access = Access { security: n1.security, ..access() };
+        let access = Access { security: n1.security, ..test_access() };
         let error = Client::connect(&named, &access).await.expect_err("an impostor").to_string();
         assert!(error.contains("certificate"), "case {case}: {error}");
     }
@@ -493,7 +469,7 @@ async fn a_restricted_certificate_is_denied_other_requests() {
     });
     for (level, rights) in levels.into_iter().enumerate() {
         let files = authority(&dir).certify_client_with(&format!("c{level}"), rights);
-        let access = Access { security: security(&files.expect("a certificate")), ..access() };
+        let access = Access { security: security(&files.expect("a certificate")), ..test_access() };
         let mut client = Client::connect(&address_of(&transport), &access).await.expect("admitted");
         for (needed, request) in &requests {
             let error = client.request_json("S", request).await.err().map(|it| it.to_string());
@@ -507,7 +483,7 @@ async fn a_restricted_certificate_is_denied_other_requests() {
     let (foreign, _) = certificates([]);
     let forged = authority(&foreign).certify_client_with("c", Rights::ReadOnly).expect("issued");
     let forged = security(&TlsFiles { ca: files[0].ca.clone(), ..forged });
-    let access = Access { security: forged, ..access() };
+    let access = Access { security: forged, ..test_access() };
     Client::connect(&address_of(&transport), &access).await.expect_err("another CA");
 }
 
@@ -559,7 +535,7 @@ async fn a_reload_closes_the_connections_of_revoked_certificates_only() {
         [("alice", Rights::Full), ("alice", Rights::Full), ("bob", Rights::ReadOnly)]
     {
         let files = authority(&dir).certify_client_with(name, rights).expect("a certificate");
-        let access = Access { security: security(&files), ..access() };
+        let access = Access { security: security(&files), ..test_access() };
         clients.push((Client::connect(&address, &access).await.expect("admitted"), access));
     }
     let revoke = |name| {
@@ -591,7 +567,7 @@ async fn a_reload_closes_the_connections_of_revoked_certificates_only() {
 #[test]
 fn an_expired_certificate_or_ca_is_refused_until_it_is_renewed() {
     for (age, days, expired) in [(10, 5, "n1.pem"), (4000, 5, "n1.pem"), (3700, 3690, "ca.pem")] {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = tempdir();
         let then = Clock::start().now().as_nanos() - age * 86_400_000_000_000;
         let open = |days| Authority::open(dir.path(), jetwake::time::Time::from_nanos(then), days);
         open(days).expect("a CA");

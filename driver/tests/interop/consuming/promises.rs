@@ -16,9 +16,9 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::volume::Volume;
-use crate::bed::api;
-use crate::churn::jetwake;
-use crate::leaf::{Layout, Rig, eventually, name};
+use crate::bed::{api, granted};
+use crate::leaf::{Layout, Rig};
+use crate::support::{ensure, env_number, eventually};
 
 const MAX_ACK_PENDING: usize = 4;
 const MAX_DELIVER: u64 = 2;
@@ -199,17 +199,9 @@ impl Clients {
         eventually("progress", async || {
             let advanced = counts().iter().zip(before).all(|(now, before)| *now > before + 10);
             let exhausted = self.record.borrow().ignored.values().any(|it| *it == MAX_DELIVER);
-            (advanced && exhausted).then_some(()).ok_or((before, counts()))
+            ensure(advanced && exhausted, (before, counts()))
         })
         .await;
-    }
-
-    async fn leader(&self, info: &str) -> usize {
-        eventually("a leader", async || {
-            let info = api(&self.nats, info, &json!({})).await?;
-            (0..3).find(|node| info["cluster"]["leader"] == name(*node)).ok_or(info)
-        })
-        .await
     }
 }
 
@@ -218,7 +210,7 @@ async fn contents(rig: &Rig, stream: &str) -> BTreeMap<u64, String> {
     let text = eventually("identical replicas", async || {
         let mut texts = BTreeSet::new();
         for node in 0..3 {
-            texts.insert(jetwake(&["get", stream, "1", "--count", "0"], &rig.address(node)).await?);
+            texts.insert(rig.jetwake(&["get", stream, "1", "--count", "0"], &[node]).await?);
         }
         texts.pop_first().filter(|_| texts.is_empty()).ok_or(format!("{stream} differs"))
     });
@@ -267,12 +259,11 @@ async fn verify(rig: &Rig, clients: &Clients) {
 
 #[tokio::test]
 async fn consumers_keep_their_promises_through_kills_and_power_cuts() {
-    let variable = |name| std::env::var(name).ok().map(|it| it.parse::<usize>().expect(name));
-    let mut random = Random::new(variable("JETWAKE_SEED").unwrap_or(1) as u64);
+    let mut random = Random::new(env_number("JETWAKE_SEED", 1) as u64);
     // Small logs, so that the faults also meet snapshots and compactions.
     let layout = Layout::of(3).flags(&["--limit", "log_before_snapshot=16KiB"]);
     let Some(mut rig) = Rig::stopped(layout) else { return };
-    let with_volumes = 0..if variable("JETWAKE_POWER_CUTS").is_some() { 3 } else { 0 };
+    let with_volumes = 0..if std::env::var_os("JETWAKE_POWER_CUTS").is_some() { 3 } else { 0 };
     let volumes: Vec<_> = with_volumes.map(|node| Volume::create(rig.dir(node))).collect();
     rig.run_server(0);
     (0..3).for_each(|node| rig.run(node));
@@ -288,18 +279,17 @@ async fn consumers_keep_their_promises_through_kills_and_power_cuts() {
             "durable_name": name, "filter_subject": format!("w.{}", name.to_lowercase()),
             "ack_policy": "explicit", "ack_wait": 500_000_000, limit: value,
         });
-        let subject = format!("CONSUMER.CREATE.W.{name}");
         let request = json!({ "stream_name": "W", "config": config });
-        eventually(&subject, async || api(&nats, &subject, &request).await).await;
+        granted(&nats, &format!("CONSUMER.CREATE.W.{name}"), &request).await;
     }
     let clients = Clients { nats, record: RefCell::default(), round: Cell::new(Some(0)) };
     let (mut cuts, mut lossy_cuts) = (0, 0);
     let faults = async {
-        for round in 0..variable("JETWAKE_CONSUMER_KILLS").unwrap_or(1) {
+        for round in 0..env_number("JETWAKE_CONSUMER_KILLS", 1) {
             clients.progress().await;
             let targets =
                 ["CONSUMER.INFO.W.A", "STREAM.INFO.W", "STREAM.INFO.KV_B", "CONSUMER.INFO.W.B"];
-            let leader = clients.leader(targets[round % targets.len()]).await;
+            let leader = rig.leader_in(&clients.nats, targets[round % targets.len()]).await;
             let count = if round == 0 { 1 } else { 1 + random.below(3) };
             let victims: Vec<_> = (leader..leader + count).map(|node| node % 3).collect();
             clients.round.set(Some(round + 1));

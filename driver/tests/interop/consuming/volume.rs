@@ -7,6 +7,8 @@ use std::process::Command;
 
 use tempfile::NamedTempFile;
 
+use crate::support::Run;
+
 /// A mounted file system. Dropping it unmounts it.
 pub(super) struct Volume {
     image: NamedTempFile,
@@ -52,6 +54,5 @@ impl Drop for Volume {
 }
 
 fn run(command: &mut Command) {
-    let status = command.status();
-    assert!(status.as_ref().is_ok_and(|status| status.success()), "{command:?}: {status:?}");
+    command.run().succeeds();
 }
