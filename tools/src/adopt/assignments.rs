@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn assignments_are_those_of_the_snapshot_and_of_what_is_committed_behind_it() {
+    fn assignments_come_from_the_snapshot_and_the_committed_entries_after_it() {
         let held =
             |name| MetaStream { stream: stream(name, "$JSC.SYNC.before"), consumers: vec![] };
         let snapshot = MetaSnapshot { streams: vec![held("A"), held("B")] };

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use crate::transport::nats::NatsAccess;
 use clap::Args;
 
+use super::Failure;
+
 /// The URLs of a NATS cluster, and the credentials for it.
 #[derive(Args)]
 pub(super) struct NatsArguments {
@@ -50,6 +52,11 @@ impl NatsArguments {
         self.with_servers(self.servers.clone())
     }
 
+    /// Returns the connection settings, or a usage error without `--server`.
+    pub(super) fn required(self) -> Result<NatsAccess, Failure> {
+        self.access().ok_or_else(|| Failure::Usage("--server: missing, expected a URL".into()))
+    }
+
     /// Returns the settings for other URLs than those of `--server`, or `None` if there are none.
     pub(super) fn with_servers(&self, servers: Vec<String>) -> Option<NatsAccess> {
         (!servers.is_empty()).then(|| NatsAccess { servers, ..self.login() })
@@ -63,16 +70,14 @@ impl NatsArguments {
     /// Returns the credentials and TLS files, without URLs.
     pub(super) fn login(&self) -> NatsAccess {
         NatsAccess {
-            servers: Vec::new(),
             credentials: self.credentials.clone(),
             nkey: self.nkey.clone(),
             user: self.user.clone(),
             password: self.password.clone(),
-            prefix: None,
-            domain: None,
             ca: self.server_ca.clone(),
             certificate: self.server_certificate.clone(),
             key: self.server_key.clone(),
+            ..NatsAccess::default()
         }
     }
 }

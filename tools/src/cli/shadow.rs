@@ -91,9 +91,7 @@ pub(super) fn run(arguments: ShadowArguments) -> Result<(), Failure> {
         block_on(async { read.await.map_err(failure) })?;
         return Ok(out.flush()?);
     }
-    let Some(access) = nats.access() else {
-        return Err(Failure::Usage("--server: missing, expected a URL".into()));
-    };
+    let access = nats.required()?;
     let mut out = JsonEscaper(stdout().lock());
     let on_event = |event: &ShadowEvent| {
         match json {

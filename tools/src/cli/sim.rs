@@ -155,16 +155,6 @@ impl Kind {
             Self::Meta | Self::Jetstream => Groups::Meta,
         }
     }
-
-    const fn name(self) -> &'static str {
-        match self {
-            Self::Plain => "plain",
-            Self::Stream => "stream",
-            Self::Mixed => "mixed",
-            Self::Meta => "meta",
-            Self::Jetstream => "jetstream",
-        }
-    }
 }
 
 /// The disk under each node.
@@ -300,12 +290,9 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
         opened.with_context(|| format!("--report {}", file.display()))?;
     }
     let interrupt = Interrupt::watch()?;
-    // A panic in a node counts as a violation, and is reported with the others.
-    std::panic::set_hook(Box::new(|_| {}));
     let clock = Clock::start();
     let started = clock.now();
-    let total = run_seeds(first, count, (shape, &options), clock, &interrupt);
-    let _ = std::panic::take_hook();
+    let total = quietly(|| run_seeds(first, count, (shape, &options), clock, &interrupt));
     print(&total, clock.now().since(started), json)?;
     let last = first.saturating_add(count - 1);
     if arguments.story {
@@ -331,11 +318,32 @@ pub(super) fn run(arguments: SimArguments) -> Result<(), Failure> {
     }
 }
 
+/// Runs simulations without printing panics. A panic in a node counts as a violation, and is
+/// reported with the others.
+fn quietly<T>(simulate: impl FnOnce() -> T) -> T {
+    std::panic::set_hook(Box::new(|_| {}));
+    let result = simulate();
+    let _ = std::panic::take_hook();
+    result
+}
+
+/// Calls `work` with 0, 1, 2 and so on, on all cores, until it returns `None`. Passes each result to
+/// `take` on this thread.
+fn on_all_cores<T: Send>(work: impl Fn(u64) -> Option<T> + Sync, take: impl FnMut(T)) {
+    let (next, (sender, results)) = (AtomicU64::new(0), mpsc::channel());
+    let work = || work(next.fetch_add(1, Ordering::Relaxed));
+    thread::scope(|scope| {
+        for sender in vec![sender; thread::available_parallelism().map_or(1, usize::from)] {
+            scope
+                .spawn(move || std::iter::from_fn(work).try_for_each(|result| sender.send(result)));
+        }
+        results.into_iter().for_each(take);
+    });
+}
+
 /// Repeats a run with every message recorded, and writes its HTML report.
 fn write_report(seed: u64, shape: Shape, options: &Options, file: &Path) -> Result<(), Failure> {
-    std::panic::set_hook(Box::new(|_| {}));
-    let outcome = shape.attempt(seed, options, Detail::Messages);
-    let _ = std::panic::take_hook();
+    let outcome = quietly(|| shape.attempt(seed, options, Detail::Messages));
     let rerun = command(seed, outcome.machines, shape, options);
     let title = format!("jetwake sim, seed {seed}");
     let report = Report { title: &title, command: &rerun, record: &outcome.record };
@@ -380,40 +388,22 @@ fn run_seeds(
     clock: Clock,
     interrupt: &Interrupt,
 ) -> Total {
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    let next = AtomicU64::new(0);
     let mut total = Total { states: shape.states(), ..Total::default() };
     let mut progress = Progress::new(count, clock);
-    thread::scope(|scope| {
-        let (sender, outcomes) = mpsc::channel();
-        for _ in 0..threads {
-            let (sender, next) = (sender.clone(), &next);
-            scope.spawn(move || {
-                loop {
-                    let offset = next.fetch_add(1, Ordering::Relaxed);
-                    let more = offset < count && !interrupt.is_set();
-                    let Some(seed) = first.checked_add(offset).filter(|_| more) else {
-                        return;
-                    };
-                    let outcome = shape.attempt(seed, options, Detail::None);
-                    if sender.send(outcome).is_err() {
-                        return;
-                    }
-                }
-            });
+    let attempt = |offset| {
+        let seed = first.checked_add(offset).filter(|_| offset < count && !interrupt.is_set())?;
+        Some(shape.attempt(seed, options, Detail::None))
+    };
+    on_all_cores(attempt, |outcome| {
+        if let Some(violation) = outcome.violations.first() {
+            let command = command(outcome.seed, outcome.machines, shape, options);
+            progress.println(&format!(
+                "seed {} violates an invariant: {violation}\n  reproduce: {command}",
+                outcome.seed
+            ));
         }
-        drop(sender);
-        for outcome in outcomes {
-            if let Some(violation) = outcome.violations.first() {
-                let command = command(outcome.seed, outcome.machines, shape, options);
-                progress.println(&format!(
-                    "seed {} violates an invariant: {violation}\n  reproduce: {command}",
-                    outcome.seed
-                ));
-            }
-            total.add(outcome);
-            progress.show(&total);
-        }
+        total.add(outcome);
+        progress.show(&total);
     });
     progress.end();
     total
@@ -537,8 +527,8 @@ fn columns(counts: Vec<(&str, u64)>) -> String {
 fn command(seed: u64, machines: usize, shape: Shape, options: &Options) -> String {
     let mut command = format!("jetwake sim --seed {seed} --nodes {machines}");
     let minutes = options.time.as_secs_f64() / 60.0;
-    let groups = shape.groups.narrowed(options).name();
-    let _ = write!(command, " --minutes {minutes} --groups {groups}");
+    let groups = shape.groups.narrowed(options).to_possible_value().unwrap_or_default();
+    let _ = write!(command, " --minutes {minutes} --groups {}", groups.get_name());
     if shape.disk != Disk::Mixed {
         command += if shape.has_engine(seed) { " --disk engine" } else { " --disk model" };
     }
@@ -560,23 +550,17 @@ fn explain(
     options: &Options,
     json: bool,
 ) -> std::io::Result<Options> {
-    std::panic::set_hook(Box::new(|_| {}));
     // A run with --strikes has been shrunk already.
     let tries = if options.strikes.is_some() { 0 } else { MAX_SHRINK_ATTEMPTS };
     let attempt = |options: &Options, detail| shape.attempt(outcome.seed, options, detail);
-    let shrunk = shrink_with(outcome, options, tries, &attempt);
-    let _ = std::panic::take_hook();
-    let mut text = String::new();
-    let _ = writeln!(
-        text,
-        "\nevent log of seed {}, after {} shrinking attempts:\n",
-        outcome.seed, shrunk.tries
+    let shrunk = quietly(|| shrink_with(outcome, options, tries, &attempt));
+    let (seed, tries, story) = (outcome.seed, shrunk.tries, &shrunk.outcome.story);
+    let rerun = command(seed, shrunk.options.machines, shape, &shrunk.options);
+    let original = command(seed, outcome.machines, shape, options);
+    let text = format!(
+        "\nevent log of seed {seed}, after {tries} shrinking attempts:\n\n{story}\n\
+         shrunk run:   {rerun}\noriginal run: {original}\n"
     );
-    let _ = writeln!(text, "{}", shrunk.outcome.story);
-    let rerun = command(outcome.seed, shrunk.options.machines, shape, &shrunk.options);
-    let _ = writeln!(text, "shrunk run:   {rerun}");
-    let _ =
-        writeln!(text, "original run: {}", command(outcome.seed, outcome.machines, shape, options));
     print_text(json, &text)?;
     Ok(shrunk.options)
 }

@@ -54,9 +54,7 @@ Examples:
 /// Runs the command.
 pub(super) fn run(arguments: TapArguments) -> Result<(), Failure> {
     let TapArguments { nats, record, group, json, time } = arguments;
-    let Some(access) = nats.access() else {
-        return Err(Failure::Usage("--server: missing, expected a URL".into()));
-    };
+    let access = nats.required()?;
     let show = match stdout().is_terminal() {
         _ if json => Show::Json,
         true => Show::Live { colours: uses_colours(&stdout()) },

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequence_is_looked_at_once_all_have_come_past_it() {
+    fn a_sequence_is_compared_once_every_replica_has_reached_it() {
         let mut replicas =
             [queue(&[(1, "a"), (3, "c"), (4, "d")]), queue(&[(1, "a"), (2, "b"), (3, "x")])];
         let mut seen = Vec::new();
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_divergence_names_who_has_what_and_grows_while_that_is_so() {
+    fn a_divergence_groups_the_servers_and_grows_while_the_groups_stay_the_same() {
         assert_eq!(at(1, [record("a"), record("a"), record("a")]), None);
         let mut found = Ranges::default();
         found.add(at(4, [record("a"), record("b"), record("a")]).expect("it differs"));

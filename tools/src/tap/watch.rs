@@ -101,6 +101,12 @@ pub(super) struct Catchup {
 }
 
 impl Catchup {
+    /// A catchup that a follower requests, of the records or messages after `at`, through `last`.
+    fn requested(of: &'static str, us: u64, request: &Observation, at: u64, last: u64) -> Self {
+        let (group, from, to) = (request.group.clone(), request.to.clone(), request.from.clone());
+        Self { group, from, to, at, last: Some(last), ..Self::without_request(of, us, request) }
+    }
+
     /// A catchup whose first message arrives without a request: the tap started after the request,
     /// or the request takes a slower route.
     fn without_request(of: &'static str, us: u64, observed: &Observation) -> Self {
@@ -163,7 +169,7 @@ impl Watch {
 
     /// The server name of a peer, or its id if the name is not known yet.
     pub(super) fn name<'a>(&'a self, peer: &'a str) -> &'a str {
-        self.servers.get(peer).map_or(peer, |server| &server.name)
+        name_in(&self.servers, peer)
     }
 
     /// Handles a message, and returns its interpretation if it belongs in the timeline.
@@ -249,18 +255,7 @@ impl Watch {
         }
         if observed.alarming && !envelope.reply.is_empty() {
             let last = self.groups.get(name).map_or(0, |group| group.last);
-            let catchup = Catchup {
-                of: "log",
-                group: observed.group.clone(),
-                from: observed.to.clone(),
-                to: observed.from.clone(),
-                first: index,
-                at: index,
-                last: Some(last),
-                began_us: us,
-                heard_us: us,
-                ..Catchup::default()
-            };
+            let catchup = Catchup::requested("log", us, observed, index, last);
             self.catchup_requested(envelope.reply, catchup);
         }
         observed.alarming
@@ -309,18 +304,7 @@ impl Watch {
     fn sync_request(&mut self, us: u64, envelope: Envelope<'_>, observed: &Observation) -> bool {
         let first = observed.index.unwrap_or_default();
         let last = first.saturating_add(observed.gap.unwrap_or_default()).saturating_sub(1);
-        let catchup = Catchup {
-            of: "stream",
-            group: observed.group.clone(),
-            from: observed.to.clone(),
-            to: observed.from.clone(),
-            first,
-            at: first.saturating_sub(1),
-            last: Some(last),
-            began_us: us,
-            heard_us: us,
-            ..Catchup::default()
-        };
+        let catchup = Catchup::requested("stream", us, observed, first.saturating_sub(1), last);
         self.catchup_requested(envelope.reply, catchup);
         true
     }
@@ -423,27 +407,27 @@ mod tests {
         (catchup.last, catchup.at, catchup.messages, catchup.done)
     }
 
-    /// A follower's request and its leader's messages come by way of different servers.
+    /// A follower's request and its leader's messages may arrive through different servers.
     #[test]
-    fn a_catchup_is_told_whose_messages_come_before_the_request() {
+    fn a_catchup_whose_messages_arrive_before_its_request_is_tracked() {
         let (request, answers) = exchange();
         let mut watch = Watch::default();
         assert!(watch.observe(1, &answers[0]).is_none());
         assert_eq!(look(&watch), (None, 1, 1, false));
         assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 1, 1, false));
-        let told: Vec<_> = answers[1..].iter().map(|one| watch.observe(3, one).is_some()).collect();
-        assert_eq!(told, [false, false, true], "its end is told");
+        let shown: Vec<_> = answers[1..].iter().map(|it| watch.observe(3, it).is_some()).collect();
+        assert_eq!(shown, [false, false, true], "only its end is shown");
         assert_eq!(look(&watch), (Some(3), 3, 3, true));
 
         let mut watch = Watch::default();
-        let told = answers.iter().filter(|one| watch.observe(1, one).is_some()).count();
-        assert_eq!((told, look(&watch)), (1, (None, 3, 3, true)));
+        let shown = answers.iter().filter(|one| watch.observe(1, one).is_some()).count();
+        assert_eq!((shown, look(&watch)), (1, (None, 3, 3, true)));
         assert!(watch.observe(2, &request).is_some());
         assert_eq!(look(&watch), (Some(3), 3, 3, true), "it is over all the same");
     }
 
-    /// Servers of this kind send a large one so.
+    /// jetwake sends a large snapshot in parts.
     #[test]
     fn a_snapshot_in_parts_is_a_catchup() {
         const INBOX: &str = "$NRG.CR.abcdefgh.P";

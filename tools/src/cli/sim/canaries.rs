@@ -1,9 +1,6 @@
 //! `jetwake sim --canaries`: measures how quickly the simulator finds each injected bug.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
-use std::thread;
 
 use anyhow::anyhow;
 use indicatif::HumanCount;
@@ -12,6 +9,7 @@ use jetwake_sim::canaries::{Hunt, hunt};
 use jetwake_sim::workload::Options;
 
 use super::super::{Failure, print_stderr};
+use super::{on_all_cores, quietly};
 
 /// Default maximum number of seeds per canary.
 const DEFAULT_SEEDS: u64 = 500;
@@ -25,9 +23,14 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let seeds = seeds.unwrap_or(DEFAULT_SEEDS);
     let canaries = chosen(numbers)?;
-    std::panic::set_hook(Box::new(|_| {}));
-    let hunts = hunt_all(&canaries, first, seeds, options);
-    let _ = std::panic::take_hook();
+    let mut hunts = Vec::new();
+    let search = |index: u64| Some(hunt(*canaries.get(index as usize)?, first, seeds, options));
+    let take = |hunt| {
+        print_stderr(&row(&hunt));
+        hunts.push(hunt);
+    };
+    quietly(|| on_all_cores(search, take));
+    hunts.sort_by_key(|hunt| hunt.canary);
     let missed: Vec<_> = hunts
         .iter()
         .filter(|hunt| hunt.found.is_none())
@@ -59,32 +62,6 @@ fn chosen(numbers: &[u8]) -> Result<Vec<Canary>, Failure> {
         )));
     }
     Ok(all().filter(|one| numbers.is_empty() || numbers.contains(&one.number())).collect())
-}
-
-fn hunt_all(canaries: &[Canary], first: u64, seeds: u64, options: &Options) -> Vec<Hunt> {
-    let threads = thread::available_parallelism().map_or(1, usize::from);
-    let next = AtomicUsize::new(0);
-    let mut hunts = Vec::new();
-    thread::scope(|scope| {
-        let (sender, found) = mpsc::channel();
-        for _ in 0..threads {
-            let (sender, next) = (sender.clone(), &next);
-            scope.spawn(move || {
-                while let Some(canary) = canaries.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    if sender.send(hunt(*canary, first, seeds, options)).is_err() {
-                        return;
-                    }
-                }
-            });
-        }
-        drop(sender);
-        for hunt in found {
-            print_stderr(&row(&hunt));
-            hunts.push(hunt);
-        }
-    });
-    hunts.sort_by_key(|hunt| hunt.canary);
-    hunts
 }
 
 fn row(hunt: &Hunt) -> String {
