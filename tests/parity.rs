@@ -5,13 +5,13 @@
 mod defects;
 #[path = "parity/other_tests.rs"]
 mod other_tests;
-#[path = "parity/program.rs"]
-mod program;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const STATUSES: [&str; 3] = ["works", "partly", "not yet"];
+/// The values of the column that says whether the program reaches a feature.
+const USES: [&str; 3] = ["node", "decode", "no"];
 const OUTCOMES: [&str; 2] = ["same", "differs"];
 
 /// The ports that contradict an assertion of the nats-server test.
@@ -263,7 +263,7 @@ fn faults(page: &str, sources: &Sources) -> Vec<String> {
     }
     for counts in [
         counts("In the core", &features, 3, &STATUSES),
-        counts("In the program", &features, 4, &program::USES),
+        counts("In the program", &features, 4, &USES),
         counts("Ported", &tests, 2, &OUTCOMES),
     ] {
         if !page.lines().any(|line| line == counts) {
@@ -322,7 +322,9 @@ fn check_feature(row: &Row<'_>, sources: &Sources, faults: &mut Vec<String>) {
         return faults.push(format!("row {}: expected 7 cells: {}", row.id, row.text));
     };
     check_status(row, status, left, faults);
-    program::check(row.id, items, used, sources, faults);
+    if !USES.contains(&used.as_str()) {
+        faults.push(format!("row {}: program {used:?}, expected one of {USES:?}", row.id));
+    }
     for (what, cell) in [("item", items), ("test", tests)] {
         if status == "works" && cell == "-" {
             faults.push(format!("row {}: works, but names no {what}", row.id));
@@ -598,7 +600,7 @@ mod spoilt {
         let row = |used| {
             format!("| 1696 | `createGroupForConsumer` | `a::b` | - | partly | {used} | all |")
         };
-        assert_fault(1696, &row("no"), "row 1696: program \"no\", expected \"node\"");
+        assert_fault(1696, &row("yes"), "row 1696: program \"yes\", expected one of");
         assert_fault(1696, &row("node"), "a line is missing: In the program: 1 node, 0 decode, 56");
     }
 

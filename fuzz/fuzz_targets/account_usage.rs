@@ -1,11 +1,4 @@
-//! See `checks::formats::account_usage` and `structured::account_usage` in the library beside this.
+//! The fuzz target `account_usage`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::account_usage(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::account_usage(input);
-});
+jetwake_fuzz::target!(checks::formats::account_usage, structured::account_usage);

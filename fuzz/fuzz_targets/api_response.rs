@@ -1,15 +1,4 @@
-//! See `checks::formats::api_response` and `structured::api_response` in the library beside this.
+//! The fuzz target `api_response`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::api_response(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::api_response(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::api_response, structured::api_response; json);

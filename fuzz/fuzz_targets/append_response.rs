@@ -1,6 +1,4 @@
-//! See `checks::formats::append_response` in the library beside this.
+//! The fuzz target `append_response`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::append_response(input));
+jetwake_fuzz::target!(checks::formats::append_response);

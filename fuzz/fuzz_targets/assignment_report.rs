@@ -1,15 +1,4 @@
-//! See `checks::formats::assignment_report` and `structured::assignment_report` in the library beside this.
+//! The fuzz target `assignment_report`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::assignment_report(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::assignment_report(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::assignment_report, structured::assignment_report; json);

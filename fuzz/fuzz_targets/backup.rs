@@ -1,6 +1,4 @@
-//! See `checks::backups::backup` in the library beside this.
+//! The fuzz target `backup`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::backups::backup(input));
+jetwake_fuzz::target!(checks::backups::backup);

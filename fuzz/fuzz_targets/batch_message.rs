@@ -1,11 +1,4 @@
-//! See `checks::formats::batch_message` and `structured::batch_message` in the library beside this.
+//! The fuzz target `batch_message`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::batch_message(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::batch_message(input);
-});
+jetwake_fuzz::target!(checks::formats::batch_message, structured::batch_message);

@@ -1,6 +1,4 @@
-//! See `checks::catchups::catchup_follower` in the library beside this.
+//! The fuzz target `catchup_follower`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::catchups::catchup_follower(input));
+jetwake_fuzz::target!(checks::catchups::catchup_follower);

@@ -1,6 +1,4 @@
-//! See `checks::catchups::catchup_leader` in the library beside this.
+//! The fuzz target `catchup_leader`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::catchups::catchup_leader(input));
+jetwake_fuzz::target!(checks::catchups::catchup_leader);

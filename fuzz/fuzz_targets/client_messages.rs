@@ -1,6 +1,4 @@
-//! See `checks::clients::client_messages` in the library beside this.
+//! The fuzz target `client_messages`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::clients::client_messages(input));
+jetwake_fuzz::target!(checks::clients::client_messages);

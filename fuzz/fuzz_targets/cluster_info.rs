@@ -1,15 +1,4 @@
-//! See `checks::formats::cluster_info` and `structured::cluster_info` in the library beside this.
+//! The fuzz target `cluster_info`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::cluster_info(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::cluster_info(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::cluster_info, structured::cluster_info; json);

@@ -1,11 +1,4 @@
-//! See `checks::formats::comparison` and `structured::comparison` in the library beside this.
+//! The fuzz target `comparison`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::comparison(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::comparison(input);
-});
+jetwake_fuzz::target!(checks::formats::comparison, structured::comparison);

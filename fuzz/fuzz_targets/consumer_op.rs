@@ -1,11 +1,4 @@
-//! See `checks::formats::consumer_op` and `structured::consumer_op` in the library beside this.
+//! The fuzz target `consumer_op`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::consumer_op(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::consumer_op(input);
-});
+jetwake_fuzz::target!(checks::formats::consumer_op, structured::consumer_op);

@@ -1,11 +1,4 @@
-//! See `checks::formats::consumer_state` and `structured::consumer_state` in the library beside this.
+//! The fuzz target `consumer_state`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::consumer_state(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::consumer_state(input);
-});
+jetwake_fuzz::target!(checks::formats::consumer_state, structured::consumer_state);

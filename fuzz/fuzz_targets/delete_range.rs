@@ -1,15 +1,4 @@
-//! See `checks::formats::delete_range` and `structured::delete_range` in the library beside this.
+//! The fuzz target `delete_range`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::delete_range(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::delete_range(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::delete_range, structured::delete_range; json);

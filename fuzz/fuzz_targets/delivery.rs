@@ -1,6 +1,4 @@
-//! See `checks::delivery` in the library beside this.
+//! The fuzz target `delivery`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::delivery::delivery(input));
+jetwake_fuzz::target!(checks::delivery::delivery);

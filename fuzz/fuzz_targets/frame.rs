@@ -1,6 +1,4 @@
-//! See `frames::frame` in the library beside this.
+//! The fuzz target `frame`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::frames::frame(input));
+jetwake_fuzz::target!(frames::frame);

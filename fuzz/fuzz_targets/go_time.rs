@@ -1,6 +1,4 @@
-//! See `checks::formats::go_time` in the library beside this.
+//! The fuzz target `go_time`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::go_time(input));
+jetwake_fuzz::target!(checks::formats::go_time);

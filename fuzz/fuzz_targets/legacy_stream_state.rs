@@ -1,15 +1,4 @@
-//! See `checks::formats::legacy_stream_state` and `structured::legacy_stream_state` in the library beside this.
+//! The fuzz target `legacy_stream_state`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::legacy_stream_state(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::legacy_stream_state(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::legacy_stream_state, structured::legacy_stream_state; json);

@@ -1,15 +1,4 @@
-//! See `checks::formats::message_delete` and `structured::message_delete` in the library beside this.
+//! The fuzz target `message_delete`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::message_delete(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::message_delete(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::message_delete, structured::message_delete; json);

@@ -1,6 +1,4 @@
-//! See `nats::protocol` in the library beside this.
+//! The fuzz target `nats_protocol`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::nats::protocol(input));
+jetwake_fuzz::target!(nats::protocol);

@@ -1,6 +1,4 @@
-//! See `checks::publishes::publish` in the library beside this.
+//! The fuzz target `publish`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::publishes::publish(input));
+jetwake_fuzz::target!(checks::publishes::publish);

@@ -1,15 +1,4 @@
-//! See `checks::formats::publish_ack` and `structured::publish_ack` in the library beside this.
+//! The fuzz target `publish_ack`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::publish_ack(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::publish_ack(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::publish_ack, structured::publish_ack; json);

@@ -1,7 +1,4 @@
-//! See `checks::lives` in the library beside this.
+//! The fuzz target `raft_group`.
 #![no_main]
 
-use jetwake_fuzz::checks::lives;
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| lives::raft_group(input));
+jetwake_fuzz::target!(checks::lives::raft_group);

@@ -1,6 +1,4 @@
-//! See `checks::formats::s2_block` in the library beside this.
+//! The fuzz target `s2_block`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::s2_block(input));
+jetwake_fuzz::target!(checks::formats::s2_block);

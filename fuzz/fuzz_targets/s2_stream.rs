@@ -1,6 +1,4 @@
-//! See `checks::formats::s2_stream` in the library beside this.
+//! The fuzz target `s2_stream`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::s2_stream(input));
+jetwake_fuzz::target!(checks::formats::s2_stream);

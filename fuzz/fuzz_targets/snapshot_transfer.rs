@@ -1,11 +1,4 @@
-//! See `checks::formats::snapshot_transfer` and `structured::snapshot_transfer` in the library beside this.
+//! The fuzz target `snapshot_transfer`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::snapshot_transfer(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::snapshot_transfer(input);
-});
+jetwake_fuzz::target!(checks::formats::snapshot_transfer, structured::snapshot_transfer);

@@ -1,15 +1,4 @@
-//! See `checks::formats::stream_info` and `structured::stream_info` in the library beside this.
+//! The fuzz target `stream_info`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::stream_info(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::stream_info(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::stream_info, structured::stream_info; json);

@@ -1,11 +1,4 @@
-//! See `checks::formats::stream_message` and `structured::stream_message` in the library beside this.
+//! The fuzz target `stream_message`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::stream_message(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::stream_message(input);
-});
+jetwake_fuzz::target!(checks::formats::stream_message, structured::stream_message);

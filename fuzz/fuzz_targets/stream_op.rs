@@ -1,15 +1,4 @@
-//! See `checks::formats::stream_op` and `structured::configure_stream` in the library beside this.
+//! The fuzz target `stream_op`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, documents, structured};
-use libfuzzer_sys::{fuzz_mutator, fuzz_target};
-
-fuzz_target!(|input: &[u8]| {
-    formats::stream_op(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::configure_stream(input);
-});
-
-fuzz_mutator!(|room: &mut [u8], length: usize, longest: usize, seed: u32| {
-    documents::mutate(room, length, longest, seed)
-});
+jetwake_fuzz::target!(checks::formats::stream_op, structured::configure_stream; json);

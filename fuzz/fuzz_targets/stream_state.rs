@@ -1,11 +1,4 @@
-//! See `checks::formats::stream_state` and `structured::stream_state` in the library beside this.
+//! The fuzz target `stream_state`.
 #![no_main]
 
-use jetwake_fuzz::{checks::formats, structured};
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| {
-    formats::stream_state(input);
-    // Too short an input makes no value, and shows nothing.
-    let _ = structured::stream_state(input);
-});
+jetwake_fuzz::target!(checks::formats::stream_state, structured::stream_state);

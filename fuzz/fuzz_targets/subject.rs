@@ -1,6 +1,4 @@
-//! See `checks::subjects::subject` in the library beside this.
+//! The fuzz target `subject`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::subjects::subject(input));
+jetwake_fuzz::target!(checks::subjects::subject);

@@ -1,6 +1,4 @@
-//! See `checks::formats::term_and_vote` in the library beside this.
+//! The fuzz target `term_and_vote`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::term_and_vote(input));
+jetwake_fuzz::target!(checks::formats::term_and_vote);

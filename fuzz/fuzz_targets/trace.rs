@@ -1,6 +1,4 @@
-//! See `checks::traces::trace` in the library beside this.
+//! The fuzz target `trace`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::traces::trace(input));
+jetwake_fuzz::target!(checks::traces::trace);

@@ -1,6 +1,4 @@
-//! See `checks::formats::vote` in the library beside this.
+//! The fuzz target `vote`.
 #![no_main]
 
-use libfuzzer_sys::fuzz_target;
-
-fuzz_target!(|input: &[u8]| jetwake_fuzz::checks::formats::vote(input));
+jetwake_fuzz::target!(checks::formats::vote);

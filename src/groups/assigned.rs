@@ -205,7 +205,7 @@ impl Groups {
 
     /// Takes the assignment changes that this server must act on.
     pub(crate) fn take_changes(&mut self) -> Option<Changes> {
-        self.slots.get_mut(self.meta?)?.take_changes()
+        self.slots.get_mut(self.meta?)?.meta_mut()?.take_changes()
     }
 
     /// Whether a stream is offline, and it or one of its consumers runs here.
@@ -341,10 +341,9 @@ impl Groups {
         here.then(|| stream.assignment.clone())
     }
 
+    /// Takes a stream offline that is assigned here but cannot run.
     fn stop_stream(&mut self, key: &StreamKey, why: String) {
-        if let Some(meta) = self.meta {
-            self.with(meta, |group, _| group.stop_stream(key, why));
-        }
+        self.with_meta(|meta| meta.stop_stream(key, why));
     }
 
     fn open_stream(&mut self, key: &StreamKey, stream: StreamAssignment) -> Result<(), String> {

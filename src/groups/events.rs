@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use bytes::Bytes;
 
-use super::group::{Group, StateMachine};
+use super::group::Group;
 use super::meta::ApiChange;
 use super::step::Effect;
 use super::{Groups, error_answer, names_of_peers};
@@ -15,7 +15,6 @@ use crate::command::Answer;
 use crate::event::{Event, Request, StateMachineEvent};
 use crate::ids::{GroupId, PeerId, RequestId};
 use crate::subject::Subject;
-use crate::time::Duration;
 use crate::wire::ApiError;
 
 /// The number of consecutive times that a handled deadline may recur before it counts as a bug.
@@ -32,7 +31,13 @@ impl Groups {
                 }
             }
             Event::Connected(_) | Event::Disconnected(_) => {}
-            Event::Announced { peer, binary_snapshots } => self.announced(peer, binary_snapshots),
+            Event::Announced { peer, binary_snapshots } => {
+                for group in self.ids().collect::<Vec<_>>() {
+                    self.with_stream(group, |stream, cx| {
+                        stream.announced(cx, peer, binary_snapshots)
+                    });
+                }
+            }
             Event::Written { through } => {
                 self.flushes.written(through);
                 while let Some(group) = self.out.next_written(through) {
@@ -47,23 +52,23 @@ impl Groups {
             }
             Event::Stored { through } => {
                 while let Some(group) = self.out.next_stored(through) {
-                    self.with(group, |group, _| group.handle_stored(through));
+                    self.with_stream(group, |stream, _| stream.handle_stored(through));
                 }
             }
             Event::StoreSynced { group, through } => {
-                self.with(group, |group, cx| group.handle_synced(cx, through));
+                self.with_stream(group, |stream, cx| stream.handle_synced(cx, through));
             }
             Event::Loaded { load, records } => {
                 self.with_load(load, |group, cx| group.handle_loaded(cx, load, &records));
             }
             Event::Read { load, messages, next } => {
-                self.with_load(load, |group, cx| group.handle_read(cx, load, &messages, next));
+                self.with_read(load, |stream, cx| stream.handle_read(cx, load, &messages, next));
             }
             Event::LoadFailed { load, failure } => {
                 self.with_load(load, |group, cx| group.handle_load_failed(cx, load, &failure));
             }
             Event::MessagesLost { load, lost } => {
-                self.with_load(load, |group, cx| group.handle_messages_lost(cx, load, lost));
+                self.with_read(load, |stream, cx| stream.handle_messages_lost(cx, load, lost));
             }
             Event::Applied { group, through } => {
                 let says = StateMachineEvent::Processed { through, applied: through };
@@ -76,7 +81,7 @@ impl Groups {
                 self.with(group, |group, cx| group.handle_state_machine_event(cx, says));
             }
             Event::Assigned { group, sync } => {
-                self.with(group, |group, _| group.assigned(sync));
+                self.with_stream(group, |stream, _| stream.set_sync(sync));
             }
             Event::ConfigurationLogged { group } => {
                 self.with(group, |group, _| group.configure_from_log());
@@ -89,18 +94,23 @@ impl Groups {
             Event::Corrupt { group, damaged } => {
                 self.with(group, |group, cx| group.handle_corruption(cx, damaged));
             }
-            Event::Summaries { load, summaries, next } => self.with_load(load, |group, cx| {
-                if let StateMachine::Stream(stream) = &mut group.machine {
-                    stream.handle_summaries(cx, load, &summaries, next);
-                }
-            }),
+            Event::Summaries { load, summaries, next } => {
+                self.with_read(load, |stream, cx| {
+                    stream.handle_summaries(cx, load, &summaries, next)
+                });
+            }
             Event::CompactLog(group) => {
                 self.with(group, |group, _| group.compaction_requested = true)
             }
             Event::SelfManaged { group } => self.with(group, Group::set_self_managed),
             Event::ServersNamed(names) => self.name_servers(names),
             Event::ServerTold { peer, server } => self.handle_server_report(peer, *server),
-            Event::WallClockBehind { by } => self.wall_clock_behind(by),
+            Event::WallClockBehind { by } => {
+                self.pace.wall.behind = by;
+                for group in self.ids().collect::<Vec<_>>() {
+                    self.with_stream(group, |stream, cx| stream.wall_clock_changed(cx));
+                }
+            }
             // The node routes these, because they also concern JetStream.
             Event::Received { .. }
             | Event::Request { .. }
@@ -111,13 +121,6 @@ impl Groups {
         }
     }
 
-    /// Passes a server's support for binary snapshots to every group.
-    fn announced(&mut self, peer: PeerId, binary_snapshots: bool) {
-        for group in self.ids().collect::<Vec<_>>() {
-            self.with(group, |group, cx| group.announced(cx, peer, binary_snapshots));
-        }
-    }
-
     /// Replaces the known names of servers, but keeps those of current members.
     fn name_servers(&mut self, names: Vec<String>) {
         let groups = self.slots.iter();
@@ -125,14 +128,6 @@ impl Groups {
         self.peers.extend(names_of_peers(&self.config));
         let names = names.into_iter().chain([self.config.name.clone()]);
         self.peers.extend(names.map(|name| (PeerId::from_name(&name), name)));
-    }
-
-    /// Moves the deadlines of all groups that depend on message timestamps.
-    fn wall_clock_behind(&mut self, by: Duration) {
-        self.pace.wall.behind = by;
-        for group in self.ids().collect::<Vec<_>>() {
-            self.with(group, |group, cx| group.wall_clock_changed(cx));
-        }
     }
 
     /// Whether a message is on the subject of a group's info requests.

@@ -1,8 +1,13 @@
-//! Consistency checks within and between each group's Raft instance and state machine.
+//! Consistency checks within and between each group's Raft instance and state machine, and of the
+//! state that the groups share.
 
+use alloc::format;
 use alloc::string::String;
 
+use super::Groups;
+use super::control::NO_GROUP;
 use super::group::{Group, StateMachine};
+use crate::ids::GroupId;
 use crate::limits::Limits;
 
 impl Group {
@@ -19,5 +24,47 @@ impl Group {
             StateMachine::Plain(_) | StateMachine::Meta(_) => None,
         };
         self.raft.check_invariants(limits, applied)
+    }
+}
+
+/// Checks that a counter has the value that its parts add up to.
+pub(crate) fn check_sum(
+    what: &str,
+    counted: u64,
+    parts: impl Iterator<Item = u64>,
+) -> Result<(), String> {
+    let sum: u64 = parts.sum();
+    if counted == sum {
+        Ok(())
+    } else {
+        Err(format!("{what} are counted as {counted}, and add up to {sum}"))
+    }
+}
+
+impl Groups {
+    /// Checks the state that the groups share.
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        if !self.journal.is_empty() {
+            return Err("JetStream has not followed all changes to the groups".into());
+        }
+        for (at, what) in ["bytes in memory", "bytes in files"].into_iter().enumerate() {
+            check_sum(
+                what,
+                self.pace.stored[at],
+                self.slots.iter().map(|group| group.charged[at]),
+            )?;
+        }
+        self.check_open("a name", self.names.values().copied())?;
+        self.check_open("a subscription", self.out.subscribers().filter(|id| *id != NO_GROUP))
+    }
+
+    /// Checks that the groups in an index are open.
+    pub(crate) fn check_open(
+        &self,
+        what: &str,
+        mut ids: impl Iterator<Item = GroupId>,
+    ) -> Result<(), String> {
+        let closed = ids.find(|id| self.group_at(*id).is_none());
+        closed.map_or(Ok(()), |id| Err(format!("the closed group {id} has {what}")))
     }
 }

@@ -14,12 +14,11 @@ use crate::cluster::api::{self, ApiRequest};
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::info::assigned_cluster_info;
 use crate::cluster::levels::add_version;
-use crate::cluster::meta::{Changes, Meta, decode};
+use crate::cluster::meta::{Meta, decode};
 use crate::cluster::requests::{Asked, DeliveryFacts, Waiting};
 use crate::cluster::servers::Servers;
 use crate::command::{Answer, Report};
 use crate::context::Context;
-use crate::event::Server;
 use crate::ids::{ByteCount, LoadId, PeerId, RequestId};
 use crate::limits::{Limits, Timers};
 use crate::raft::{Committed, Health};
@@ -111,31 +110,16 @@ impl Group {
         }
     }
 
-    /// Takes the assignment changes that this server must act on.
-    pub(super) fn take_changes(&mut self) -> Option<Changes> {
+    pub(crate) fn meta_mut(&mut self) -> Option<&mut Meta> {
         match &mut self.machine {
-            StateMachine::Meta(meta) => meta.take_changes(),
+            StateMachine::Meta(meta) => Some(meta),
             _ => None,
-        }
-    }
-
-    /// Takes a stream offline that is assigned here but cannot run.
-    pub(super) fn stop_stream(&mut self, key: &StreamKey, why: String) {
-        if let StateMachine::Meta(meta) = &mut self.machine {
-            meta.stop_stream(key, why);
         }
     }
 
     /// Whether a server is a member.
     pub(crate) fn has(&self, peer: PeerId) -> bool {
         self.raft.members().contains(&peer)
-    }
-
-    /// Records a member's report about itself.
-    pub(super) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
-        if let StateMachine::Meta(meta) = &mut self.machine {
-            meta.told(peer, server);
-        }
     }
 
     /// Lets the state machine apply its staged entries, and reports its progress to Raft.

@@ -19,7 +19,7 @@ mod flushes;
 pub(crate) mod group;
 mod info;
 mod info_requests;
-mod invariants;
+pub(crate) mod invariants;
 pub(crate) mod journal;
 mod ledger;
 mod linearizable;
@@ -266,7 +266,7 @@ impl Groups {
     /// Continues the catchups for which the budget has room again.
     pub(crate) fn wake_catchups(&mut self) {
         while let Some((group, token)) = self.budget.woken() {
-            self.with(group, |group, cx| group.budget_available(cx, token));
+            self.with_stream(group, |stream, cx| stream.budget_available(cx, token));
         }
     }
 }

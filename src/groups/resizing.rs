@@ -10,8 +10,6 @@
 
 use alloc::vec::Vec;
 
-use bytes::Bytes;
-
 use super::Groups;
 use super::group::{Group, StateMachine};
 use crate::canary::inject_bug;
@@ -276,16 +274,6 @@ impl Group {
     fn is_resized(&self) -> bool {
         self.wanted.as_ref().is_some_and(|wanted| matches!(wanted.step, Step::Report(_)))
     }
-
-    /// Proposes or forwards the meta entry which reports that another local group has reached its
-    /// target.
-    fn report_resized(&mut self, context: &mut Context<'_>, resized: Bytes) {
-        if !matches!(self.machine, StateMachine::Meta(_)) {
-            return;
-        }
-        // If no leader accepts it now, the report is repeated later.
-        let _ = self.forward_assignment(context, &resized);
-    }
 }
 
 impl Groups {
@@ -300,7 +288,8 @@ impl Groups {
             let resized = resized.map(|stream| stream.to_bytes(StreamChange::Resized));
             let consumer = || Some(self.resized_consumer(group)?.to_bytes(ConsumerChange::Resized));
             if let (Some(meta), Some(resized)) = (self.meta, resized.or_else(consumer)) {
-                self.with(meta, |meta, cx| meta.report_resized(cx, resized));
+                // If no leader accepts it now, the report is repeated later.
+                self.with(meta, |meta, cx| _ = meta.forward_assignment(cx, &resized));
             }
         }
     }

@@ -10,7 +10,7 @@ use super::Groups;
 use super::group::StateMachine;
 use crate::command::Destination;
 use crate::event::{Resources, Server};
-use crate::ids::{ByteCount, GroupId, Index, PeerId};
+use crate::ids::{ByteCount, Index, PeerId};
 use crate::options::ServerOptions;
 use crate::time::{Duration, Time};
 use crate::wire::StorageType;
@@ -61,10 +61,9 @@ impl Groups {
 
     /// Passes a server's report to the meta group, if the server is a member of it.
     pub(crate) fn handle_server_report(&mut self, peer: PeerId, server: Server) {
-        let member = |meta: &GroupId| self.group_at(*meta).is_some_and(|group| group.has(peer));
-        if let Some(meta) = self.meta.filter(member) {
+        if self.meta_group().is_some_and(|meta| meta.has(peer)) {
             self.peers.insert(peer, server.name.clone());
-            self.with(meta, |group, _| group.handle_server_report(peer, server));
+            self.with_meta(|meta| meta.told(peer, server));
         }
     }
 

@@ -4,9 +4,10 @@ use super::group::{Group, StateMachine};
 use super::info::Names;
 use super::journal::Entry;
 use super::{Groups, borrow_context};
+use crate::cluster::meta::Meta;
 use crate::context::Context;
 use crate::ids::{GroupId, LoadId, Sequence};
-use crate::stream::Reader;
+use crate::stream::{Reader, Stream};
 
 /// The effect of a step on its group. Most steps under load and all steps at rest have a small one.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,10 +42,8 @@ impl Groups {
         max_bytes: u64,
     ) -> Option<LoadId> {
         let mut load = None;
-        self.with(id, |group, context| {
-            load = group
-                .stream_mut()
-                .map(|stream| stream.fetch(context, reader, sequences, max_bytes));
+        self.with_stream(id, |stream, cx| {
+            load = Some(stream.fetch(cx, reader, sequences, max_bytes))
         });
         load
     }
@@ -96,6 +95,33 @@ impl Groups {
     /// Runs a step on one group, then settles the group and updates the node's indexes of it.
     pub(crate) fn with(&mut self, id: GroupId, step: impl FnOnce(&mut Group, &mut Context<'_>)) {
         self.with_names(id, |group, cx, _| step(group, cx));
+    }
+
+    /// Like `with`, for a step of a stream. Any other group only settles.
+    pub(crate) fn with_stream(
+        &mut self,
+        id: GroupId,
+        step: impl FnOnce(&mut Stream, &mut Context<'_>),
+    ) {
+        self.with(id, |group, cx| group.stream_mut().map_or((), |stream| step(stream, cx)));
+    }
+
+    /// Like `with_load`, for a stream's read.
+    pub(super) fn with_read(
+        &mut self,
+        load: LoadId,
+        step: impl FnOnce(&mut Stream, &mut Context<'_>),
+    ) {
+        if let Some(group) = self.out.take_load(load) {
+            self.with_stream(group, step);
+        }
+    }
+
+    /// Like `with`, for a step of the meta group's state machine, if there is one.
+    pub(crate) fn with_meta(&mut self, step: impl FnOnce(&mut Meta)) {
+        if let Some(id) = self.meta {
+            self.with(id, |group, _| group.meta_mut().map_or((), step));
+        }
     }
 
     /// Like `with`, for a step that needs the names of servers.

@@ -7,11 +7,10 @@ use super::group::{Group, StateMachine};
 use super::{error_answer, refusal};
 use crate::command::Report;
 use crate::context::Context;
-use crate::event::{Damaged, LostMessages, Request, StoredMessage};
-use crate::ids::{LoadId, PeerId, RequestId, Sequence, StoreId};
+use crate::event::{Damaged, Request};
+use crate::ids::RequestId;
 use crate::raft::Raft;
 use crate::stream::{Notice, Proposal, Stream};
-use crate::subject::{Subject, Token};
 use crate::wire::{ApiError, EntryKind, StreamAssignment};
 
 impl Group {
@@ -92,13 +91,6 @@ impl Group {
         }
     }
 
-    /// Sets the catchup subject of a stream that was created elsewhere.
-    pub(super) fn assigned(&mut self, sync: Subject) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.set_sync(sync);
-        }
-    }
-
     /// Makes the log the source of the stream's configuration, for a stream that its members
     /// created.
     pub(super) fn configure_from_log(&mut self) {
@@ -114,61 +106,6 @@ impl Group {
         }
         let members = assigned.group.staying(assigned.config.num_replicas);
         self.want_members(members, &assigned.group);
-    }
-
-    /// Records whether a server reads binary snapshots.
-    pub(super) fn announced(&mut self, context: &Context<'_>, peer: PeerId, binary: bool) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.announced(context, peer, binary);
-        }
-    }
-
-    pub(super) fn wall_clock_changed(&mut self, context: &Context<'_>) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.wall_clock_changed(context);
-        }
-    }
-
-    pub(super) fn handle_stored(&mut self, through: StoreId) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.handle_stored(through);
-        }
-    }
-
-    pub(super) fn handle_synced(&mut self, context: &mut Context<'_>, through: StoreId) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.handle_synced(context, through);
-        }
-    }
-
-    pub(super) fn handle_read(
-        &mut self,
-        context: &mut Context<'_>,
-        load: LoadId,
-        messages: &[StoredMessage],
-        next: Option<Sequence>,
-    ) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.handle_read(context, load, messages, next);
-        }
-    }
-
-    /// Handles a read that found lost messages.
-    pub(super) fn handle_messages_lost(
-        &mut self,
-        context: &mut Context<'_>,
-        load: LoadId,
-        lost: LostMessages,
-    ) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.handle_messages_lost(context, load, lost);
-        }
-    }
-
-    pub(super) fn budget_available(&mut self, context: &mut Context<'_>, token: Token) {
-        if let StateMachine::Stream(stream) = &mut self.machine {
-            stream.budget_available(context, token);
-        }
     }
 
     /// Delays replacing the log with a snapshot until the stream's messages from that log are

@@ -9,7 +9,7 @@ use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::client_link::ClientLink;
+use super::client_link::{ClientLink, Route};
 use super::hashed::HashMap;
 use crate::command::{
     Answer, Command, Destination, LogChange, Report, SnapshotFile, StoreChange, Success,
@@ -127,6 +127,17 @@ impl Outbox {
     pub fn subscriber(&self, subject: &Subject) -> Option<GroupId> {
         let exact = self.subscriptions.get(subject).copied();
         exact.or_else(|| self.subscriptions.get(&subject.with_last_wildcard()?).copied())
+    }
+
+    /// The groups that have subscribed to peers' messages, or subscribe to those of clients.
+    pub(crate) fn subscribers(&self) -> impl Iterator<Item = GroupId> {
+        let routes = self.clients.subscriptions.keys().filter_map(|route| match *route {
+            Route::Publish(id) | Route::DirectGet(id) | Route::Consumer(id) | Route::Source(id) => {
+                Some(id)
+            }
+            Route::Api | Route::Transfer => None,
+        });
+        self.listening.keys().copied().chain(routes)
     }
 
     /// Completes a load or read and returns the group that requested it; `None` if it is no longer

@@ -17,6 +17,7 @@ mod parts;
 mod retention;
 mod sourcing;
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::api::{Api, subscribe_to_api};
@@ -118,12 +119,13 @@ impl JetStream {
     }
 
     fn set_connection(&mut self, groups: &mut Groups, max_payload: Option<u64>) {
+        let Parts { link, gets, transfers, delivery, .. } = &mut self.parts;
         groups.out.set_client_connection(max_payload);
-        self.parts.link.interest.clear();
-        self.parts.link.congested = false;
-        self.parts.delivery.connection_changed(groups);
-        self.parts.gets.start_reads(groups, &mut self.parts.link);
-        self.parts.transfers.interrupt_backups();
+        link.interest.clear();
+        link.congested = false;
+        delivery.connection_changed(groups);
+        gets.start_reads(groups, link);
+        transfers.interrupt_backups();
         self.api.schedule_hand_over(groups);
     }
 
@@ -138,43 +140,31 @@ impl JetStream {
             } else {
                 message.clone()
             };
+            let Parts { link, gets, transfers, delivery, sourcing } = &mut self.parts;
             match route {
                 Route::Api => self.api.handle_message(groups, &mut self.parts, message, None),
-                Route::Publish(group) => {
-                    self.parts.link.handle_client_publish(groups, group, message)
+                Route::Publish(group) => link.handle_client_publish(groups, group, message),
+                Route::DirectGet(group) => gets.handle_direct_get(groups, link, group, message),
+                Route::Consumer(group) => {
+                    delivery.handle_message(groups, link, transfers, group, &message)
                 }
-                Route::DirectGet(group) => {
-                    self.parts.gets.handle_direct_get(groups, &mut self.parts.link, group, message)
-                }
-                Route::Consumer(group) => self.parts.delivery.handle_message(
-                    groups,
-                    &mut self.parts.link,
-                    &self.parts.transfers,
-                    group,
-                    &message,
-                ),
-                Route::Source(group) => self.parts.sourcing.handle_message(groups, group, message),
-                Route::Transfer => self.parts.transfers.handle_message(groups, message),
+                Route::Source(group) => sourcing.handle_message(groups, group, message),
+                Route::Transfer => transfers.handle_message(groups, message),
             }
         }
     }
 
     /// Passes a control message from this cluster to the part that it concerns.
     pub(crate) fn receive(&mut self, groups: &mut Groups, control: Control) {
+        let Parts { link, transfers, sourcing, .. } = &mut self.parts;
         let sender = control.sender();
         match control {
             Control::Service(_, notice) => self.handle_notice(groups, sender, notice),
             Control::Backup(_, id, stream, exchange) => {
-                self.parts.transfers.handle_exchange(
-                    groups,
-                    &self.parts.link,
-                    sender,
-                    (&id, &stream),
-                    exchange,
-                );
+                transfers.handle_exchange(groups, link, sender, (&id, &stream), exchange);
             }
             Control::Source(_, exchange, messages) => {
-                self.parts.sourcing.handle_exchange(groups, sender, exchange, messages);
+                sourcing.handle_exchange(groups, sender, exchange, messages);
             }
             Control::MetaRead(_, _, exchange) => {
                 self.retention.handle_exchange(groups, sender, exchange)
@@ -184,12 +174,11 @@ impl JetStream {
     }
 
     fn handle_notice(&mut self, groups: &mut Groups, sender: PeerId, notice: Notice) {
+        let Parts { link, delivery, .. } = &mut self.parts;
         let connected = groups.out.clients.is_connected();
         match notice {
-            Notice::Responding(reply) => {
-                self.api.cancel_response(groups, &mut self.parts.link, &reply)
-            }
-            Notice::Usage(usage) => self.parts.link.record_usage(groups, sender, usage),
+            Notice::Responding(reply) => self.api.cancel_response(groups, link, &reply),
+            Notice::Usage(usage) => link.record_usage(groups, sender, usage),
             Notice::Disconnected => {
                 self.api.note_disconnected(groups, sender);
                 if connected {
@@ -199,17 +188,15 @@ impl JetStream {
             Notice::Connected if !connected => self.api.hand_over(groups, sender),
             Notice::Connected => {}
             Notice::Publish(message) => {
-                self.parts.link.store_locally(groups, &message.subject, &message);
+                link.store_locally(groups, &message.subject, &message);
             }
-            Notice::Deliver(to, message) => {
-                _ = self.parts.link.store_locally(groups, &to, &message)
-            }
+            Notice::Deliver(to, message) => _ = link.store_locally(groups, &to, &message),
             Notice::AskForCredit(subject) => {
-                if self.parts.link.has_room_for_deliveries(groups, &subject) {
+                if link.has_room_for_deliveries(groups, &subject) {
                     send_notice(groups, Notice::Credit(subject));
                 }
             }
-            Notice::Credit(subject) => self.parts.delivery.grant_credit(groups, &subject),
+            Notice::Credit(subject) => delivery.grant_credit(groups, &subject),
         }
     }
 
@@ -294,5 +281,14 @@ impl JetStream {
         self.parts.delivery.deadline_reached(groups.now);
         self.retention.deadline_reached(groups);
         self.parts.sourcing.deadline_reached(groups.now);
+    }
+
+    /// Checks the counters and indexes of the parts.
+    pub(crate) fn check_invariants(&self, groups: &Groups) -> Result<(), String> {
+        self.parts.link.check_invariants()?;
+        self.parts.gets.check_invariants(&self.parts.link)?;
+        self.parts.delivery.check_invariants()?;
+        self.retention.check_invariants(groups)?;
+        self.api.check_invariants()
     }
 }

@@ -19,7 +19,7 @@ use crate::time::Time;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("group {group}: {what}")]
 pub struct InvariantViolation {
-    /// The affected group.
+    /// The affected group, or `node` for the state that the groups share.
     pub group: GroupName,
     /// A description of the inconsistency.
     pub what: String,
@@ -151,7 +151,8 @@ impl Node {
     /// Checks the node's internal invariants. Simulations, fuzz targets and tests may call it
     /// between any two events; a production server does not need to.
     ///
-    /// Takes time proportional to the groups, their members and their pending disk operations.
+    /// Takes time proportional to the groups, their members, and the pending disk operations and
+    /// client requests.
     ///
     /// # Errors
     /// The first [`InvariantViolation`] found.
@@ -161,6 +162,10 @@ impl Node {
                 .check_invariants(&self.groups.config.limits)
                 .map_err(|what| InvariantViolation { group: group.raft.name().clone(), what })?;
         }
-        Ok(())
+        let shared = self.groups.check_invariants();
+        shared.and_then(|()| self.jetstream.check_invariants(&self.groups)).map_err(|what| {
+            let group = GroupName::new("node").expect("the name has only letters");
+            InvariantViolation { group, what }
+        })
     }
 }

@@ -7,15 +7,17 @@ use bytes::{Bytes, BytesMut};
 use jetwake::ids::{ByteCount, GroupName};
 use jetwake::limits::Limits;
 use jetwake::stream::decode_snapshot;
+use jetwake::wire::control::{Channel, Control};
 use jetwake::wire::{
     AccountUsage, ApiResponse, AppendEntry, AppendResponse, AssignmentReport, BatchMessage,
     CatchupNote, CatchupState, ClusterInfo, Comparison, ConsumerAssignment, ConsumerConfig,
     ConsumerInfo, ConsumerInfoResponse, ConsumerOp, ConsumerState, DeleteBlock, DeleteRange,
     GoTime, LegacyStreamState, MessageDelete, MetaSnapshot, NamedPeer, Op, PeerState,
-    PublishAckResponse, RaftSnapshot, SequenceSet, SnapshotHash, SnapshotHead, SnapshotReader,
-    SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment, StreamConfig, StreamInfo,
-    StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp, StreamPurge, StreamState,
-    SyncRequest, TermAndVote, VoteRequest, VoteResponse, WireError, s2, s2_stream,
+    PublishAckResponse, RaftSnapshot, RecordRequest, SequenceSet, SnapshotHash, SnapshotHead,
+    SnapshotReader, SnapshotRequest, SnapshotTransfer, StreamAlternate, StreamAssignment,
+    StreamConfig, StreamInfo, StreamInfoResponse, StreamMessage, StreamMessageView, StreamOp,
+    StreamPurge, StreamState, SyncRequest, TermAndVote, VoteRequest, VoteResponse, WireError, s2,
+    s2_stream,
 };
 
 use super::memory::Memory;
@@ -376,6 +378,29 @@ pub fn comparison(input: &[u8]) {
     for message in [input, &sealed_anew(input)] {
         let read = round_trip(message, &decode, Comparison::encode, Comparison::encoded_len);
         assert!(read.is_none() || Comparison::is_one(message));
+    }
+}
+
+/// A request for a log record.
+pub fn record_request(input: &[u8]) {
+    let decode = Memory::NONE.bounds(RecordRequest::decode);
+    for message in [input, &sealed_anew(input)] {
+        if let Ok(request) = decode(&Bytes::copy_from_slice(message)) {
+            assert_eq!(decode(&request.to_bytes()), Ok(request));
+        }
+    }
+}
+
+/// A control message between nodes, on each of the channels.
+pub fn control(input: &[u8]) {
+    for channel in Channel::ALL {
+        // A batch's message takes five bytes, and over a hundred in a list that grows by doubling.
+        let decode = Memory::times(96).bounds(|bytes| Control::decode(channel, bytes));
+        if let Ok(control) = decode(&Bytes::copy_from_slice(input)) {
+            let encoded = control.to_bytes();
+            let again = Control::decode(channel, &encoded).map(|again| again.to_bytes());
+            assert_eq!((control.channel(), again), (channel, Ok(encoded)));
+        }
     }
 }
 

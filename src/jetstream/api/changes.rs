@@ -20,7 +20,7 @@ use super::responder::unapplied_commit;
 use super::streams::respond_with_consumer_info;
 use crate::cluster::committed::{Committed, Operation};
 use crate::groups::Groups;
-use crate::groups::group::StateMachine;
+use crate::groups::group::{Group, StateMachine};
 use crate::ids::{GroupId, GroupName};
 use crate::jetstream::link::{Asset, Deferred, Link, send_notice};
 use crate::jetstream::parts::Parts;
@@ -113,16 +113,10 @@ impl Api {
 
     /// Takes the meta group's newly applied changes to the groups of this server.
     pub(super) fn collect_changes(&mut self, groups: &mut Groups) {
-        let has_changes = |id: &GroupId| {
-            groups.group_at(*id).and_then(|group| group.meta()).is_some_and(|m| m.has_committed())
-        };
-        let Some(meta) = groups.meta.filter(has_changes) else { return };
         let mut all = Vec::new();
-        groups.with(meta, |group, _| {
-            if let StateMachine::Meta(meta) = &mut group.machine {
-                all = meta.take_committed();
-            }
-        });
+        if groups.meta_group().and_then(Group::meta).is_some_and(|meta| meta.has_committed()) {
+            groups.with_meta(|meta| all = meta.take_committed());
+        }
         for committed in all {
             let name = GroupName::new(committed.group.as_str()).ok();
             self.changed.extend(name.and_then(|name| groups.names.get(&name)));

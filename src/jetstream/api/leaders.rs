@@ -13,7 +13,6 @@ use crate::cluster::placement::has_tag;
 use crate::command::Report;
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
-use crate::groups::group::StateMachine;
 use crate::groups::membership::check_server_removal;
 use crate::ids::{GroupId, PeerId};
 use crate::jetstream::link::{Link, send_notice};
@@ -67,12 +66,7 @@ impl Api {
     pub(super) fn update_disconnected(&mut self, groups: &mut Groups) {
         self.disconnected.retain(|_, until| *until > groups.now);
         let peers = self.disconnected.keys().copied().collect();
-        let Some(meta) = groups.meta else { return };
-        groups.with(meta, |group, _| {
-            if let StateMachine::Meta(meta) = &mut group.machine {
-                meta.set_disconnected(peers);
-            }
-        });
+        groups.with_meta(|meta| meta.set_disconnected(peers));
     }
 
     /// The replicated groups that this node leads and that NATS clients depend on.

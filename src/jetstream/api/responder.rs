@@ -13,6 +13,7 @@
 //!
 //! Upstream: `isGroupLeaderless` and `sendDelayedAPIErrResponse`, where every member responds.
 
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use crate::cluster::call::Call;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
+use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, Index, PeerId};
 use crate::jetstream::link::{Link, weight};
 use crate::jetstream::parts::Parts;
@@ -157,6 +159,11 @@ impl Api {
                 self.handle_message(groups, parts, one.message, Some(one.arrived));
             }
         }
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let weights = self.standby.requests.iter().map(|one| weight(&one.message));
+        check_sum("bytes of requests that wait for a leader", self.standby.bytes, weights)
     }
 }
 

@@ -24,6 +24,7 @@ mod watch;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::RangeInclusive;
@@ -44,6 +45,7 @@ use crate::cluster::consumer_check::filters;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
+use crate::groups::invariants::check_sum;
 use crate::groups::journal::Bookmark;
 use crate::groups::timers::Timers;
 use crate::ids::GroupId;
@@ -406,5 +408,25 @@ impl Delivery {
             shared.buffered = shared.buffered - before + dispatcher.bytes();
             Some(core::mem::take(&mut shared.tasks))
         })
+    }
+
+    /// Checks the count of buffered bytes, and that the indexes have exactly the dispatchers.
+    pub(super) fn check_invariants(&self) -> Result<(), String> {
+        let all = || self.dispatchers.iter().map(|(id, dispatcher)| (*id, dispatcher));
+        check_sum("bytes of deliveries", self.shared.buffered, all().map(|(_, it)| it.bytes()))?;
+        let pushing = all().filter_map(|(id, it)| Some((it.push.as_ref()?.subject.clone(), id)));
+        let watching: BTreeSet<_> = all().filter_map(|(id, it)| Some((it.stream?, id))).collect();
+        let watches = self.watches.iter();
+        let watched = watches.flat_map(|(stream, watch)| watch.consumers().map(|id| (*stream, id)));
+        let stale = if self.pushing != pushing.collect() {
+            "push consumers"
+        } else if !watched.eq(watching) {
+            "consumers by stream"
+        } else if !self.stalled.iter().all(|id| self.dispatchers.contains_key(id)) {
+            "stalled consumers"
+        } else {
+            return Ok(());
+        };
+        Err(format!("the index of {stale} differs from the dispatchers"))
     }
 }

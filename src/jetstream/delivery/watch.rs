@@ -52,6 +52,10 @@ impl Watch {
         }
     }
 
+    pub(super) fn consumers(&self) -> impl Iterator<Item = GroupId> {
+        self.filters.keys().copied()
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.filters.is_empty()
     }

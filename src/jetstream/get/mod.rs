@@ -10,6 +10,7 @@ mod response;
 
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
+use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use crate::command::Message;
 use crate::event::ClientMessage;
 use crate::groups::Groups;
 use crate::groups::group::{Group, StateMachine};
+use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, Index, LoadId, Sequence};
 use crate::internal::client_link::NotSent;
 use crate::internal::outbox::Outbox;
@@ -295,6 +297,17 @@ impl Gets {
             self.reading_bytes += bytes;
             self.reading.insert((get.group, load), (bytes, get));
         }
+    }
+
+    pub(super) fn check_invariants(&self, link: &Link) -> Result<(), String> {
+        check_sum(
+            "bytes that gets read",
+            self.reading_bytes,
+            self.reading.values().map(|(bytes, _)| *bytes),
+        )?;
+        let behind = self.behind.values().flatten().map(|(_, get)| get);
+        let all = behind.chain(&self.ready).chain(self.reading.values().map(|(_, get)| get));
+        check_sum("bytes of gets", link.get_bytes, all.map(|get| get.weight))
     }
 }
 

@@ -114,11 +114,9 @@ impl Link {
         }
         match groups.meta {
             None => groups.cluster.clone_from(&options.cluster),
-            Some(meta) => groups.with(meta, |group, _| {
-                if let StateMachine::Meta(meta) = &mut group.machine {
-                    meta.serve_clients(options.configured_streams.clone());
-                }
-            }),
+            Some(_) => {
+                groups.with_meta(|meta| meta.serve_clients(options.configured_streams.clone()))
+            }
         }
         self.options = options;
         true

@@ -12,6 +12,7 @@ use crate::cluster::api::refusal;
 use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
 use crate::groups::Groups;
+use crate::groups::invariants::check_sum;
 use crate::ids::{GroupId, RequestId};
 use crate::internal::client_link::{FIRST_CLIENT_REQUEST, NotSent, Route};
 use crate::wire::{ApiError, ApiResponse, PublishAckResponse, ResponseType};
@@ -264,6 +265,16 @@ impl Link {
             let json = refusal(kind, ApiError { description, ..error });
             let _ = send_reply(groups, reply, Bytes::new(), json);
         }
+    }
+
+    pub(crate) fn check_invariants(&self) -> Result<(), String> {
+        let PendingRequests { slots, free, bytes } = &self.pending;
+        check_sum(
+            "free request ids",
+            free.len() as u64,
+            slots.iter().map(|slot| slot.is_none().into()),
+        )?;
+        check_sum("bytes of pending requests", *bytes, slots.iter().flatten().map(|one| one.weight))
     }
 }
 

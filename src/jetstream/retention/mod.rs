@@ -543,11 +543,7 @@ impl Retention {
         match next {
             Next::Finished | Next::Wait | Next::WaitForBarrier => {}
             Next::WaitUntil(time) => drop(self.paused.insert((time, id))),
-            Next::Propose(batch) => groups.with(id, |group, _| {
-                if let StateMachine::Stream(stream) = &mut group.machine {
-                    stream.release(&batch);
-                }
-            }),
+            Next::Propose(batch) => groups.with_stream(id, |stream, _| stream.release(&batch)),
         }
         match decide_at {
             Some(time) if time > now => drop(self.paused.insert((time, id))),
@@ -555,5 +551,12 @@ impl Retention {
             Some(_) => groups.with(id, |_, _| {}),
             None => {}
         }
+    }
+
+    pub(super) fn check_invariants(&self, groups: &Groups) -> Result<(), String> {
+        groups.check_open(
+            "retention state",
+            self.streams.keys().chain(self.consumers.keys()).copied(),
+        )
     }
 }

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use jetwake::subject::{Kind, Report, Subject, Token};
 use jetwake::wire::{
     AccountUsage, AppendEntry, AppendResponse, AssignmentReport, CatchupState, Comparison,
-    ComparisonMessage, Entry, EntryKind, Op, SnapshotRequest, SnapshotTransfer, StreamOp,
-    SyncRequest, TierUsage, TransferMessage, VoteRequest, VoteResponse, WireError,
+    ComparisonMessage, Entry, EntryKind, Op, RecordRequest, SnapshotRequest, SnapshotTransfer,
+    StreamOp, SyncRequest, TierUsage, TransferMessage, VoteRequest, VoteResponse, WireError,
 };
 
 use super::bounded::BoundedMap;
@@ -124,7 +124,12 @@ impl Exchange {
             }
             Kind::Vote(group) => {
                 observed.group = Some(group.as_str().to_owned());
-                self.vote_request(&mut observed, envelope, bytes)
+                match observed.kind {
+                    "record_request" => RecordRequest::decode(bytes).map(|request| {
+                        observed.what = format!("requests log record {}", request.index);
+                    }),
+                    _ => self.vote_request(&mut observed, envelope, bytes),
+                }
             }
             Kind::RaftReply(_) | Kind::CatchupProgress(_) => {
                 self.to_inbox(&mut observed, envelope.subject);

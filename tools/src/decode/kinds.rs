@@ -1,7 +1,9 @@
 //! The table of message kinds.
 
 use bytes::Bytes;
+use jetwake::wire::control::Channel;
 
+use super::control_kinds::control;
 use super::fields::Decoded;
 use super::{DecodeError, account_kinds, assignment_kinds, json_kinds, raft_kinds, stream_kinds};
 
@@ -49,6 +51,11 @@ pub const KINDS: &[Kind] = &[
         raft_kinds::snapshot_transfer,
     ),
     kind("vote_request", "$NRG.V.*: a candidate requests votes", raft_kinds::vote_request),
+    kind(
+        "record_request",
+        "$NRG.V.*: a member requests a log record that it cannot read (jetwake only)",
+        raft_kinds::record_request,
+    ),
     kind("vote_response", "$NRG.R.*: a vote", raft_kinds::vote_response),
     kind("remove_peer", "$NRG.RP.*: the id of a peer to remove", raft_kinds::remove_peer),
     kind("peer_state", "a group's members, in entries and in peers.idx", raft_kinds::peer_state),
@@ -115,6 +122,27 @@ pub const KINDS: &[Kind] = &[
         "$JSC.ARU.*: an account's resource usage on a server",
         account_kinds::account_usage,
     ),
+    kind(Channel::Service.format(), "$JSC.SERVICE: a notice about clients (jetwake only)", |it| {
+        control(Channel::Service, it)
+    }),
+    kind(
+        Channel::Backup.format(),
+        "$JSC.BACKUP: a step of a backup or restore (jetwake only)",
+        |it| control(Channel::Backup, it),
+    ),
+    kind(
+        Channel::Source.format(),
+        "$JSC.SOURCE.*: a mirror or source copies (jetwake only)",
+        |it| control(Channel::Source, it),
+    ),
+    kind(
+        Channel::MetaRead.format(),
+        "$JSC.META.READ: a read of the meta group (jetwake only)",
+        |it| control(Channel::MetaRead, it),
+    ),
+    kind(Channel::Server.format(), "$JSC.SERVER: a server's report (jetwake only)", |it| {
+        control(Channel::Server, it)
+    }),
     kind("pub_ack", "a publish acknowledgement, JSON", json_kinds::publish_ack),
     kind("api_response", "a JetStream API response, JSON", json_kinds::api_response),
     kind("cluster_info", "a group's leader and replicas, JSON", json_kinds::cluster_info),

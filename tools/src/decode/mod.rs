@@ -8,6 +8,7 @@ mod account_kinds;
 mod assignment_kinds;
 #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "partly used only by the tap"))]
 mod bounded;
+mod control_kinds;
 mod entries;
 #[cfg_attr(not(feature = "nats"), allow(dead_code, reason = "partly used only by the tap"))]
 mod exchange;

@@ -4,7 +4,8 @@ use jetwake::ids::GroupName;
 use jetwake::subject::{self, Subject};
 use jetwake::wire::{
     AppendEntry, AppendResponse, Entry, EntryKind, NamedPeer, PeerState, RaftSnapshot,
-    SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest, VoteResponse,
+    RecordRequest, SnapshotRequest, SnapshotTransfer, TermAndVote, TransferMessage, VoteRequest,
+    VoteResponse,
 };
 use serde_json::{Value, json};
 
@@ -129,6 +130,19 @@ pub(super) fn vote_request(message: &Message) -> Outcome {
             ("last_term", number(request.last_term.get())),
             ("last_index", number(request.last_index.get())),
             ("candidate", peer(Some(request.candidate))),
+        ],
+        request.to_bytes(),
+    ))
+}
+
+pub(super) fn record_request(message: &Message) -> Outcome {
+    let request = RecordRequest::decode(&message.bytes)?;
+    Ok(Decoded::new(
+        [
+            ("sender", peer(Some(request.sender))),
+            ("index", number(request.index.get())),
+            ("anchor_index", number(request.anchor_index.get())),
+            ("anchor_term", number(request.anchor_term.get())),
         ],
         request.to_bytes(),
     ))

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use jetwake::subject::{Kind, Subject};
-use jetwake::wire::{AppendResponse, Comparison, SnapshotRequest, SnapshotTransfer};
+use jetwake::wire::control::Channel;
+use jetwake::wire::{AppendResponse, Comparison, RecordRequest, SnapshotRequest, SnapshotTransfer};
 
 use super::DecodeError;
 
@@ -11,6 +12,7 @@ pub(super) fn kind_of(subject: &str, bytes: &Bytes) -> Result<&'static str, Deco
     let parsed = Subject::from(subject.to_owned());
     Kind::borrowed(&parsed)
         .map(|kind| kind_on(&kind, bytes))
+        .or_else(|| Channel::of(subject.as_bytes()).map(Channel::format))
         .ok_or_else(|| DecodeError::Input(format!("{subject}: not a subject that peers use")))
 }
 
@@ -26,6 +28,7 @@ pub(super) fn kind_on<G, N>(subject: &Kind<G, N>, bytes: &Bytes) -> &'static str
     }
     match subject {
         Kind::AppendEntry(_) | Kind::RaftCatchup(_) | Kind::RaftCatchupInParts(_) => "append_entry",
+        Kind::Vote(_) if RecordRequest::is_one(bytes) => "record_request",
         Kind::Vote(_) => "vote_request",
         Kind::Proposal(_) => "entry",
         Kind::RemovePeer(_) => "remove_peer",

@@ -99,7 +99,7 @@ pub enum MetaRead {
 }
 
 /// A control message. Unless stated otherwise, the payload is the variant's fields in postcard.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Control {
     /// The sender and its notice.

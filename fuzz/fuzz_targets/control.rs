@@ -1,0 +1,4 @@
+//! The fuzz target `control`.
+#![no_main]
+
+jetwake_fuzz::target!(checks::formats::control);

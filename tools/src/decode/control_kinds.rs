@@ -1,0 +1,15 @@
+//! Decoders for the control messages between jetwake nodes.
+
+use jetwake::wire::control::{Channel, Control};
+
+use super::DecodeError;
+use super::fields::{Decoded, peer};
+use super::kinds::Message;
+
+/// Shows the sender, and the whole message as the core describes it.
+pub(super) fn control(channel: Channel, message: &Message) -> Result<Decoded, DecodeError> {
+    let control = Control::decode(channel, &message.bytes)?;
+    let fields =
+        [("sender", peer(Some(control.sender()))), ("message", format!("{control:?}").into())];
+    Ok(Decoded::new(fields, control.to_bytes()))
+}
