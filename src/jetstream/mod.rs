@@ -21,7 +21,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use self::api::{Api, subscribe_to_api};
-use self::link::{Link, refuse_discarded, send_notice};
+use self::link::{Hop, Link, refuse_discarded, send_notice};
 use self::parts::Parts;
 use self::retention::Retention;
 use crate::cluster::assignments::Change;
@@ -29,6 +29,7 @@ use crate::event::{ClientEvent, ClientMessage, Request};
 use crate::groups::Groups;
 use crate::ids::{GroupId, PeerId, RequestId};
 use crate::internal::client_link::Route;
+use crate::stream::Trace;
 use crate::time::Time;
 use crate::wake::Wake;
 use crate::wire::ClientInfo;
@@ -134,6 +135,16 @@ impl JetStream {
         groups.out.clients.routes(&message.subject, &mut self.routes);
         groups.out.clients.counters.unrouted += u64::from(self.routes.is_empty());
         message.subject = groups.out.clients.without_domain(message.subject);
+        if !message.header.is_empty() {
+            let is_publish = |route: &Route| matches!(route, Route::Publish(_));
+            if !self.routes.iter().any(is_publish) {
+                self.parts.link.report_hop(groups, Hop::of(groups, &message, None), None);
+            }
+            // A stream checks such a message without storing it. Nothing else may act on it.
+            if Trace::of(&message.header) == Trace::Only {
+                self.routes.retain(is_publish);
+            }
+        }
         while let Some(route) = self.routes.pop() {
             let message = if self.routes.is_empty() {
                 core::mem::take(&mut message)

@@ -3,12 +3,13 @@
 //!
 //! * `pending` passes publishes and other requests to a group, and sends the responses.
 //! * `interest` knows who receives a subject, and `advisory` publishes events.
-//! * `account` adds up the account's usage.
+//! * `account` adds up the account's usage, and `tracing` reports the hop of a traced message.
 
 mod account;
 mod advisory;
 mod interest;
 mod pending;
+mod tracing;
 
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
@@ -19,6 +20,7 @@ pub(super) use self::interest::{Captured, Interest};
 use self::pending::PendingRequests;
 pub(super) use self::pending::refuse_discarded;
 pub(super) use self::pending::{Deferred, weight};
+pub(super) use self::tracing::Hop;
 use crate::cluster::assignments::StreamKey;
 use crate::cluster::info::add_joining;
 use crate::command::Destination;

@@ -1,5 +1,6 @@
 //! Requests that the node makes to its groups for NATS clients, and the responses to those clients.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -7,7 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use serde::Deserialize;
 
-use super::{Captured, Link};
+use super::{Captured, Hop, Link};
 use crate::cluster::api::refusal;
 use crate::command::Answer;
 use crate::event::{ClientMessage, Request};
@@ -37,6 +38,8 @@ struct Pending {
     /// The response type of an API request; `None` for a publish.
     kind: Option<ResponseType>,
     weight: u64,
+    /// Set for a traced publish.
+    hop: Option<Box<Hop>>,
 }
 
 /// The meta leader's response to a committed change, which the assigned group should give instead.
@@ -154,16 +157,19 @@ impl Link {
         group: GroupId,
         message: ClientMessage,
     ) {
+        let hop = Hop::of(groups, &message, Some(group));
         if !groups.out.clients.admit_publish(&message) {
             let error = ApiError::STREAM_MESSAGE_EXCEEDS_MAXIMUM;
+            self.report_hop(groups, hop, Some(&error));
             return refuse_publish(groups, group, &message.reply, b"", error);
         }
         if !self.admit_to_backlog(groups, &message) {
+            self.report_hop(groups, hop, Some(&ApiError::STREAM_TOO_MANY_REQUESTS));
             return refuse_as_too_many(groups, group, &message.reply);
         }
         let weight = weight(&message);
         let ClientMessage { subject, reply, header, payload } = message;
-        let id = self.pending.insert(Pending { reply, kind: None, weight });
+        let id = self.pending.insert(Pending { reply, kind: None, weight, hop });
         self.request(groups, id, group, Request::Publish { subject, header, payload });
     }
 
@@ -179,7 +185,7 @@ impl Link {
             return self.refuse(groups, &message.reply, kind, ApiError::STREAM_TOO_MANY_REQUESTS);
         }
         let (reply, weight) = (message.reply.clone(), weight(message));
-        let id = self.pending.insert(Pending { reply, kind: Some(kind), weight });
+        let id = self.pending.insert(Pending { reply, kind: Some(kind), weight, hop: None });
         self.request(groups, id, group, request);
     }
 
@@ -190,7 +196,7 @@ impl Link {
         id: RequestId,
         answer: Answer,
     ) -> Option<Deferred> {
-        let Pending { reply, kind, .. } = self.pending.remove(id)?;
+        let Pending { reply, kind, hop, .. } = self.pending.remove(id)?;
         let (json, silent) = match answer {
             Answer::Json(json) => (json, false),
             Answer::Silent(json) => (json, true),
@@ -198,6 +204,7 @@ impl Link {
         };
         match (kind, error_in(&json)) {
             (None, error) => {
+                self.report_hop(groups, hop, error.as_ref());
                 // The stream's new leader may have the message too, and then it responds.
                 let deposed = error.as_ref().is_some_and(|e| e.is(&ApiError::CLUSTER_NOT_LEADER));
                 error.iter().for_each(|error| count_refusal(groups, error));

@@ -171,7 +171,7 @@ pub(crate) fn field<'a>(header: &'a [u8], key: &str) -> Option<&'a [u8]> {
 
 /// The tracing that a publisher requests for its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::stream) enum Trace {
+pub(crate) enum Trace {
     /// The message is not traced.
     None,
     /// The message is processed as usual, and traced when it is stored or rejected.
@@ -182,7 +182,7 @@ pub(in crate::stream) enum Trace {
 
 impl Trace {
     /// Reads the trace fields. Upstream: `initMsgTrace` in `server/msgtrace.go`.
-    pub(in crate::stream) fn of(header: &[u8]) -> Self {
+    pub(crate) fn of(header: &[u8]) -> Self {
         if field(header, TRACE).is_none_or(|to| to.trim_ascii_end() == TRACE_DISABLED) {
             return Self::None;
         }
